@@ -1,4 +1,5 @@
-//! Claims and grants of slots.
+//! Claims and grants of slots. A *slot* is the index of a node CIDR within the cluster CIDR. A node *claims* one, each
+//! elector *grants* it to one node at a time, and the grants of a majority make that node its *owner*.
 
 use std::time::Duration;
 

@@ -5,6 +5,10 @@
 //!   list n ───────────────────────────────────────────────▶ handover ──────────────────────────────────────────▶ list n+1
 //! ```
 //! An elector that knows list n+1 grants nothing under n. `docs/develop/gossip.md` shows why no slot gets two owners.
+//!
+//! A *seat* is an address in a list, and its *holder* the node that votes for it. A *forced* list replaces the current
+//! one without its consent. [`proposer`] drives the choice of the next list, [`Election`] is an elector's side of that
+//! choice, and [`handover`] copies the grants.
 
 pub mod handover;
 mod holders;
@@ -24,29 +28,34 @@ pub use holders::Holders;
 /// A numbered list of electors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectorList {
-    /// 0 for the list of the configuration; each change by command adds one.
+    /// 0 for the list of the configuration; each change by command adds one. Its three parts of [`NUMBER_PART_BITS`]
+    /// are the number of forced changes, a random value for the last of them, and the changes since. The first two
+    /// parts are the *origin*.
     pub number: u64,
     /// The seats: the gossip addresses that the electors had when the list was made.
     pub addresses: Vec<SocketAddr>,
-    /// Those of the list before, which hand over their grants. Empty after a forced change.
+    /// The seats of the list before, whose electors hand over their grants. Empty after a forced change.
     pub previous: Vec<SocketAddr>,
-    /// The holders of both.
+    /// The holders of the seats in `addresses` and `previous`.
     #[serde(default, with = "crate::appended")]
     pub holders: Holders,
 }
 
 impl ElectorList {
-    /// The list after this one.
+    /// The list after this one. It keeps the current seats and their holders as `previous`, for the handover.
     #[must_use]
     pub fn followed_by(&self, addresses: Vec<SocketAddr>, mut holders: Holders) -> Self {
         let mut previous = self.addresses.clone();
         for seat in &mut previous {
-            if let Some(holder) = self.holders.of(*seat) {
-                if !holders.admits(*seat, holder) {
-                    seat.set_ip(holder.address(Lane::ANY));
-                }
-                holders.by_seat.insert(*seat, holder);
+            let Some(holder) = self.holders.of(*seat) else {
+                continue;
+            };
+            // If the new list gives this address to another node, the previous seat is renamed to its holder's transit
+            // address.
+            if !holders.admits(*seat, holder) {
+                seat.set_ip(holder.address(Lane::ANY));
             }
+            holders.by_seat.insert(*seat, holder);
         }
         Self {
             number: self.number.saturating_add(1),
@@ -56,11 +65,13 @@ impl ElectorList {
         }
     }
 
-    /// A list that overrides this one, and all that its electors may have chosen since. `random` orders concurrent forced lists.
+    /// A list that overrides this one, and all that its electors may have chosen since. `random` orders concurrent
+    /// forced lists.
     #[must_use]
     pub fn overridden_by(&self, addresses: Vec<SocketAddr>, holders: Holders, random: u64) -> Self {
-        let (forced, _) = count_changes(self.number);
-        let origin = (forced + 1) << NUMBER_PART_BITS | random >> (u64::BITS - NUMBER_PART_BITS);
+        let (forced_changes, _) = count_changes(self.number);
+        let random_part = random >> (u64::BITS - NUMBER_PART_BITS);
+        let origin = ((forced_changes + 1) << NUMBER_PART_BITS) | random_part;
         Self {
             number: origin << NUMBER_PART_BITS,
             addresses,
@@ -69,7 +80,18 @@ impl ElectorList {
         }
     }
 
-    /// Whether its electors rebuild the grants, because no others hand them over.
+    /// Whether this is the list of the configuration, and has one elector.
+    pub fn is_single_configured(&self) -> bool {
+        self.number == 0 && self.addresses.len() == 1
+    }
+
+    /// Whether the nodes have chosen the list, or may add to it. Only a single configured elector itself knows whether
+    /// it would add others, so the other nodes assume that it would.
+    pub fn may_be_automatic(&self) -> bool {
+        self.holders.is_automatic || self.is_single_configured()
+    }
+
+    /// Whether the list was forced. Its electors rebuild the grants, because no others hand them over.
     pub fn is_forced(&self) -> bool {
         self.number > 0 && self.previous.is_empty()
     }
@@ -81,10 +103,12 @@ impl ElectorList {
 
     /// Whether these seats stand for the same nodes as those of the list.
     pub fn has_electors(&self, seats: &[SocketAddr], holders: &Holders) -> bool {
-        let is_same = |own: SocketAddr, other: SocketAddr| {
-            let both = self.holders.of(own).zip(holders.of(other));
-            both.map_or(own == other, |(own, other)| own == other)
-        };
+        // Seats are compared by their holders if both are known, and otherwise by their addresses.
+        let is_same =
+            |own: SocketAddr, other: SocketAddr| match (self.holders.of(own), holders.of(other)) {
+                (Some(own_holder), Some(other_holder)) => own_holder == other_holder,
+                _ => own == other,
+            };
         seats.len() == self.addresses.len()
             && self
                 .addresses
@@ -134,7 +158,7 @@ pub struct Proposal {
     pub ballot: Ballot,
     /// The proposed electors.
     pub addresses: Vec<SocketAddr>,
-    /// Their holders.
+    /// The holders of these seats.
     #[serde(default, with = "crate::appended")]
     pub holders: Holders,
 }
@@ -157,17 +181,17 @@ pub enum Request {
 /// An elector's reply. The order of the variants is part of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It has promised this ballot, and had accepted that proposal before.
+    /// The elector has promised this ballot, and had accepted that proposal before.
     Promised(Ballot, Option<Proposal>),
-    /// It has accepted the proposal with this ballot.
+    /// The elector has accepted the proposal with this ballot.
     Accepted(Ballot),
-    /// It has promised this higher ballot.
+    /// The elector has promised this higher ballot.
     Outbid(Ballot),
-    /// A part of its grants.
+    /// A part of the elector's grants.
     Grants(Page),
-    /// It grants slots under the list.
+    /// The elector grants slots under the list.
     Serving,
-    /// It runs, and its state is on disk.
+    /// The proposed elector runs, and its state is on disk.
     Present,
 }
 
@@ -198,7 +222,7 @@ pub struct Election {
     pub is_handing_over: bool,
     /// The highest ballot for the next list that this node has seen as an elector.
     pub promised: Ballot,
-    /// The last proposal that it has accepted.
+    /// The last proposal that this node has accepted.
     pub accepted: Option<Proposal>,
 }
 
@@ -208,26 +232,34 @@ impl Election {
         self.list.number == 0 || self.written != written
     }
 
-    /// Applies the configuration at a start. An edit after a command is a step of the manual procedure, and is ignored if the
-    /// majorities before and after it could be disjoint.
+    /// Applies the configured electors at a start: `written` is their text, and `addresses` are their seats. An edit
+    /// after a command is a step of a change by hand. It is ignored if it adds or removes more than one elector,
+    /// because the majorities before and after it could be disjoint.
     pub fn configure(&mut self, written: &[String], addresses: &[SocketAddr]) {
         if !self.depends_on(written) {
             return;
         }
-        match self.list.distance(addresses) {
-            _ if self.list.number == 0 => self.list.set_addresses(addresses),
-            0 => {}
-            1 => {
-                self.list.set_addresses(addresses);
-                self.list.holders.is_automatic = false;
-                (self.serves, self.is_handing_over) = (self.list.number, false);
+        if self.list.number == 0 {
+            self.list.set_addresses(addresses);
+        } else {
+            match self.list.distance(addresses) {
+                // The edit has only caught up with the command.
+                0 => {}
+                // A single step needs no handover.
+                1 => {
+                    self.list.set_addresses(addresses);
+                    self.list.holders.is_automatic = false;
+                    self.serves = self.list.number;
+                    self.is_handing_over = false;
+                }
+                _ => return,
             }
-            _ => return,
         }
         self.written = written.to_vec();
     }
 
-    /// Continues with a newer list; returns whether it was one.
+    /// Continues with a list if it is newer and valid; returns whether it was. The votes for the next list start
+    /// afresh. `written` is the current text of the configuration.
     pub fn adopt(&mut self, list: &ElectorList, written: &[String]) -> bool {
         let is_newer = list.number > self.list.number
             && is_valid_list(&list.addresses)
@@ -250,7 +282,8 @@ impl Election {
         self.serves == self.list.number
     }
 
-    /// Phase 1 at an elector. The state must be stored before the reply is sent.
+    /// Phase 1 of Paxos at an elector: promises to accept no lower ballot. The state must be stored before the reply is
+    /// sent.
     pub fn prepare(&mut self, ballot: Ballot) -> Reply {
         if ballot < self.promised {
             return Reply::Outbid(self.promised);
@@ -259,7 +292,8 @@ impl Election {
         Reply::Promised(ballot, self.accepted.clone())
     }
 
-    /// Phase 2 at an elector. The state must be stored before the reply is sent.
+    /// Phase 2 of Paxos at an elector: accepts the proposal unless a higher ballot is promised. The state must be
+    /// stored before the reply is sent.
     pub fn accept(&mut self, proposal: Proposal) -> Reply {
         if proposal.ballot < self.promised {
             return Reply::Outbid(self.promised);

@@ -10,8 +10,9 @@
 //! ```
 //! A *kept* grant has no quarantine: the elector has promised its owner that it does not expire.
 //!
-//! After a handover, a slot can be *contested*: the copies name several owners, of which at most one has a majority. None of them is
-//! answered, and all other nodes are denied, until the others have given the slot up or the quarantine is over.
+//! After a handover, a slot can be *contested*: the copies name several owners, of which at most one has a majority.
+//! None of them is answered, and all other nodes are denied, until the others have given the slot up or the quarantine
+//! is over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,10 +35,19 @@ pub enum Decision {
     Stale,
 }
 
-/// Grants by slot, each with the time of the owner's last claim by this process's monotonic clock.
+/// The only grant of a slot.
+#[derive(Debug)]
+struct UncontestedGrant {
+    grant: Grant,
+    /// The time of the owner's last claim, by this process's monotonic clock. The quarantine starts then.
+    last_claim: Duration,
+}
+
+/// The grants of one elector. A *slot* is the index of a node CIDR.
 #[derive(Debug)]
 pub struct Elector {
-    grants: BTreeMap<u32, (Grant, Duration)>,
+    /// By slot.
+    grants: BTreeMap<u32, UncontestedGrant>,
     /// The grants of contested slots, and the start of their quarantine.
     contested: Vec<Grant>,
     contested_since: Duration,
@@ -45,24 +55,12 @@ pub struct Elector {
 }
 
 impl Elector {
-    /// Starts with stored or copied grants, and keeps the newest one of each owner. Their quarantine starts again, because the time
-    /// of the last claim is unknown.
-    pub fn new(mut grants: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
-        grants.sort_by_key(|it| {
-            (
-                it.owner.clone(),
-                it.instance,
-                Reverse((it.attempt, it.session)),
-            )
-        });
-        grants.dedup_by(|older, newer| {
-            let is_same_owner = is_owner(older, &newer.owner, newer.instance, newer.key);
-            newer.is_kept |= is_same_owner && older.is_kept && older.slot == newer.slot;
-            is_same_owner
-        });
+    /// Starts with stored or copied grants, and keeps the newest one of each owner. Their quarantine starts again,
+    /// because the time of the last claim is unknown.
+    pub fn new(grants: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
         let mut elector = Self {
             grants: BTreeMap::new(),
-            contested: grants,
+            contested: newest_of_each_owner(grants),
             contested_since: now,
             quarantine,
         };
@@ -72,27 +70,27 @@ impl Elector {
 
     /// All grants, to be stored.
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
-        let grants = self.grants.values().map(|(grant, _)| grant);
+        let grants = self.grants.values().map(|held| &held.grant);
         grants.chain(&self.contested)
     }
 
     /// The grant of a slot, unless it is contested.
     pub fn grant(&self, slot: u32) -> Option<&Grant> {
-        self.grants.get(&slot).map(|(grant, _)| grant)
+        self.grants.get(&slot).map(|held| &held.grant)
     }
 
     /// The grants whose owners have sent no claim during the quarantine.
     pub fn silent(&self, now: Duration) -> impl Iterator<Item = &Grant> {
         let grants = self.grants.values();
         grants
-            .filter(move |(_, last_claim)| now.saturating_sub(*last_claim) > self.quarantine)
-            .map(|(grant, _)| grant)
+            .filter(move |held| now.saturating_sub(held.last_claim) > self.quarantine)
+            .map(|held| &held.grant)
     }
 
-    /// Promises that the grant of a slot does not expire. It must be stored before the answer is sent.
+    /// Promises that the grant of a slot does not expire. The grant must be stored before the answer is sent.
     pub fn keep(&mut self, slot: u32) {
-        if let Some((grant, _)) = self.grants.get_mut(&slot) {
-            grant.is_kept = true;
+        if let Some(held) = self.grants.get_mut(&slot) {
+            held.grant.is_kept = true;
         }
     }
 
@@ -110,52 +108,63 @@ impl Elector {
         decision
     }
 
+    /// Applies a claim to the grants. Returns the decision, and its reason for the log.
     fn decide(
         &mut self,
         claim: &ClaimRequest,
         key: PublicKey,
         now: Duration,
     ) -> (Decision, &'static str) {
-        let is_owner = |grant: &Grant| is_owner(grant, &claim.owner, claim.instance, key);
+        let is_of_claimant = |grant: &Grant| is_owner(grant, &claim.owner, claim.instance, key);
         if now.saturating_sub(self.contested_since) > self.quarantine {
             self.contested.retain(|grant| grant.is_kept);
         }
-        let own = self.grants().find(|grant| is_owner(grant));
-        // A later session with an earlier attempt runs on a restored backup.
-        if own.is_some_and(|own| (own.session, own.attempt) > (claim.session, claim.attempt)) {
+        let previous = self.grants().find(|grant| is_of_claimant(grant));
+        // The session is compared first: a later session with an earlier attempt runs on a restored backup.
+        if previous
+            .is_some_and(|grant| (grant.session, grant.attempt) > (claim.session, claim.attempt))
+        {
             return (Decision::Stale, "older than the owner's last claim");
         }
         // Only the owner can release the elector from its promise, in a later session.
-        let is_kept =
-            claim.terms.keep && own.is_some_and(|own| own.is_kept && own.slot == claim.slot);
+        let is_kept = claim.terms.keep
+            && previous.is_some_and(|grant| grant.is_kept && grant.slot == claim.slot);
+
+        // With another attempt, the claimant has given up a contested slot.
         self.contested
-            .retain(|grant| !is_owner(grant) || grant.attempt == claim.attempt);
+            .retain(|grant| !is_of_claimant(grant) || grant.attempt == claim.attempt);
         self.settle();
-        let contenders = || self.contested.iter().filter(|it| it.slot == claim.slot);
-        if contenders().any(is_owner) {
+        let contenders = || {
+            self.contested
+                .iter()
+                .filter(|grant| grant.slot == claim.slot)
+        };
+        if contenders().any(is_of_claimant) {
             return (Decision::Stale, "the slot is contested");
-        } else if contenders().next().is_some() {
+        }
+        if contenders().next().is_some() {
             return (Decision::Denied, "the slot is contested");
         }
+
         let mut reason = "the slot was free";
-        if let Some((grant, last_claim)) = self.grants.get_mut(&claim.slot) {
-            if is_owner(grant)
-                && grant.attempt == claim.attempt
-                && grant.session == claim.session
-                && grant.key == key
-            {
-                *last_claim = now;
-                return (Decision::Confirmed, "granted before");
-            }
-            if !is_owner(grant) {
-                if grant.is_kept || now.saturating_sub(*last_claim) <= self.quarantine {
-                    return (Decision::Denied, "owned by another node");
+        if let Some(UncontestedGrant { grant, last_claim }) = self.grants.get_mut(&claim.slot) {
+            if is_of_claimant(grant) {
+                let is_repetition = grant.attempt == claim.attempt
+                    && grant.session == claim.session
+                    && grant.key == key;
+                if is_repetition {
+                    *last_claim = now;
+                    return (Decision::Confirmed, "granted before");
                 }
+            } else if grant.is_kept || now.saturating_sub(*last_claim) <= self.quarantine {
+                return (Decision::Denied, "owned by another node");
+            } else {
                 reason = "the quarantine of the previous owner is over";
             }
         }
+
         // An owner starts a new attempt only after it has given up the previous slot, which is therefore free.
-        self.grants.retain(|_, (grant, _)| !is_owner(grant));
+        self.grants.retain(|_, held| !is_of_claimant(&held.grant));
         let grant = Grant {
             slot: claim.slot,
             owner: claim.owner.clone(),
@@ -165,7 +174,13 @@ impl Elector {
             key,
             is_kept,
         };
-        self.grants.insert(claim.slot, (grant, now));
+        self.grants.insert(
+            claim.slot,
+            UncontestedGrant {
+                grant,
+                last_claim: now,
+            },
+        );
         (Decision::Granted, reason)
     }
 
@@ -173,7 +188,8 @@ impl Elector {
     pub fn release(&mut self, owner: &str, instance: u64, key: PublicKey, claim: Claim) -> bool {
         let is_released = self.remove(|grant| {
             is_owner(grant, owner, instance, key)
-                && (grant.slot, grant.attempt) == (claim.slot, claim.attempt)
+                && grant.slot == claim.slot
+                && grant.attempt == claim.attempt
         });
         if is_released {
             tracing::debug!(
@@ -198,42 +214,66 @@ impl Elector {
 
     /// Moves the grant of a node to its new name; returns whether there was one.
     pub fn rename(&mut self, former: &str, name: &str, key: PublicKey) -> bool {
-        let grants = self.grants.values_mut().map(|(grant, _)| grant);
-        let grant = grants
-            .chain(&mut self.contested)
-            .find(|grant| grant.owner == former && grant.key == key);
-        grant.map(|grant| grant.owner = name.to_owned()).is_some()
+        let uncontested = self.grants.values_mut().map(|held| &mut held.grant);
+        let mut grants = uncontested.chain(&mut self.contested);
+        let Some(grant) = grants.find(|grant| grant.owner == former && grant.key == key) else {
+            return false;
+        };
+        grant.owner = name.to_owned();
+        true
     }
 
     /// Removes the matching grants; returns whether there were any.
     pub fn remove(&mut self, matches: impl Fn(&Grant) -> bool) -> bool {
         let before = self.grants().count();
-        self.grants.retain(|_, (grant, _)| !matches(grant));
+        self.grants.retain(|_, held| !matches(&held.grant));
         self.contested.retain(|grant| !matches(grant));
         self.settle();
         self.grants().count() != before
     }
 
-    /// A slot with a single grant is not contested.
+    /// Moves each grant that is the only one of its slot from `contested` to `grants`.
     fn settle(&mut self) {
         let mut grants = std::mem::take(&mut self.contested);
         grants.sort_by_key(|grant| grant.slot);
-        for slot in grants.chunk_by(|a, b| a.slot == b.slot) {
-            if let [grant] = slot {
-                let entry = (grant.clone(), self.contested_since);
-                self.grants.insert(grant.slot, entry);
+        for of_slot in grants.chunk_by(|a, b| a.slot == b.slot) {
+            if let [grant] = of_slot {
+                let held = UncontestedGrant {
+                    grant: grant.clone(),
+                    last_claim: self.contested_since,
+                };
+                self.grants.insert(grant.slot, held);
             } else {
-                self.contested.extend_from_slice(slot);
+                self.contested.extend_from_slice(of_slot);
             }
         }
     }
 }
 
-/// Whether a grant belongs to this node. Grants from earlier versions have no key.
+/// Keeps the grant with the highest attempt and session of each owner. It inherits the promise in an older grant of the
+/// same slot.
+fn newest_of_each_owner(mut grants: Vec<Grant>) -> Vec<Grant> {
+    grants.sort_by_key(|grant| {
+        let newest_first = Reverse((grant.attempt, grant.session));
+        (grant.owner.clone(), grant.instance, newest_first)
+    });
+    let mut newest: Vec<Grant> = Vec::new();
+    for grant in grants {
+        match newest.last_mut() {
+            Some(newer) if is_owner(&grant, &newer.owner, newer.instance, newer.key) => {
+                newer.is_kept |= grant.is_kept && grant.slot == newer.slot;
+            }
+            _ => newest.push(grant),
+        }
+    }
+    newest
+}
+
+/// Whether a grant belongs to the node with this name, instance and key. Grants from earlier versions have no key, and
+/// match any.
 fn is_owner(grant: &Grant, name: &str, instance: u64, key: PublicKey) -> bool {
-    grant.owner == name
-        && grant.instance == instance
-        && [key, PublicKey::default()].contains(&grant.key)
+    let has_key = grant.key == key || grant.key == PublicKey::default();
+    grant.owner == name && grant.instance == instance && has_key
 }
 
 #[cfg(test)]

@@ -45,9 +45,14 @@ const NOW: Time = Time {
 /// A datagram from an arbitrary host, and a decrypted message from a member.
 pub fn datagram(bytes: &[u8]) {
     let (mut gossip, _) = Gossip::new(settings(), None, NOW);
-    let (from, bytes) = (address(1), bytes.to_vec());
-    let unsealed = bytes.clone();
-    gossip.handle(Input::Datagram { from, bytes }, NOW);
+    let from = address(1);
+    gossip.handle(
+        Input::Datagram {
+            from,
+            bytes: bytes.to_vec(),
+        },
+        NOW,
+    );
     assert_eq!(
         gossip.nodes().count(),
         1,
@@ -60,19 +65,21 @@ pub fn datagram(bytes: &[u8]) {
         sender: "node-1".into(),
         session: 0,
         key: PublicKey::default(),
-        payload: unsealed.clone(),
+        payload: bytes.to_vec(),
     };
     machine.receive(from, datagram, NOW);
     tick(&mut machine);
     // An encoded record has at least 16 bytes.
-    assert!(machine.nodes().count() <= 1 + unsealed.len() / 16);
+    assert!(machine.nodes().count() <= 1 + bytes.len() / 16);
 }
 
 /// The state file: what can be read is written back unchanged.
 pub fn state(bytes: &[u8]) {
+    // Most inputs are no state file, and rejecting them is correct.
     let Ok(stored) = serde_json::from_slice::<PersistentState>(bytes) else {
         return;
     };
+    // If writing or reading fails, the assertion fails.
     let again = serde_json::to_vec(&stored).unwrap_or_default();
     assert_eq!(
         serde_json::from_slice::<PersistentState>(&again)

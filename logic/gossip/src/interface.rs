@@ -37,10 +37,11 @@ pub struct Settings {
     pub pod_cidrs: Vec<IpNetwork>,
     /// The public keys of this node's WireGuard devices, if it encrypts.
     pub tunnel_keys: Option<TunnelKeys>,
-    /// The electors: 1, 3 or 5 addresses (2, 4 or 6 during a change), identical on all nodes. A node without peers contacts
-    /// them first. A list that a command has set takes precedence, see [`Election::configure`].
+    /// The electors: 1, 3 or 5 addresses (2, 4 or 6 during a change), identical on all nodes. A node without peers
+    /// contacts them first. A list that a command has set takes precedence, see [`Election::configure`].
     pub electors: Vec<SocketAddr>,
-    /// Their text in the configuration. It tells an edit from a name that resolves to another address.
+    /// The electors as the configuration writes them. This text tells an edit from a name that resolves to another
+    /// address.
     pub written_electors: Vec<String>,
     /// Whether this node, as the only configured elector, adds two more as soon as it can.
     pub has_automatic_electors: bool,
@@ -71,7 +72,7 @@ pub struct PersistentState {
     /// Name of the node. `None` in a file of an earlier version.
     #[serde(default)]
     pub name: Option<String>,
-    /// Its local gossip address. `None` in a file of an earlier version.
+    /// The node's local gossip address. `None` in a file of an earlier version.
     #[serde(default)]
     pub address: Option<SocketAddr>,
     /// Random number chosen at the first start. Distinguishes this installation from an earlier one with the same name.
@@ -99,7 +100,8 @@ pub struct PersistentState {
     /// The last rotation of the encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// The last public address: that of a name, or the one that peers have reported (see [`Settings::discovers_address`]).
+    /// The last public address: that of a name, or the one that peers have reported (see
+    /// [`Settings::discovers_address`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discovered_address: Option<IpAddr>,
     /// The local addresses of the peers in this node's site, by their public ones.
@@ -131,7 +133,8 @@ pub enum Arrival {
     Configured,
     /// By a token. A configured seat at its address is that of an earlier installation.
     Joined,
-    /// It replaces an installation on the same host whose state is lost. The same holds for its seat.
+    /// In place of an installation on the same host whose state is lost. A configured seat at its address is that of
+    /// the lost one.
     Lost,
 }
 
@@ -145,9 +148,9 @@ impl Arrival {
 /// A host that joins with a token and has no state. It may be the new installation of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newcomer {
-    /// Its node name.
+    /// The host's node name.
     pub name: String,
-    /// Its address, unless a router translates it.
+    /// The host's address, unless a router translates it.
     pub address: Option<IpAddr>,
 }
 
@@ -156,9 +159,9 @@ pub struct Newcomer {
 pub enum Predecessor {
     /// There is none.
     None,
-    /// It answers.
+    /// The member answers.
     Running,
-    /// It does not answer.
+    /// The member does not answer.
     Gone,
 }
 
@@ -185,20 +188,24 @@ pub enum Input {
     Flush,
     /// The time returned by [`crate::Gossip::next_tick`] has been reached.
     Tick,
-    /// The addresses of the electors changed, because their names resolve to other addresses. No effect on a list that a
-    /// command has set.
+    /// The addresses of the electors changed, because their names resolve to other addresses. No effect on a list that
+    /// a command has set.
     SetElectors(Vec<SocketAddr>),
-    /// Propose the nodes at these addresses as the next list for the whole cluster. See [`crate::Gossip::check_electors`].
+    /// Propose the nodes at these addresses as the next list for the whole cluster. See
+    /// [`crate::Gossip::check_electors`].
     ChangeElectors(Vec<SocketAddr>),
-    /// The same without the consent of the current electors. See [`crate::Gossip::check_forced_electors`].
+    /// Make the nodes at these addresses the electors without the consent of the current electors. See
+    /// [`crate::Gossip::check_forced_electors`].
     ForceElectors(Vec<SocketAddr>),
     /// This node is about to leave: propose an automatic list without it.
     Resign,
     /// The name of this node's public address resolves to another address.
     SetPublicAddress(IpAddr),
-    /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See [`crate::Gossip::check_rotation`].
+    /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See
+    /// [`crate::Gossip::check_rotation`].
     RotateKey(Key, AbsentNodes),
-    /// The names of the peers about which the overlay's probes have no doubt. While these are the running ones, gossip is rare.
+    /// The names of the peers about which the overlay's probes have no doubt. While these are the running ones, gossip
+    /// is rare.
     SetConfirmed(BTreeSet<String>),
     /// The underlay addresses of this node changed.
     SetEndpoints(Vec<IpAddr>),
@@ -210,7 +217,7 @@ pub enum Input {
     Forget(String),
     /// Test whether the members that a newcomer would replace still answer. See [`crate::Gossip::predecessor`].
     Examine(Newcomer),
-    /// Let an examined newcomer replace those that do not.
+    /// Let an examined newcomer replace the members that do not answer.
     Admit(Newcomer),
     /// The process is about to exit: notify peers. The claim is kept.
     Leave,
@@ -221,11 +228,11 @@ pub enum Input {
 /// What a rotation of the key does about nodes that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AbsentNodes {
-    /// It does not proceed without them.
+    /// The rotation does not proceed without them.
     Wait,
-    /// It excludes them from the cluster.
+    /// The rotation excludes them from the cluster.
     Exclude,
-    /// They get the key when they return, unless they were removed.
+    /// The absent nodes get the key when they return, unless they were removed.
     Defer,
 }
 
@@ -288,8 +295,9 @@ pub enum Output {
         /// Whether the message depends on an earlier [`Output::Store`] and must not be sent before that is on disk.
         requires_store: bool,
     },
-    /// Write this state to disk, with fsync, before later outputs. If several inputs are handled together, only the last
-    /// state needs to be written, before everything that follows the first one. [`crate::StateWriter`] implements this.
+    /// Write this state to disk, with fsync, before later outputs. If several inputs are handled together, only the
+    /// last state needs to be written, before everything that follows the first one. [`crate::StateWriter`] implements
+    /// this.
     Store(Box<PersistentState>),
     /// The result of [`crate::Gossip::nodes`] or [`crate::Gossip::claim`] may have changed.
     Changed,
@@ -311,35 +319,35 @@ pub enum NameConflict {
 pub struct Electors {
     /// The newest list that this node knows.
     pub list: ElectorList,
-    /// Their current gossip addresses and, if they are members, their names, in the order of the list.
+    /// The electors' current gossip addresses and, if they are members, their names, in the order of the list.
     pub nodes: Vec<(SocketAddr, Option<String>)>,
     /// Whether the nodes choose the electors by themselves.
     pub are_automatic: bool,
-    /// The current addresses of those that are down, or are no members.
+    /// The current addresses of the electors that are down, or are no members.
     pub missing: Vec<SocketAddr>,
     /// Whether no majority has answered the last claims of this node's slot.
     pub is_confirmation_overdue: bool,
-    /// Whether they have promised to keep this node's slot, so that it needs no further confirmation.
+    /// Whether the electors have promised to keep this node's slot, so that it needs no further confirmation.
     pub keep_own_slot: bool,
     /// Whether this node is an elector.
     pub includes_this_node: bool,
-    /// Whether this node is asking them to accept another list.
+    /// Whether this node is asking the electors to accept another list.
     pub is_proposing: bool,
-    /// Whether no majority of them is known to have the grants of the previous list yet.
+    /// Whether no majority of the electors is known to have the grants of the previous list yet.
     pub is_handing_over: bool,
     /// Whether the configuration was edited after a command, by more than one elector.
     pub is_edit_ignored: bool,
 }
 
 impl Electors {
-    /// Whether the named node is one of them.
+    /// Whether the named node is an elector.
     pub fn includes(&self, name: &str) -> bool {
         self.nodes
             .iter()
             .any(|(_, node)| node.as_deref() == Some(name))
     }
 
-    /// Whether more than half of them run.
+    /// Whether more than half of the electors run.
     pub fn have_majority(&self) -> bool {
         2 * self.missing.len() < self.list.addresses.len()
     }
@@ -368,6 +376,6 @@ pub struct Member {
     pub supports_roaming: bool,
     /// Session number: at least the start of its process in µs since the epoch, by its own clock.
     pub session: u64,
-    /// Its key; `None` if the node is only known from a state file of protocol version 1.
+    /// The node's key; `None` if the node is only known from a state file of protocol version 1.
     pub key: Option<PublicKey>,
 }

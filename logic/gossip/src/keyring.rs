@@ -1,7 +1,8 @@
 //! The encryption keys in force: those of the configuration, until a rotation replaces them.
 //!
-//! A rotation has three [`Phase`]s, and each begins when all nodes have stored the one before. A node only ever moves to a higher
-//! [`Step`], so of two concurrent rotations the higher one wins, and no node drops a key with which another one still encrypts.
+//! A rotation has three [`Phase`]s, and each begins when all nodes have stored the one before. A node only ever moves
+//! to a higher [`Step`], so of two concurrent rotations the higher one wins, and no node drops a key with which another
+//! one still encrypts.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,11 +16,11 @@ const MAX_FORMER_KEYS: usize = 4;
 /// What a node does with the new key. The order of the variants is part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// It decrypts with it.
+    /// The node decrypts with the new key.
     Added,
-    /// It also encrypts with it.
+    /// The node also encrypts with the new key.
     Used,
-    /// It has dropped all other keys.
+    /// The node has dropped all other keys.
     Complete,
 }
 
@@ -37,7 +38,7 @@ pub struct Step {
 /// What becomes of the keys that a complete rotation drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DroppedKeys {
-    /// Nothing remains of them, or of earlier ones.
+    /// Nothing remains of the dropped keys, or of those of earlier rotations.
     Discard,
     /// See [`Rotation::former`].
     Remember,
@@ -46,7 +47,7 @@ pub enum DroppedKeys {
 /// What a node stores about the last rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// The highest step that it has seen.
+    /// The highest step that the node has seen.
     pub step: Step,
     /// The new key of that step.
     pub key: Key,
@@ -54,12 +55,13 @@ pub struct Rotation {
     pub keys: Vec<Key>,
     /// Fingerprints of the configured keys, which stand for `keys` from then on.
     pub replaced: Vec<u64>,
-    /// The keys that deferred rotations have replaced, the newest first. They only serve to give absent members the current key.
+    /// The keys that deferred rotations have replaced, the newest first. They only serve to give absent members the
+    /// current key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<Key>,
 }
 
-/// See the module.
+/// The encryption keys of this node, and the last rotation that has changed them.
 #[derive(Debug)]
 pub struct Keyring {
     keys: Vec<Key>,
@@ -69,7 +71,8 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// A configured key that a rotation has replaced stands for its successors. Without such a key, the rotation is forgotten.
+    /// The keys in force after a start. A configured key that the stored rotation has replaced stands for the keys of
+    /// that rotation. If the configuration has no such key, the rotation is forgotten.
     pub fn new(configured: &[Key], rotation: Option<Rotation>) -> Self {
         let replaces = |rotation: &Rotation, key: &Key| {
             rotation.replaced.contains(&key.fingerprint()) && !rotation.keys.is_empty()
@@ -77,12 +80,15 @@ impl Keyring {
         let rotation =
             rotation.filter(|rotation| configured.iter().any(|key| replaces(rotation, key)));
         let mut keys = Vec::new();
-        for key in configured.iter().flat_map(|key| match &rotation {
-            Some(rotation) if replaces(rotation, key) => rotation.keys.as_slice(),
-            _ => std::slice::from_ref(key),
-        }) {
-            if !keys.contains(key) {
-                keys.push(key.clone());
+        for configured_key in configured {
+            let in_force = match &rotation {
+                Some(rotation) if replaces(rotation, configured_key) => rotation.keys.as_slice(),
+                _ => std::slice::from_ref(configured_key),
+            };
+            for key in in_force {
+                if !keys.contains(key) {
+                    keys.push(key.clone());
+                }
             }
         }
         Self {
@@ -92,14 +98,16 @@ impl Keyring {
         }
     }
 
-    /// The first one encrypts, all decrypt.
+    /// The keys in force: the first one encrypts, all decrypt.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
 
     /// See [`Rotation::former`].
     pub fn former(&self) -> &[Key] {
-        self.rotation.as_ref().map_or(&[], |it| &it.former)
+        self.rotation
+            .as_ref()
+            .map_or(&[], |rotation| &rotation.former)
     }
 
     /// The last rotation, to be stored.
@@ -112,7 +120,8 @@ impl Keyring {
         self.rotation.as_ref().map(|rotation| rotation.step)
     }
 
-    /// Moves to a step with this new key, if it is higher; returns whether it was.
+    /// Moves to a step with this new key, if the step is higher than the current one and names the key; returns whether
+    /// it did.
     pub fn advance(&mut self, step: Step, key: Key, dropped: DroppedKeys) -> bool {
         if Some(step) <= self.step() || key.fingerprint() != step.fingerprint {
             return false;
@@ -136,6 +145,7 @@ impl Keyring {
             Phase::Complete => self.keys = vec![key.clone()],
         }
         if self.keys.len() > MAX_KEYS {
+            // The first key encrypts, and the second is the oldest of the others.
             self.keys.remove(1);
         }
         self.rotation = Some(Rotation {

@@ -1,4 +1,19 @@
 //! The state machine without encryption: combines failure detection, records, grants and this node's claim.
+//!
+//! An input arrives at [`Machine::handle`] and a decrypted datagram at [`Machine::receive`]. Both change the state,
+//! perform the work that is due (`advance`), and return the outputs that were queued on the way (`finish`). A message
+//! to this node itself is not sent, but processed within the same call. Each submodule adds the methods for one
+//! concern.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | record | what a node publishes about itself, signed with its key |
+//! | tombstone | a record that marks its node as forgotten |
+//! | digest | hashes of all records, by which two nodes find their differences |
+//! | slot | the index of a node CIDR; an owner *claims* it, and the electors *grant* it |
+//! | seat | an address in the numbered list of electors; its *holder* is the node with a certain key |
+//! | session | the number of one process of a node |
+//! | round | the periodic work, about once a second |
 
 mod automatic_electors;
 mod discovery;
@@ -35,27 +50,29 @@ use crate::keyring::{Keyring, Phase};
 use crate::node::{Liveness, Reach};
 use crate::owner::{ElectorMessages, Owner};
 use crate::record::{Record, name_hash};
-use crate::record_store::RecordStore;
+use crate::record_store::{AnswerKind, RecordStore};
 use crate::removals::Removals;
 use crate::seal::{Opened, Rejected};
 use crate::signature::PrivateKey;
 use crate::swim::{Swim, SwimMessages};
-use crate::wire::{ClaimRequest, KeyMessage, Message, Summary};
-use elector_change::Change;
+use crate::transit::NodeId;
+use crate::wire::{Buckets, ClaimRequest, KeyMessage, Message, Summary};
+use elector_change::ElectorChange;
 use grants::owned_slots;
 use key_rotation::Coordinator;
 use name_conflicts::{Duplicate, Probation};
-use name_owners::{Check, Sender, is_accepted};
+use name_owners::{LivenessCheck, Sender, is_accepted};
 use nat::Nat;
 use recovery::Recovery;
 
 /// Interval between two rounds of updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// The complete protocol state of one node.
 #[derive(Debug)]
 pub struct Machine {
     settings: Settings,
+    /// See [`PersistentState::instance`].
     instance: u64,
     private_key: PrivateKey,
     session: u64,
@@ -70,9 +87,11 @@ pub struct Machine {
     /// Whether this process has taken a configured seat without any state, as the electors of a new cluster do.
     is_founder: bool,
     recovery: Option<Recovery>,
+    /// The slots that this node has granted.
     elector: Elector,
+    /// The list of electors in force.
     election: Election,
-    change: Change,
+    change: ElectorChange,
     /// Until when this node takes no seat.
     resigned_until: Duration,
     nat: Nat,
@@ -80,6 +99,7 @@ pub struct Machine {
     keyring: Keyring,
     coordinator: Option<Coordinator>,
     rotation_progress: RotationProgress,
+    /// This node's claim of a slot.
     owner: Owner,
     rng: SmallRng,
     /// Cache of the members for display.
@@ -92,13 +112,15 @@ pub struct Machine {
     next_updates: Duration,
     next_discovery: Duration,
     /// Nodes that are being checked because another node uses their name or removes them.
-    checked: BTreeMap<String, Check>,
-    /// When another process with the name of a known node may be informed again.
-    next_duplicate_notice: Duration,
+    checked: BTreeMap<String, LivenessCheck>,
+    /// When the next notice may be sent to a removed node, or to a process with the name of another node.
+    next_notice: Duration,
     discovery_attempts: u32,
     /// When changed records must be stored, although nothing else changed.
     records_store_due: Option<Duration>,
+    /// The state of `owner` as of the last input.
     claim: ClaimState,
+    /// Whether this node has fallen silent: it exits, was removed, or is a clone.
     has_left: bool,
     duplicate: Option<Duplicate>,
     probation: Option<Probation>,
@@ -107,6 +129,7 @@ pub struct Machine {
     /// Messages from this node to itself: it may be an elector for its own claim.
     to_self: VecDeque<Message>,
     outputs: Vec<Output>,
+    /// Whether the current input has to end with [`Output::Changed`].
     changed: bool,
 }
 
@@ -136,15 +159,7 @@ impl Machine {
                     self.store(now);
                 }
             }
-            Input::SetElectors(electors) => {
-                if self.election.list.number == 0 {
-                    self.owner.set_electors(electors.clone());
-                    self.election.list.set_addresses(&electors);
-                    self.take_own_seats();
-                }
-                self.settings.electors = electors;
-                self.next_discovery = now.monotonic;
-            }
+            Input::SetElectors(electors) => self.set_configured_electors(electors, now),
             Input::ChangeElectors(electors) => {
                 let holders = self.holders_at(&electors);
                 self.propose(electors, holders, now);
@@ -154,7 +169,7 @@ impl Machine {
             Input::SetPublicAddress(address) => self.set_public_address(address, now),
             Input::RotateKey(key, absent) => self.rotate_key(key, absent, now),
             Input::Retire => {
-                self.announce_departure();
+                self.send_own_removal();
                 self.retire(now);
             }
             Input::SetConfirmed(names) => self.set_confirmed(names, now),
@@ -194,29 +209,36 @@ impl Machine {
             self.notify_removed(from, sender.key, now);
             return self.finish(now);
         }
-        if !self.may_use_name(&sender.name, sender.key, now) {
+        let may_use_name = self.check_name(&sender.name, sender.key, now);
+        if !may_use_name {
             self.wrong_sender += 1;
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
         self.follow_reinstallation(&sender, now);
-        self.owner_answered(&sender, None, now);
-        self.heard_from(&sender, now);
+        self.end_check(&sender, None, now);
+        self.refresh_verified_address(&sender, now);
         match Message::decode_with_summary(&datagram.payload) {
-            Ok((message, summary)) if !self.has_left => {
-                self.process_with_summary(&sender, message, summary, now);
+            Ok(_) if self.has_left => {}
+            Ok((message, summary)) => self.process_with_summary(&sender, message, summary, now),
+            Err(error) => {
+                tracing::debug!(node = sender.name, %error, "malformed message");
+                self.malformed += 1;
             }
-            Ok(_) => {}
-            Err(_) => self.malformed += 1,
         }
         self.advance(now);
         self.finish(now)
     }
 
     /// Processes the rejection of an authentic datagram. It may reveal that two nodes have the same name.
-    pub fn rejected(&mut self, from: SocketAddr, rejected: &Rejected, now: Time) -> Vec<Output> {
+    pub fn handle_rejection(
+        &mut self,
+        from: SocketAddr,
+        rejected: &Rejected,
+        now: Time,
+    ) -> Vec<Output> {
         match rejected {
-            Rejected::DuplicateName => self.duplicate_heard(from, now),
+            Rejected::DuplicateName => self.handle_duplicate_datagram(from, now),
             Rejected::EndedSession(name) => self.notify_duplicate(from, name, now),
             _ => {}
         }
@@ -239,7 +261,9 @@ impl Machine {
             self.next_discovery,
             self.owner.next_tick(),
             self.next_change_tick(),
-            self.coordinator.as_ref().map_or(Duration::MAX, |it| it.due),
+            self.coordinator
+                .as_ref()
+                .map_or(Duration::MAX, |coordinator| coordinator.due),
             self.records_store_due.unwrap_or(Duration::MAX),
             self.swim.next_tick().unwrap_or(Duration::MAX),
         ]
@@ -272,6 +296,20 @@ impl Machine {
         self.malformed
     }
 
+    /// Applies new addresses of the configured electors. The list in force follows them only until a command has
+    /// replaced it.
+    fn set_configured_electors(&mut self, electors: Vec<SocketAddr>, now: Time) {
+        if self.election.list.number == 0 {
+            self.owner.set_electors(electors.clone());
+            self.election.list.set_addresses(&electors);
+            self.take_own_seats();
+        }
+        self.settings.electors = electors;
+        self.next_discovery = now.monotonic;
+    }
+
+    /// Processes a message, and repairs what its summary shows that one of the two nodes has missed: a list of
+    /// electors, or removals.
     fn process_with_summary(
         &mut self,
         sender: &Sender,
@@ -282,12 +320,13 @@ impl Machine {
         match &message {
             Message::Digest { .. } => {
                 self.process(sender, message, now);
-                self.has_same_number(sender, summary.number);
+                self.send_list_if_outdated(sender, summary.number);
                 if self.has_other_removals(sender, summary) {
                     self.exchange_removals(sender);
                 }
             }
-            // A node that had the new key before it knew of a removal would pass the key to the removed node.
+            // A node that had the new key before it knew of a removal would pass the key to the removed node. The step
+            // is therefore ignored until the removals agree; its sender repeats it.
             Message::Key(KeyMessage { step, .. })
                 if step.phase != Phase::Complete && self.has_other_removals(sender, summary) =>
             {
@@ -297,6 +336,7 @@ impl Machine {
         }
     }
 
+    /// Passes a message to its handler.
     fn process(&mut self, sender: &Sender, message: Message, now: Time) {
         match message {
             Message::Swim(body) => match self.swim.receive(&body, now) {
@@ -310,55 +350,21 @@ impl Machine {
                 let messages = self.swim.refute(identity, incarnation, now.monotonic);
                 self.send_swim(messages);
             }
-            Message::Updates(records) => {
-                for record in records {
-                    self.notice_predecessor(&record, now);
-                    let name = record.node.name.clone();
-                    if self.record_received(record, false, sender, now) {
-                        self.records.schedule_update(name);
-                    }
-                }
-            }
-            Message::Digest { own, buckets } => {
-                // The answer is larger than the digest. It goes to the authenticated address of the sender, so that a replayed
-                // datagram with a forged source address cannot direct it to another host.
-                let address = own.address;
-                self.test_source(&own, sender, now);
-                if sender.name == own.node.name && is_accepted(&own, sender, now) {
-                    self.record_received(*own, false, sender, now);
-                    let differing = self.records.differing(&buckets);
-                    self.answer_digest(address, differing, true);
-                } else {
-                    self.malformed += 1;
-                }
-            }
+            Message::Updates(records) => self.handle_updates(sender, records, now),
+            Message::Digest { own, buckets } => self.handle_digest(sender, *own, &buckets, now),
             Message::Records {
                 records,
                 wanted,
                 more,
-            } => {
-                let mut has_new = false;
-                for (record, is_down) in records {
-                    self.notice_predecessor(&record, now);
-                    has_new |= self.record_received(record, is_down, sender, now);
-                }
-                // As for a digest, the answer goes to the authenticated address.
-                let record = self.records.get(&sender.name);
-                let Some(address) = record.map(|record| record.address) else {
-                    return;
-                };
-                self.answer_digest(address, wanted, false);
-                if more && has_new {
-                    self.send(address, &self.records.digest());
-                }
-            }
-            Message::Cloned { original } => self.original_reported(original, now),
-            Message::Ping(challenge) => self.ping_received(sender, challenge, now),
-            Message::Pong(challenge) => self.pong_received(sender, challenge, now),
-            Message::Claim(claim) => self.claim_received(sender, 0, claim, now),
-            Message::Answer { of, granted } => self.answer_received(sender, 0, &of, granted, now),
-            Message::List(message) => self.list_message(sender, message, now),
-            Message::Key(message) => self.key_message(sender, &message, now),
+            } => self.handle_records(sender, records, wanted, more, now),
+            Message::Cloned { original } => self.handle_clone_notice(original, now),
+            Message::Ping(challenge) => self.handle_ping(sender, challenge, now),
+            Message::Pong(challenge) => self.handle_pong(sender, challenge, now),
+            // Claims and answers without a number belong to list 0, the one of the configuration.
+            Message::Claim(claim) => self.handle_claim(sender, 0, claim, now),
+            Message::Answer { of, granted } => self.handle_answer(sender, 0, &of, granted, now),
+            Message::List(message) => self.handle_list_message(sender, message, now),
+            Message::Key(message) => self.handle_key_message(sender, &message, now),
             Message::Removals {
                 removals,
                 wants_reply,
@@ -374,28 +380,94 @@ impl Machine {
                 attempt,
             } => {
                 let claim = Claim { slot, attempt };
-                if self
+                let is_released = self
                     .elector
-                    .release(&sender.name, instance, sender.key, claim)
-                {
+                    .release(&sender.name, instance, sender.key, claim);
+                if is_released {
                     self.store(now);
                 }
             }
         }
     }
 
-    fn answer_received(
+    /// Stores the records that are new to this node, and forwards them with the next updates.
+    fn handle_updates(&mut self, sender: &Sender, records: Vec<Record>, now: Time) {
+        for record in records {
+            self.notice_predecessor(&record, now);
+            let name = record.node.name.clone();
+            let is_new = self.merge_record(record, Liveness::Alive, sender, now);
+            if is_new {
+                self.records.schedule_update(name);
+            }
+        }
+    }
+
+    /// Stores the sender's own record, and answers with the records of the buckets whose hashes differ.
+    fn handle_digest(&mut self, sender: &Sender, record: Record, buckets: &Buckets, now: Time) {
+        self.test_source(&record, sender, now);
+        if sender.name != record.node.name || !is_accepted(&record, sender, now) {
+            self.malformed += 1;
+            return;
+        }
+        // The answer is larger than the digest. It goes to the authenticated address of the sender, so that a replayed
+        // datagram with a forged source address cannot direct it to another host.
+        let address = record.address;
+        self.merge_record(record, Liveness::Alive, sender, now);
+        let differing = self.records.differing(buckets);
+        self.send_buckets(address, differing, AnswerKind::WithRequest);
+    }
+
+    /// Processes [`Message::Records`]: stores the records, sends the `wanted` buckets in return, and sends another
+    /// digest if the sender has more.
+    fn handle_records(
         &mut self,
         sender: &Sender,
-        number: u64,
-        of: &ClaimRequest,
+        records: Vec<(Record, bool)>,
+        wanted: u64,
+        has_more: bool,
+        now: Time,
+    ) {
+        let mut has_new = false;
+        for (record, is_down) in records {
+            self.notice_predecessor(&record, now);
+            let liveness = if is_down {
+                Liveness::Down
+            } else {
+                Liveness::Alive
+            };
+            has_new |= self.merge_record(record, liveness, sender, now);
+        }
+        // The answer goes to the authenticated address of the sender, because the source address can be forged.
+        let Some(record) = self.records.get(&sender.name) else {
+            return;
+        };
+        let address = record.address;
+        self.send_buckets(address, wanted, AnswerKind::Final);
+        if has_more && has_new {
+            self.send(address, &self.records.digest());
+        }
+    }
+
+    /// Passes an elector's answer to this node's claim on to the owner, if it was given under the list in force and by
+    /// the holder of the seat.
+    fn handle_answer(
+        &mut self,
+        sender: &Sender,
+        list_number: u64,
+        claim: &ClaimRequest,
         granted: bool,
         now: Time,
     ) {
-        if number == self.election.list.number && self.answers_for(of.elector, sender, now) {
+        if list_number != self.election.list.number {
+            return;
+        }
+        let seat = claim.elector;
+        let sender_id = NodeId::of(sender.key);
+        self.bind_seat_if_unbound(seat, sender_id, now);
+        if self.election.list.holders.admits(seat, sender_id) {
             let messages = self
                 .owner
-                .answered(&sender.name, of, granted, now.monotonic);
+                .handle_answer(&sender.name, claim, granted, now.monotonic);
             self.send_to_electors(messages, now);
         }
     }
@@ -411,30 +483,44 @@ impl Machine {
         if self.has_left {
             return;
         }
-        let at = now.monotonic;
         self.expire_conflicts(now);
-        let messages = self.swim.tick(at);
+        let messages = self.swim.tick(now.monotonic);
         self.send_swim(messages);
-        if self.next_round <= at {
-            self.round(now);
+        if self.next_round <= now.monotonic {
+            self.run_round(now);
             self.begin_rest_if_idle(now);
         }
-        if self.records.has_updates() && self.next_updates <= at {
-            self.next_updates = at + UPDATE_INTERVAL;
+        if self.records.has_updates() && self.next_updates <= now.monotonic {
+            self.next_updates = now.monotonic + UPDATE_INTERVAL;
             self.send_updates();
         }
-        if self.next_discovery <= at {
+        if self.next_discovery <= now.monotonic {
             self.discover(now);
         }
         self.advance_rotation(now);
-        // A claim may be sent to this node itself, and its answer may lead to the next claim.
+        self.advance_claim_and_election(now);
+        if self
+            .records_store_due
+            .is_some_and(|due| due <= now.monotonic)
+        {
+            self.store(now);
+        }
+        self.publish_claim();
+        let claim = self.owner.state(now.monotonic);
+        self.changed |= claim != self.claim;
+        self.claim = claim;
+    }
+
+    /// Sends the claims and the requests to electors that are due. This node may be an elector itself, and its answer
+    /// may lead to the next request, so the loop runs until no message to this node is left.
+    fn advance_claim_and_election(&mut self, now: Time) {
         loop {
             self.advance_change(now);
             let owned = || {
                 let records = self.records.others().chain(self.restored.values());
                 owned_slots(records, &self.removals, &self.swim)
             };
-            let messages = self.owner.tick(owned, at);
+            let messages = self.owner.tick(owned, now.monotonic);
             self.send_to_electors(messages, now);
             let Some(message) = self.to_self.pop_front() else {
                 break;
@@ -448,84 +534,93 @@ impl Machine {
             };
             self.process(&sender, message, now);
         }
-        if self.records_store_due.is_some_and(|due| due <= at) {
-            self.store(now);
-        }
-        self.publish_claim();
-        let claim = self.owner.state(at);
-        self.changed |= claim != self.claim;
-        self.claim = claim;
     }
 
+    /// Copies the held slot and the generation of the SWIM identity into this node's record.
     fn publish_claim(&mut self) {
         let generation = self.swim.identity().generation;
         let slot = self.owner.claim().map(|claim| claim.slot);
         self.change_own(|own| {
             if own.slot != slot {
-                // These are the CIDRs of the previous slot. The driver passes in the new ones.
+                // The record has the CIDRs of the previous slot. The driver passes in the new ones.
                 own.node.pod_cidrs.clear();
             }
-            (own.generation, own.slot) = (generation, slot);
+            own.generation = generation;
+            own.slot = slot;
         });
     }
 
+    /// Changes this node's record and, if it differs afterwards, publishes the new version.
     fn change_own(&mut self, change: impl FnOnce(&mut Record)) {
-        if self.records.change_own(change) {
+        let has_changed = self.records.change_own(change);
+        if has_changed {
             self.outdated.insert(self.settings.name.clone());
         }
     }
 
-    /// The local address of a node behind NAT may also be that of a node in another site.
+    /// Whether a gossip address means this node.
     fn is_self(&self, address: SocketAddr) -> bool {
         let own = self.records.own();
-        address == own.address
-            || self.is_local(address)
-                && match own.reach() {
-                    Reach::Local if own.address == own.local_address() => true,
-                    Reach::Local | Reach::Public(_) => self
-                        .member_records()
-                        .all(|record| record.address != address),
-                    Reach::Hidden => false,
-                }
+        if address == own.address {
+            return true;
+        }
+        if !self.is_local(address) {
+            return false;
+        }
+        // The local address of a node behind NAT may also be that of a node in another site.
+        match own.reach() {
+            Reach::Local if own.address == own.local_address() => true,
+            Reach::Local | Reach::Public(_) => self
+                .member_records()
+                .all(|record| record.address != address),
+            Reach::Hidden => false,
+        }
     }
 
+    /// Whether this is one of this host's underlay addresses with its gossip port.
     fn is_local(&self, address: SocketAddr) -> bool {
         address.port() == self.settings.listen_port
             && self.settings.endpoints.contains(&address.ip())
     }
 
-    fn answer_digest(&mut self, to: SocketAddr, mask: u64, request: bool) {
+    /// Sends the records of the buckets in `mask`, in which bit n stands for bucket n.
+    fn send_buckets(&mut self, to: SocketAddr, mask: u64, kind: AnswerKind) {
         let swim = &self.swim;
-        let is_down = |name: &str| {
-            swim.state(name_hash(name))
-                .is_some_and(|(state, _)| state == Liveness::Down)
-        };
-        for message in self.records.answer(mask, request, is_down, &mut self.rng) {
+        let is_down = |name: &str| swim.is_down(name_hash(name));
+        let messages = self.records.answer(mask, kind, is_down, &mut self.rng);
+        for message in messages {
             self.send(to, &message);
         }
     }
 
+    /// Queues a message for the node with this gossip address, at the address that reaches the node.
     fn send(&mut self, to: SocketAddr, message: &Message) {
         if self.is_self(to) {
             self.to_self.push_back(message.clone());
         } else {
-            let route = self.nat.shortcut(to).unwrap_or_else(|| self.route(to));
-            self.transmit(route, to.ip(), message);
+            let destination = self
+                .nat
+                .verified_address(to)
+                .unwrap_or_else(|| self.route(to));
+            self.transmit(destination, to.ip(), message);
         }
     }
 
+    /// Queues a datagram for exactly the address `to`. It will be sealed for `receiver`, an address by which the
+    /// receiving node knows itself.
     fn transmit(&mut self, to: SocketAddr, receiver: IpAddr, message: &Message) {
         let summary = Summary {
             number: self.election.list.number,
             removals: self.removals.hash(),
         };
-        if let Ok(bytes) = message.encode_with(summary) {
-            self.outputs.push(Output::Send {
+        match message.encode_with(summary) {
+            Ok(bytes) => self.outputs.push(Output::Send {
                 to,
                 receiver,
                 bytes,
                 requires_store: message.requires_store(),
-            });
+            }),
+            Err(error) => tracing::debug!(%to, %error, "cannot encode a message"),
         }
     }
 
@@ -535,42 +630,40 @@ impl Machine {
         }
     }
 
-    /// Stores the owner's state before the messages that depend on it.
+    /// Sends the owner's messages to the current addresses of the electors. Before that, stores the owner's state if it
+    /// has changed, because the messages depend on it.
     fn send_to_electors(&mut self, messages: ElectorMessages, now: Time) {
-        if self.owner.take_needs_store() {
+        let needs_store = self.owner.take_needs_store();
+        if needs_store {
             self.store(now);
         }
-        for (to, message) in messages {
-            self.send(
-                self.locate(to),
-                &message.under_list(self.election.list.number),
-            );
+        for (seat, message) in messages {
+            let message = message.under_list(self.election.list.number);
+            self.send(self.locate(seat), &message);
         }
     }
 
+    /// Queues an [`Output::Store`] with the complete persistent state.
     fn store(&mut self, now: Time) {
         self.records_store_due = None;
-        let process_start = now.wall.as_micros() as i64 - now.monotonic.as_micros() as i64;
-        let confirmed = self.owner.confirmed_at().map(|at| process_start + at);
-        let known = self
-            .records
-            .others()
-            .chain(self.restored.values())
-            .cloned()
-            .collect();
-        let previous_address = self.probation.map(|probation| probation.previous_address);
-        self.outputs.push(Output::Store(Box::new(PersistentState {
+        let known = self.records.others().chain(self.restored.values());
+        // The previous address stays on disk until the probation ends, so that a restart repeats the probation.
+        let address = match self.probation {
+            Some(probation) => probation.previous_address,
+            None => self.records.own().local_address(),
+        };
+        let state = PersistentState {
             name: Some(self.settings.name.clone()),
-            address: previous_address.or(Some(self.records.own().local_address())),
+            address: Some(address),
             instance: self.instance,
             private_key: Some(self.private_key.clone()),
             session: self.session,
             claim: self.owner.claim(),
             last_attempt: self.owner.last_attempt(),
-            last_majority_wall: confirmed.and_then(|at| u64::try_from(at / 1000).ok()),
+            last_majority_wall: self.last_majority_wall(now),
             electors: self.election.list.addresses.clone(),
             grants: self.elector.grants().cloned().collect(),
-            known,
+            known: known.cloned().collect(),
             election: self.election.clone(),
             rotation: self.keyring.rotation().cloned(),
             discovered_address: self.settings.reach.public(),
@@ -580,6 +673,15 @@ impl Machine {
             former_slot: self.owner.former_slot(),
             removals: self.removals.iter().copied().collect(),
             down_since: self.down_since.clone(),
-        })));
+        };
+        self.outputs.push(Output::Store(Box::new(state)));
+    }
+
+    /// When a majority last confirmed the claim, in ms since the epoch.
+    fn last_majority_wall(&self, now: Time) -> Option<u64> {
+        let process_start_micros = now.wall.as_micros() as i64 - now.monotonic.as_micros() as i64;
+        let confirmed_micros = process_start_micros + self.owner.confirmed_at()?;
+        // A time before the epoch is stored as unknown. That is safe: an unknown age never counts as a confirmation.
+        u64::try_from(confirmed_micros / 1000).ok()
     }
 }

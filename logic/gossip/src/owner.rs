@@ -26,6 +26,7 @@ pub mod slot_order;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -40,6 +41,19 @@ use slot_order::SlotOrder;
 const FIRST_PROMISE_PAUSE: Duration = Duration::from_millis(10);
 /// A change of the electors also ends an attempt, so one is not enough for the slot in which this host has pods.
 const RESUME_ATTEMPTS: u32 = 3;
+/// The time until an unanswered request for a slot is first repeated. It doubles up to [`MAX_DOUBLINGS`] times.
+const FIRST_REQUEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_DOUBLINGS: u32 = 4;
+/// The longest time between two claims of a fenced slot.
+const MAX_FENCED_PAUSE: Duration = Duration::from_secs(5);
+/// The random pause between the start and the first request, in ms.
+const START_PAUSE_MILLIS: Range<u64> = 200..400;
+/// The random time for which a request still waits for a majority after the first denial, in ms.
+const DENIAL_PATIENCE_MILLIS: Range<u64> = 1000..3000;
+/// The random pause before the next request, in ms, if no elector has granted the last slot.
+const SHORT_PAUSE_MILLIS: Range<u64> = 1..20;
+/// The random pause before the next request, in ms, if another node may compete with this one.
+const LONG_PAUSE_MILLIS: Range<u64> = 50..1000;
 
 /// Identity of the owner and parameters of the cluster.
 #[derive(Clone, Debug)]
@@ -74,7 +88,7 @@ pub struct StoredClaim {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum OwnerPhase {
     Idle {
         until: Duration,
         /// Whether all slots were owned by other nodes.
@@ -91,11 +105,11 @@ enum Phase {
 /// Why a slot is not free. Slots are requested in this order, after the free ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SlotUse {
-    /// Its owner is not alive, so the grant may have expired.
+    /// The slot's owner is not alive, so the grant may have expired.
     Silent,
-    /// It was taken away by the removal with this number. Its former owner may not know that.
+    /// The slot was taken away by the removal with this number. Its former owner may not know that.
     TakenAway(u64),
-    /// Its owner is alive. It is never requested.
+    /// The slot's owner is alive. Such a slot is never requested.
     Alive,
 }
 
@@ -105,13 +119,13 @@ pub type OwnedSlots = BTreeMap<u32, SlotUse>;
 /// Messages with their destinations.
 pub type ElectorMessages = Vec<(SocketAddr, Message)>;
 
-/// See the module.
+/// This node's claim of a slot, the index of a node CIDR.
 #[derive(Debug)]
 pub struct Owner {
     settings: OwnerSettings,
     rng: SmallRng,
     last_attempt: u64,
-    phase: Phase,
+    phase: OwnerPhase,
     answers: Answers,
     /// End of the time for which the stored confirmation is valid.
     stored_until: Option<Duration>,
@@ -121,13 +135,17 @@ pub struct Owner {
     is_kept: bool,
     /// When this process obtained the slot. Only later claims request a promise.
     held_since: Option<Duration>,
+    /// The current pause between two requests for a promise.
     promise_pause: Duration,
     fence_reason: FenceReason,
     fenced_since: Option<Duration>,
-    /// Position in the [`SlotOrder`].
+    /// Position of the next slot to request: in the [`SlotOrder`], and beyond its end among the slots that are not
+    /// free.
     position: u32,
+    /// Number of attempts that were given up since a slot was last held.
     tried: u32,
     next_request: Duration,
+    /// How often the current request was repeated.
     repetitions: u32,
     /// [`Owner::confirmed_at`] when the state was last stored.
     last_stored: Option<i64>,
@@ -146,11 +164,11 @@ impl Owner {
         now: Duration,
     ) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let until = now + Duration::from_millis(rng.random_range(200..400));
+        let until = now + Duration::from_millis(rng.random_range(START_PAUSE_MILLIS));
         let mut owner = Self {
             rng,
             last_attempt,
-            phase: Phase::Idle {
+            phase: OwnerPhase::Idle {
                 until,
                 exhausted: false,
             },
@@ -177,8 +195,10 @@ impl Owner {
         owner
     }
 
+    /// Holds the claim of the previous process again. Unless it is kept, it starts fenced if its confirmation is too
+    /// old or of unknown age.
     fn restore(&mut self, stored: StoredClaim, now: Duration) {
-        self.phase = Phase::Held(stored.claim);
+        self.phase = OwnerPhase::Held(stored.claim);
         self.is_kept = stored.is_kept && self.settings.keeps_slot;
         // Half of the usual validity: the age is measured with the wall clock, which may have been set back.
         let validity = self.settings.quarantine / 4;
@@ -197,7 +217,7 @@ impl Owner {
     /// The held claim, to be stored.
     pub fn claim(&self) -> Option<Claim> {
         match self.phase {
-            Phase::Held(claim) => Some(claim),
+            OwnerPhase::Held(claim) => Some(claim),
             _ => None,
         }
     }
@@ -229,7 +249,7 @@ impl Owner {
 
     /// Whether new pods may get addresses of the slot.
     pub fn may_assign_addresses(&self, now: Duration) -> bool {
-        matches!(self.phase, Phase::Held(_))
+        matches!(self.phase, OwnerPhase::Held(_))
             && (self.is_kept || self.usable_until().is_some_and(|until| now <= until))
     }
 
@@ -242,22 +262,22 @@ impl Owner {
     /// The state for display.
     pub fn state(&self, now: Duration) -> ClaimState {
         match self.phase {
-            Phase::Held(Claim { slot, .. }) if self.may_assign_addresses(now) => {
+            OwnerPhase::Held(Claim { slot, .. }) if self.may_assign_addresses(now) => {
                 ClaimState::Held { slot }
             }
-            Phase::Held(Claim { slot, .. }) => ClaimState::Fenced {
+            OwnerPhase::Held(Claim { slot, .. }) => ClaimState::Fenced {
                 slot,
                 since: self.fenced_since.unwrap_or(now),
                 reason: self.fence_reason,
             },
-            Phase::Idle {
+            OwnerPhase::Idle {
                 exhausted: true, ..
             } => ClaimState::Exhausted,
-            Phase::Idle { .. } => ClaimState::Searching {
+            OwnerPhase::Idle { .. } => ClaimState::Searching {
                 slot: None,
                 tried: self.tried,
             },
-            Phase::Requesting { claim, .. } => ClaimState::Searching {
+            OwnerPhase::Requesting { claim, .. } => ClaimState::Searching {
                 slot: Some(claim.slot),
                 tried: self.tried,
             },
@@ -267,13 +287,14 @@ impl Owner {
     /// When [`Owner::tick`] is due.
     pub fn next_tick(&self) -> Duration {
         match self.phase {
-            Phase::Idle { until, .. } => until,
-            Phase::Requesting {
+            OwnerPhase::Idle { until, .. } => until,
+            OwnerPhase::Requesting {
                 deadline: Some(deadline),
                 ..
             } => deadline.min(self.next_request),
-            Phase::Requesting { .. } => self.next_request,
-            Phase::Held(_) => match (self.fenced_since, self.usable_until()) {
+            OwnerPhase::Requesting { .. } => self.next_request,
+            // A claim that can expire also needs a tick just after it does, to be fenced.
+            OwnerPhase::Held(_) => match (self.fenced_since, self.usable_until()) {
                 (None, Some(until)) if !self.is_kept => {
                     self.next_request.min(until + Duration::from_micros(1))
                 }
@@ -282,28 +303,29 @@ impl Owner {
         }
     }
 
-    /// Performs the transitions that are due at `now`.
+    /// Performs the transitions that are due at `now`, and returns the messages to send. `owned` is only called when a
+    /// slot has to be chosen.
     pub fn tick(&mut self, owned: impl Fn() -> OwnedSlots, now: Duration) -> ElectorMessages {
         match self.phase {
-            Phase::Idle { until, .. } if until <= now => self.request_next_slot(&owned(), now),
-            Phase::Requesting {
+            OwnerPhase::Idle { until, .. } if until <= now => self.request_next_slot(&owned(), now),
+            OwnerPhase::Requesting {
                 claim,
                 deadline: Some(deadline),
             } if deadline <= now => self.give_up(claim, "no majority in time", now),
-            Phase::Requesting { claim, .. } if self.next_request <= now => {
+            OwnerPhase::Requesting { claim, .. } if self.next_request <= now => {
                 self.repetitions += 1;
-                let pause = Duration::from_millis(500) * (1 << self.repetitions.min(4));
-                self.next_request = now + self.with_jitter(pause);
+                let pause = FIRST_REQUEST_PAUSE * (1 << self.repetitions.min(MAX_DOUBLINGS));
+                self.next_request = now + self.add_jitter(pause);
                 self.requests(claim, now)
             }
-            Phase::Held(claim) => {
+            OwnerPhase::Held(claim) => {
                 self.update_fence(now);
                 if self.next_request > now {
                     return ElectorMessages::new();
                 }
                 self.promise_pause = self.promise_pause.saturating_mul(2);
                 let pause = self.confirmation_pause();
-                self.next_request = now + self.with_jitter(pause);
+                self.next_request = now + self.add_jitter(pause);
                 self.requests(claim, now)
             }
             _ => ElectorMessages::new(),
@@ -311,14 +333,14 @@ impl Owner {
     }
 
     /// Processes an elector's answer. Ignores answers to anything but the current attempt.
-    pub fn answered(
+    pub fn handle_answer(
         &mut self,
         elector: &str,
         of: &ClaimRequest,
         granted: bool,
         now: Duration,
     ) -> ElectorMessages {
-        let (Phase::Requesting { claim, .. } | Phase::Held(claim)) = self.phase else {
+        let (OwnerPhase::Requesting { claim, .. } | OwnerPhase::Held(claim)) = self.phase else {
             return ElectorMessages::new();
         };
         let sent = Duration::from_micros(of.sent);
@@ -336,22 +358,28 @@ impl Owner {
         self.evaluate_answers(now)
     }
 
-    /// Replaces the addresses of the electors. The electors themselves are the same: [`Answers`] identifies them by node name.
+    /// Replaces the addresses of the electors. The electors themselves are the same: [`Answers`] identifies them by
+    /// node name.
     pub fn set_electors(&mut self, electors: Vec<SocketAddr>) {
         self.answers.retain(&electors);
         self.settings.electors = electors;
     }
 
-    /// Continues with the next list. A confirmation stays valid, because the new electors copy the grants; other answers are void.
+    /// Continues with the next list. A confirmation stays valid, because the new electors copy the grants; other
+    /// answers are void.
     pub fn change_electors(&mut self, electors: Vec<SocketAddr>, now: Duration) -> ElectorMessages {
         if self.claim().is_some() {
-            (self.stored_at, self.stored_until) = (self.confirmed_at(), self.usable_until());
+            self.stored_at = self.confirmed_at();
+            self.stored_until = self.usable_until();
         }
-        (self.settings.electors, self.electors_since) = (electors, now);
+        self.settings.electors = electors;
+        self.electors_since = now;
         self.answers.clear();
         match self.phase {
             // A copy of this attempt could conflict with the grant of the slot's owner.
-            Phase::Requesting { claim, .. } => self.give_up(claim, "the electors changed", now),
+            OwnerPhase::Requesting { claim, .. } => {
+                self.give_up(claim, "the electors changed", now)
+            }
             _ => ElectorMessages::new(),
         }
     }
@@ -371,28 +399,26 @@ impl Owner {
 
     /// Ends the pause after all slots were owned, because one may have become free.
     pub fn search_again(&mut self, now: Duration) {
-        if let Phase::Idle {
+        if let OwnerPhase::Idle {
             until,
             exhausted: true,
         } = &mut self.phase
         {
-            // The electors have to learn of it too.
+            // The remaining second lets the electors learn of the free slot too.
             *until = (*until).min(now + Duration::from_secs(1));
         }
     }
 
-    /// The node was forgotten by the cluster: continues with another session. The electors may have granted the slot to another
-    /// node, so a majority must confirm the claim.
-    pub fn forgotten(&mut self, session: u64, now: Duration) {
+    /// Continues with another session, after the cluster has forgotten this node. The electors may have granted the
+    /// slot to another node, so a majority must confirm the claim.
+    pub fn start_session(&mut self, session: u64, now: Duration) {
         self.settings.session = session;
         self.distrust(FenceReason::Forgotten, now);
     }
 
     /// Drops all confirmations of the claim, and requests new ones.
     pub fn distrust(&mut self, reason: FenceReason, now: Duration) {
-        self.answers.clear();
-        (self.stored_at, self.stored_until, self.last_stored) = (None, None, None);
-        self.is_kept = false;
+        self.drop_confirmations();
         self.promise_pause = FIRST_PROMISE_PAUSE;
         self.fence_reason = reason;
         self.needs_store = true;
@@ -402,6 +428,17 @@ impl Owner {
         }
     }
 
+    /// Forgets all answers, the stored confirmation, and the promise to keep the slot.
+    fn drop_confirmations(&mut self) {
+        self.answers.clear();
+        self.stored_at = None;
+        self.stored_until = None;
+        self.last_stored = None;
+        self.is_kept = false;
+    }
+
+    /// Performs the transition that the answers so far call for. Returns the releases if the requested slot is given
+    /// up.
     fn evaluate_answers(&mut self, now: Duration) -> ElectorMessages {
         let electors = self.settings.electors.len();
         let denials = self.answers.denials();
@@ -410,21 +447,21 @@ impl Owner {
             .majority_at()
             .is_some_and(|at| now <= at + self.settings.quarantine / 2);
         match self.phase {
-            Phase::Requesting { claim, .. } if is_confirmed => self.hold(claim, now),
-            Phase::Requesting { claim, .. } if is_majority_impossible => {
+            OwnerPhase::Requesting { claim, .. } if is_confirmed => self.hold(claim, now),
+            OwnerPhase::Requesting { claim, .. } if is_majority_impossible => {
                 return self.give_up(claim, "denied by the electors", now);
             }
-            Phase::Requesting {
+            OwnerPhase::Requesting {
                 claim,
                 deadline: None,
             } if denials > 0 => {
-                let deadline = Some(now + Duration::from_millis(self.rng.random_range(1000..3000)));
-                self.phase = Phase::Requesting { claim, deadline };
+                let deadline = Some(now + self.draw_pause(DENIAL_PATIENCE_MILLIS));
+                self.phase = OwnerPhase::Requesting { claim, deadline };
             }
-            Phase::Held(_) if is_majority_impossible => {
+            OwnerPhase::Held(_) if is_majority_impossible => {
                 self.lose("denied by a majority of the electors", now);
             }
-            Phase::Held(_) => {
+            OwnerPhase::Held(_) => {
                 self.update_promise();
                 self.update_fence(now);
                 self.store_confirmation();
@@ -434,32 +471,37 @@ impl Owner {
         ElectorMessages::new()
     }
 
+    /// Takes a slot that a majority has granted.
     fn hold(&mut self, claim: Claim, now: Duration) {
         tracing::debug!(slot = claim.slot, attempt = claim.attempt, "claim granted");
-        self.phase = Phase::Held(claim);
-        (self.tried, self.position) = (0, 0);
+        self.phase = OwnerPhase::Held(claim);
+        self.tried = 0;
+        self.position = 0;
         self.fenced_since = None;
         self.needs_store = true;
         self.last_stored = self.confirmed_at();
         self.settings.former_slot = None;
         self.held_since = Some(now);
         self.promise_pause = FIRST_PROMISE_PAUSE;
-        self.next_request = now + self.with_jitter(self.confirmation_pause());
+        self.next_request = now + self.add_jitter(self.confirmation_pause());
     }
 
-    /// One elector without a promise restores the expiry: it may have returned to a release that knows none.
+    /// Updates whether the claim is kept. That begins with the promises of a majority, and ends with one grant without
+    /// a promise: that elector may have returned to a release that knows none.
     fn update_promise(&mut self) {
-        let is_kept = (self.is_kept || self.answers.promises() >= self.majority())
-            && !self.answers.lacks_promise(self.held_since);
+        let is_promised = self.is_kept || self.answers.promises() >= self.majority();
+        let is_kept = is_promised && !self.answers.lacks_promise(self.held_since);
         self.needs_store |= is_kept != self.is_kept;
         self.is_kept = is_kept;
     }
 
+    /// Whether this node holds a slot that it wants to be kept, and no majority has promised that.
     fn lacks_promise(&self) -> bool {
         self.settings.keeps_slot && self.claim().is_some() && !self.is_kept
     }
 
-    /// Schedules a write of the last confirmation, but not for every one of them.
+    /// Schedules a write of the last confirmation, if it is at least a fiftieth of the quarantine newer than the stored
+    /// one.
     fn store_confirmation(&mut self) {
         let interval = micros(self.settings.quarantine / 50);
         if let Some(at) = self.confirmed_at()
@@ -470,12 +512,14 @@ impl Owner {
         }
     }
 
+    /// Begins a new attempt with the next slot. If none is left, pauses and then starts from the first one.
     fn request_next_slot(&mut self, owned: &OwnedSlots, now: Duration) -> ElectorMessages {
-        let Some(slot) = self.next_slot(owned) else {
+        let next = self.take_next_slot(owned);
+        let Some(slot) = next else {
             tracing::debug!(slots = self.settings.slots, "all slots are owned");
             self.position = 0;
-            let until = now + self.with_jitter(self.confirmation_interval());
-            self.phase = Phase::Idle {
+            let until = now + self.add_jitter(self.confirmation_interval());
+            self.phase = OwnerPhase::Idle {
                 until,
                 exhausted: true,
             };
@@ -490,25 +534,27 @@ impl Owner {
             attempt: self.last_attempt,
         };
         tracing::debug!(slot, attempt = claim.attempt, "slot requested");
-        self.phase = Phase::Requesting {
+        self.phase = OwnerPhase::Requesting {
             claim,
             deadline: None,
         };
         self.repetitions = 0;
-        self.next_request = now + self.with_jitter(Duration::from_millis(500));
+        self.next_request = now + self.add_jitter(FIRST_REQUEST_PAUSE);
         self.requests(claim, now)
     }
 
+    /// Ends a request that has no majority, and returns its release for each elector.
     fn give_up(&mut self, claim: Claim, reason: &str, now: Duration) -> ElectorMessages {
         let Claim { slot, attempt } = claim;
         tracing::debug!(slot, attempt, reason, "claim released");
         // If some elector granted the slot, another node may compete for it: a longer random pause avoids a tie.
-        let is_split = self.answers.any_granted();
-        let pause = self
-            .rng
-            .random_range(if is_split { 50..1000 } else { 1..20 });
-        self.phase = Phase::Idle {
-            until: now + Duration::from_millis(pause),
+        let pause = if self.answers.any_granted() {
+            self.draw_pause(LONG_PAUSE_MILLIS)
+        } else {
+            self.draw_pause(SHORT_PAUSE_MILLIS)
+        };
+        self.phase = OwnerPhase::Idle {
+            until: now + pause,
             exhausted: false,
         };
         self.tried += 1;
@@ -531,14 +577,14 @@ impl Owner {
             reason,
             "claim lost"
         );
-        self.answers.clear();
-        (self.stored_at, self.stored_until, self.last_stored) = (None, None, None);
-        self.is_kept = false;
-        (self.fenced_since, self.fence_reason) = (None, FenceReason::NoMajority);
-        (self.position, self.tried) = (0, 0);
+        self.drop_confirmations();
+        self.fenced_since = None;
+        self.fence_reason = FenceReason::NoMajority;
+        self.position = 0;
+        self.tried = 0;
         self.needs_store = true;
-        let until = now + Duration::from_millis(self.rng.random_range(50..1000));
-        self.phase = Phase::Idle {
+        let until = now + self.draw_pause(LONG_PAUSE_MILLIS);
+        self.phase = OwnerPhase::Idle {
             until,
             exhausted: false,
         };
@@ -567,8 +613,9 @@ impl Owner {
             .collect()
     }
 
-    /// The next slot: the former one of this host, the free ones in this node's order, then the others by their [`SlotUse`].
-    fn next_slot(&mut self, owned: &OwnedSlots) -> Option<u32> {
+    /// Advances to the next slot to request: the former one of this host, the free ones in this node's order, then the
+    /// others by their [`SlotUse`]. `None` if all were tried.
+    fn take_next_slot(&mut self, owned: &OwnedSlots) -> Option<u32> {
         let slots = self.settings.slots;
         let is_candidate = |slot: &u32| *slot < slots && owned.get(slot) != Some(&SlotUse::Alive);
         if self.tried < RESUME_ATTEMPTS
@@ -584,6 +631,7 @@ impl Owner {
                 return Some(slot);
             }
         }
+        // The positions from `slots` on stand for the slots that are not free.
         let mut others: Vec<u32> = owned.keys().copied().filter(is_candidate).collect();
         others.sort_by_key(|slot| owned.get(slot));
         let slot = others.get((self.position - slots) as usize)?;
@@ -600,12 +648,15 @@ impl Owner {
         self.answers.confirmed_by(self.majority())
     }
 
+    /// When the claim is fenced unless it is kept: half the quarantine after the last confirmation, or when the stored
+    /// one ends.
     fn usable_until(&self) -> Option<Duration> {
         self.majority_at()
             .map(|at| at + self.settings.quarantine / 2)
             .max(self.stored_until)
     }
 
+    /// Notes since when the held claim is fenced, or that it is not.
     fn update_fence(&mut self, now: Duration) {
         if self.may_assign_addresses(now) {
             self.fenced_since = None;
@@ -620,7 +671,7 @@ impl Owner {
     fn confirmation_pause(&self) -> Duration {
         let mut pause = self.confirmation_interval();
         if self.fenced_since.is_some() {
-            pause = pause.min(Duration::from_secs(5));
+            pause = pause.min(MAX_FENCED_PAUSE);
         }
         if self.lacks_promise() {
             pause = pause.min(self.promise_pause);
@@ -628,16 +679,23 @@ impl Owner {
         pause
     }
 
+    /// The usual time between two claims of the held slot: a sixtieth of the quarantine, from a second to a minute.
     fn confirmation_interval(&self) -> Duration {
         (self.settings.quarantine / 60).clamp(Duration::from_secs(1), Duration::from_secs(60))
     }
 
+    /// Draws a random pause from a range of milliseconds.
+    fn draw_pause(&mut self, millis: Range<u64>) -> Duration {
+        Duration::from_millis(self.rng.random_range(millis))
+    }
+
     /// Varies a pause by 20 %, so that nodes that started together do not stay synchronized.
-    fn with_jitter(&mut self, pause: Duration) -> Duration {
+    fn add_jitter(&mut self, pause: Duration) -> Duration {
         pause.mul_f64(self.rng.random_range(0.8..1.2))
     }
 }
 
+/// A duration as a signed number of µs. Saturates after 292,000 years.
 fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }

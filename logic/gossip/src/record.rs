@@ -11,12 +11,12 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. Released versions reject a record with further fields, because these would not be
-/// signed, so this number shows what a node can do. Release 322f57a starts at 0.
+/// The first [`Record::version`] of a session. Released versions reject a record with further fields, because these
+/// would not be signed, so this number shows what a node can do. Release 322f57a starts at 0.
 pub const FIRST_VERSION: u32 = 1 << 28;
-/// The same for release 0.2.0.
+/// The first [`Record::version`] of a session in release 0.2.0.
 pub const FIRST_VERSION_WITH_ROAMING: u32 = 3 << 26;
-/// The same for release 8ead46c2.
+/// The first [`Record::version`] of a session in release 8ead46c2.
 const FIRST_VERSION_WITH_COMMANDS: u32 = 1 << 27;
 
 /// A node's published data with its version. Only the node itself creates and signs new versions.
@@ -36,8 +36,8 @@ pub struct Record {
     pub generation: u64,
     /// Owned slot.
     pub slot: Option<u32>,
-    /// Whether this is a tombstone: the node and all its sessions up to this one are removed permanently. Not signed, because
-    /// `heddle forget` sets it on another node.
+    /// Whether this is a tombstone: the node and all its sessions up to this one are removed permanently. Not signed,
+    /// because `heddle forget` sets it on another node.
     pub forgotten: bool,
     /// Public key of the node; all zeros in a state file of an earlier version.
     #[serde(default)]
@@ -48,7 +48,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Orders two versions of a record. A tombstone is newer than all versions of its session.
+    /// Session and version, which order two versions of a record. A tombstone is newer than all versions of its
+    /// session.
     pub fn stamp(&self) -> (u64, u32) {
         let version = if self.forgotten {
             u32::MAX
@@ -78,7 +79,8 @@ impl Record {
         NodeId::of(self.key)
     }
 
-    /// How other sites reach the node.
+    /// How other sites reach the node. That follows from its gossip address, which is one of its endpoints, a transit
+    /// address, or the public address of a router.
     pub fn reach(&self) -> Reach {
         match self.address.ip() {
             ip if self.node.endpoints.contains(&ip) || !self.supports_roaming() => Reach::Local,
@@ -96,7 +98,7 @@ impl Record {
     /// Whether others can dial the node at this address.
     pub fn is_at(&self, ip: IpAddr) -> bool {
         self.address.ip() == ip
-            || self.reach() != Reach::Hidden && self.node.endpoints.contains(&ip)
+            || (self.reach() != Reach::Hidden && self.node.endpoints.contains(&ip))
     }
 
     /// The version that marks the node as permanently removed.
@@ -118,16 +120,20 @@ impl Record {
         self.key.verify(Purpose::Record, &content, &self.signature)
     }
 
+    /// The bytes that the signature covers: the encoded record without its signature and without the mark of a
+    /// tombstone.
     fn signed_content(&self) -> Vec<u8> {
         let unsigned = Self {
             forgotten: false,
             signature: Signature::default(),
             ..self.clone()
         };
+        // Encoding a record into a `Vec` cannot fail: all its sequences have a known length.
         postcard::to_allocvec(&unsigned).unwrap_or_default()
     }
 
-    /// Hash of name, key and version.
+    /// Hash of name, key and version. Nodes compare it in digests, so its input and their order are part of the
+    /// protocol.
     pub fn hash(&self) -> u32 {
         let mut hash = Fnv::new();
         hash.write(self.node.name.as_bytes());
@@ -136,6 +142,7 @@ impl Record {
         hash.write(&session.to_be_bytes());
         hash.write(&version.to_be_bytes());
         let hash = hash.finish();
+        // Folds the upper half into the lower one.
         (hash ^ (hash >> 32)) as u32
     }
 
@@ -167,16 +174,19 @@ pub fn name_hash(name: &str) -> u64 {
 struct Fnv(u64);
 
 impl Fnv {
+    /// Starts with the offset basis of the 64-bit FNV hash.
     fn new() -> Self {
         Self(0xcbf2_9ce4_8422_2325)
     }
 
+    /// Adds bytes as FNV-1a does: XOR, then multiplication by the 64-bit FNV prime.
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
     }
 
+    /// Mixes the bits with MurmurHash3's `fmix64`, so that each part of the result depends on all input.
     fn finish(self) -> u64 {
         let mut hash = self.0;
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);

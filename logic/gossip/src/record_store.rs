@@ -1,5 +1,8 @@
-//! The records of all nodes. Changes spread as updates that are forwarded a limited number of times; periodic digests find
-//! and repair the remaining differences (anti-entropy).
+//! The records of all nodes. Changes spread as updates that are forwarded a limited number of times; periodic digests
+//! find and repair the remaining differences (anti-entropy).
+//!
+//! Each record belongs to one of [`BUCKETS`] buckets by its name, and a *digest* has one hash for each bucket. Its
+//! receiver answers with its records of the buckets that differ, and requests the sender's records of these buckets.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +15,33 @@ use crate::wire::{Buckets, Message};
 
 /// Maximum number of datagrams that answer one digest.
 const MAX_ANSWER_DATAGRAMS: usize = 12;
+/// The bytes for records in a [`Message::Updates`]; the rest of the payload is reserved for the message around them.
+const UPDATES_ROOM: usize = MAX_PAYLOAD - 8;
+/// The bytes for records in a [`Message::Records`].
+const ANSWER_ROOM: usize = MAX_PAYLOAD - 16;
+/// Transmissions of an update in addition to the logarithm of the number of nodes.
+const EXTRA_TRANSMISSIONS: u32 = 3;
+
+/// Whether an answer with the records of some buckets asks for the receiver's records of these buckets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnswerKind {
+    /// The answer to a digest, which asks for them.
+    WithRequest,
+    /// The answer to such a request, which ends the exchange.
+    Final,
+}
+
+/// The records of an answer, distributed over its datagrams.
+#[derive(Debug, Default)]
+struct PackedRecords<'a> {
+    /// The datagrams that have no room for the next record.
+    full: Vec<Vec<&'a Record>>,
+    last: Vec<&'a Record>,
+    /// The buckets that are included completely; bit n stands for bucket n.
+    complete_buckets: u64,
+    /// Whether records were left out because of [`MAX_ANSWER_DATAGRAMS`].
+    is_truncated: bool,
+}
 
 /// A record that still has to be forwarded.
 #[derive(Debug)]
@@ -70,7 +100,8 @@ impl RecordStore {
         self.others.values()
     }
 
-    /// Changes this node's record. If it differs afterwards, increments its version, schedules an update and returns true.
+    /// Changes this node's record. If it differs afterwards, increments its version, schedules an update and returns
+    /// true.
     pub fn change_own(&mut self, change: impl FnOnce(&mut Record)) -> bool {
         let mut new = self.own.clone();
         change(&mut new);
@@ -81,6 +112,7 @@ impl RecordStore {
             new.version = new.version.saturating_add(1);
         }
         new.sign(&self.private_key);
+        // XOR takes the old hash out of the bucket, and puts the new one in.
         let bucket = new.bucket();
         self.buckets[bucket] ^= self.own.hash() ^ new.hash();
         self.own = new;
@@ -95,7 +127,7 @@ impl RecordStore {
             && known.is_none_or(|known| known.stamp() < record.stamp())
     }
 
-    /// Stores another node's record.
+    /// Stores another node's record in place of the known one, and updates the hash of its bucket.
     pub fn insert(&mut self, record: Record) {
         let old = self.others.get(&record.node.name);
         self.buckets[record.bucket()] ^= record.hash() ^ old.map_or(0, Record::hash);
@@ -105,7 +137,8 @@ impl RecordStore {
     /// Forwards the record of the named node with the next updates.
     pub fn schedule_update(&mut self, name: String) {
         // O(log n) transmissions reach all n nodes with high probability (Demers et al. 1987).
-        let remaining = usize::BITS - self.others.len().leading_zeros() + 3;
+        let log_of_peers = usize::BITS - self.others.len().leading_zeros();
+        let remaining = log_of_peers + EXTRA_TRANSMISSIONS;
         self.pending.retain(|pending| pending.name != name);
         self.pending.push(PendingUpdate { name, remaining });
     }
@@ -115,15 +148,16 @@ impl RecordStore {
         !self.pending.is_empty()
     }
 
-    /// One datagram of updates for `receivers` members, starting with the records that were sent least often.
-    pub fn next_updates(&mut self, receivers: u32) -> Option<Message> {
+    /// Returns one datagram of updates, starting with the records that were sent least often, and counts them as sent
+    /// to `receivers` members.
+    pub fn take_updates(&mut self, receivers: u32) -> Option<Message> {
         self.pending
             .sort_by_key(|pending| std::cmp::Reverse(pending.remaining));
-        let (mut records, mut room) = (Vec::new(), MAX_PAYLOAD - 8);
+        let mut records = Vec::new();
+        let mut room = UPDATES_ROOM;
         for pending in &mut self.pending {
-            let own = &self.own;
-            let record = if pending.name == own.node.name {
-                Some(own)
+            let record = if pending.name == self.own.node.name {
+                Some(&self.own)
             } else {
                 self.others.get(&pending.name)
             };
@@ -150,65 +184,88 @@ impl RecordStore {
 
     /// Buckets that differ from another node's; bit n stands for bucket n.
     pub fn differing(&self, theirs: &Buckets) -> u64 {
-        self.buckets
-            .iter()
-            .zip(theirs.0)
-            .enumerate()
-            .filter(|(_, (ours, theirs))| **ours != *theirs)
-            .fold(0, |mask, (bucket, _)| mask | (1 << bucket))
+        let mut mask = 0;
+        for (bucket, own_hash) in self.buckets.iter().enumerate() {
+            if *own_hash != theirs.0[bucket] {
+                mask |= 1 << bucket;
+            }
+        }
+        mask
     }
 
-    /// The records of the buckets in `mask`, in a bounded number of datagrams. With `request`, also asks for the receiver's
-    /// records. Starts at a random bucket, so that repeated answers eventually cover all buckets.
+    /// The records of the buckets in `mask`, in a bounded number of datagrams. Starts at a random bucket, so that
+    /// repeated answers eventually cover all buckets.
     pub fn answer(
         &self,
         mask: u64,
-        request: bool,
+        kind: AnswerKind,
         is_down: impl Fn(&str) -> bool,
         rng: &mut impl Rng,
     ) -> Vec<Message> {
         if mask == 0 {
             return Vec::new();
         }
+        let first_bucket = rng.random_range(0..BUCKETS);
+        let packed = self.pack(mask, first_bucket);
+        let with_liveness = |records: Vec<&Record>| -> Vec<(Record, bool)> {
+            records
+                .into_iter()
+                .map(|record| (record.clone(), is_down(&record.node.name)))
+                .collect()
+        };
+        let mut messages = Vec::new();
+        for records in packed.full {
+            messages.push(Message::Records {
+                records: with_liveness(records),
+                wanted: 0,
+                more: false,
+            });
+        }
+        // Only the last datagram asks for anything.
+        let wanted = match kind {
+            AnswerKind::WithRequest => packed.complete_buckets,
+            AnswerKind::Final => 0,
+        };
+        messages.push(Message::Records {
+            records: with_liveness(packed.last),
+            wanted,
+            more: packed.is_truncated,
+        });
+        messages
+    }
+
+    /// Fills datagrams with the records of the buckets in `mask`, going round once from `first_bucket`.
+    fn pack(&self, mask: u64, first_bucket: usize) -> PackedRecords<'_> {
         let mut by_bucket: Vec<Vec<&Record>> = vec![Vec::new(); BUCKETS];
         for record in std::iter::once(&self.own).chain(self.others.values()) {
             by_bucket[record.bucket()].push(record);
         }
-        let first = rng.random_range(0..BUCKETS);
-        let buckets = (first..first + BUCKETS)
-            .map(|n| n % BUCKETS)
-            .filter(|bucket| mask & (1 << bucket) != 0);
-        let (mut datagrams, mut room, mut wanted, mut more) =
-            (vec![Vec::new()], MAX_PAYLOAD - 16, 0, false);
-        'all: for bucket in buckets {
-            for record in &by_bucket[bucket] {
+        let all_buckets = (first_bucket..BUCKETS).chain(0..first_bucket);
+        let mut packed = PackedRecords::default();
+        let mut room = ANSWER_ROOM;
+        for bucket in all_buckets.filter(|bucket| mask & (1 << bucket) != 0) {
+            for &record in &by_bucket[bucket] {
+                // One more byte says whether the node is down.
                 let size = encoded_size(record) + 1;
                 if size > room {
-                    if datagrams.len() == MAX_ANSWER_DATAGRAMS {
-                        more = true;
-                        break 'all;
+                    if packed.full.len() + 1 == MAX_ANSWER_DATAGRAMS {
+                        packed.is_truncated = true;
+                        return packed;
                     }
-                    datagrams.push(Vec::new());
-                    room = MAX_PAYLOAD - 16;
+                    packed.full.push(std::mem::take(&mut packed.last));
+                    room = ANSWER_ROOM;
                 }
                 room = room.saturating_sub(size);
-                if let Some(datagram) = datagrams.last_mut() {
-                    datagram.push(((*record).clone(), is_down(&record.node.name)));
-                }
+                packed.last.push(record);
             }
-            wanted |= 1 << bucket;
+            packed.complete_buckets |= 1 << bucket;
         }
-        let last = datagrams.len() - 1;
-        let wanted = if request { wanted } else { 0 };
-        let message = |(n, records)| Message::Records {
-            records,
-            wanted: if n == last { wanted } else { 0 },
-            more: more && n == last,
-        };
-        datagrams.into_iter().enumerate().map(message).collect()
+        packed
     }
 }
 
+/// The bytes of a record in a message. Encoding into a `Vec` cannot fail; if it did, the record would count as too
+/// large.
 fn encoded_size(record: &Record) -> usize {
     postcard::to_allocvec(record).map_or(MAX_PAYLOAD, |bytes| bytes.len())
 }

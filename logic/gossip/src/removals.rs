@@ -1,6 +1,8 @@
-//! The keys of the nodes that have left the cluster or were removed from it. The set only grows, so all copies converge by their union.
+//! The keys of the nodes that have left the cluster or were removed from it. The set only grows, so all copies converge
+//! by their union.
 //!
-//! A tombstone cannot serve this purpose: it ends one name up to one session, and the next node with that name replaces it.
+//! A tombstone cannot serve this purpose: it ends one name up to one session, and the next node with that name replaces
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +25,13 @@ pub struct Removal {
     pub number: u64,
     /// The key of the node.
     pub key: PublicKey,
-    /// [`name_hash`] of its name.
+    /// [`name_hash`] of the node's name.
     pub name: u64,
     /// The slot that was taken away from it, and that it may still use. `None` if the node has left.
     pub slot: Option<u32>,
 }
 
-/// See the module.
+/// All removals that this node knows, with their combined hash.
 #[derive(Debug, Default)]
 pub struct Removals {
     by_key: BTreeMap<PublicKey, Removal>,
@@ -37,7 +39,9 @@ pub struct Removals {
 }
 
 impl Removal {
+    /// The first 64 bits of the SHA-256 hash of the encoded removal. Nodes compare it, so it is part of the protocol.
     fn hash(&self) -> u64 {
+        // Encoding numbers and a key into a `Vec` cannot fail.
         let hash = Sha256::digest(postcard::to_allocvec(self).unwrap_or_default());
         u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
     }
@@ -80,7 +84,7 @@ impl Removals {
     pub fn next(&self, key: PublicKey, name: &str, slot: Option<u32>) -> Removal {
         let last = self.iter().map(|removal| removal.number).max();
         Removal {
-            number: last.unwrap_or_default().saturating_add(1),
+            number: last.unwrap_or(0).saturating_add(1),
             key,
             name: name_hash(name),
             slot,
@@ -90,8 +94,11 @@ impl Removals {
     /// Adds removals; returns whether the set has changed. Of two for one key, the earlier one counts.
     pub fn merge(&mut self, removals: &[Removal]) -> bool {
         let before = self.hash;
-        // All nodes of protocol version 1 have the default key.
-        for removal in removals.iter().filter(|it| it.key != PublicKey::default()) {
+        for removal in removals {
+            // All nodes of protocol version 1 have the default key, so it identifies none.
+            if removal.key == PublicKey::default() {
+                continue;
+            }
             let known = self.by_key.entry(removal.key).or_insert(*removal);
             *known = (*known).min(*removal);
         }

@@ -4,9 +4,9 @@
 //! | version (1 byte) | nonce (24) | XChaCha20-Poly1305( header, payload, signature (64) ) | tag (16) |
 //!                                   sender name, session, counter, public key; encoded with postcard
 //! ```
-//! The additional data, which are authenticated but not sent, are the version, a hash of the cluster's identity, and the address
-//! of the receiver. A datagram is therefore useless in another cluster with the same key, or if it is sent to another node. The
-//! sender signs additional data, header and payload.
+//! The additional data, which are authenticated but not sent, are the version, a hash of the cluster's identity, and
+//! the address of the receiver. A datagram is therefore useless in another cluster with the same key, or if it is sent
+//! to another node. The sender signs additional data, header and payload.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -27,14 +27,22 @@ use crate::signature::{PrivateKey, PublicKey, Purpose, Signature, hex};
 /// Words of the replay window; see [`ReplayWindow`].
 const WINDOW_WORDS: usize = 16;
 /// Counters that the replay window covers.
-const WINDOW: u64 = 64 * WINDOW_WORDS as u64;
+const WINDOW: u64 = WORD_BITS * WINDOW_WORDS as u64;
+/// Counters in each word of the replay window.
+const WORD_BITS: u64 = u64::BITS as u64;
+/// Bytes of the additional data: version, hash of the cluster, and IPv6 address of the receiver.
+const ADDITIONAL_DATA_BYTES: usize = 1 + 32 + 16;
+
+/// The encoded header: sender name, session, counter and public key. The order is part of the protocol.
+type HeaderFields<'a> = (&'a str, u64, u64, PublicKey);
 
 /// An encryption key of the cluster: a secret as in the configuration.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key(String);
 
 impl Key {
-    /// The secret is a text with 128 bits of entropy, because the derivation is not slowed down as for passwords.
+    /// The key with this secret. That must be a text with 128 bits of entropy, because the derivation is not slowed
+    /// down as for passwords.
     pub fn from_secret(secret: &[u8]) -> Self {
         Self(String::from_utf8_lossy(secret).into_owned())
     }
@@ -49,10 +57,10 @@ impl Key {
         &self.0
     }
 
-    /// Identifies the key without revealing it.
+    /// Identifies the key without revealing it: the first 64 bits of a derived key.
     pub fn fingerprint(&self) -> u64 {
-        let [a, b, c, d, e, f, g, h, ..] = self.derive(b"heddle gossip fingerprint\0");
-        u64::from_be_bytes([a, b, c, d, e, f, g, h])
+        let derived = self.derive(b"heddle gossip fingerprint\0");
+        u64::from_be_bytes(std::array::from_fn(|index| derived[index]))
     }
 
     /// A key for one purpose. No label may be the prefix of another one.
@@ -95,7 +103,7 @@ pub enum Rejected {
     OlderVersion {
         /// Name of the sending node.
         sender: String,
-        /// Its session.
+        /// The sender's session.
         session: u64,
     },
     /// Too short or undecodable.
@@ -117,9 +125,9 @@ pub enum Rejected {
 pub struct Header<'a> {
     /// Name of the sending node.
     pub sender: &'a str,
-    /// Its session.
+    /// The sender's session.
     pub session: u64,
-    /// Its key.
+    /// The sender's key.
     pub key: PublicKey,
 }
 
@@ -128,7 +136,7 @@ pub struct Header<'a> {
 pub struct Opened {
     /// Name of the sending node.
     pub sender: String,
-    /// Its session.
+    /// The sender's session.
     pub session: u64,
     /// Key with which the sender has signed the datagram.
     pub key: PublicKey,
@@ -182,34 +190,42 @@ impl Seal {
     /// Sets the session number, which must be higher than in all earlier processes of this node.
     pub fn set_session(&mut self, session: u64) {
         if self.session != session {
-            (self.session, self.counter) = (session, 0);
+            self.session = session;
+            self.counter = 0;
         }
     }
 
-    /// Encrypts a payload for a receiver. Without a key or random numbers the datagram is empty, which every receiver rejects.
+    /// Encrypts a payload for a receiver. Without a key or random numbers the datagram is empty, which every receiver
+    /// rejects.
     pub fn seal(&mut self, payload: &[u8], receiver: IpAddr) -> Vec<u8> {
         let Some(cipher) = self.ciphers.first() else {
+            tracing::debug!("no key to encrypt a datagram");
             return Vec::new();
         };
-        // From the kernel for each datagram: a generator in this process would repeat its output in the clone of a virtual machine.
+        // From the kernel for each datagram: a generator in this process would repeat its output in the clone of a
+        // virtual machine.
         let mut nonce = [0; NONCE_BYTES];
-        if SysRng.try_fill_bytes(&mut nonce).is_err() {
+        if let Err(error) = SysRng.try_fill_bytes(&mut nonce) {
+            tracing::debug!(%error, "no random nonce for a datagram");
             return Vec::new();
         }
         self.counter += 1;
-        let header = (&self.name, self.session, self.counter, self.public_key);
-        let Ok(mut body) = postcard::to_allocvec(&header) else {
-            return Vec::new();
+        let header: HeaderFields<'_> = (&self.name, self.session, self.counter, self.public_key);
+        let mut body = match postcard::to_allocvec(&header) {
+            Ok(encoded) => encoded,
+            Err(error) => {
+                tracing::debug!(%error, "cannot encode the header of a datagram");
+                return Vec::new();
+            }
         };
         body.extend_from_slice(payload);
         let additional_data = self.additional_data(receiver);
         let signed = [&additional_data, &*body].concat();
         let signature = self.private_key.sign(Purpose::Datagram, &signed);
         body.extend_from_slice(signature.bytes());
-        if cipher
-            .encrypt_in_place(&XNonce::from(nonce), &additional_data, &mut body)
-            .is_err()
-        {
+        let encrypted = cipher.encrypt_in_place(&XNonce::from(nonce), &additional_data, &mut body);
+        if let Err(error) = encrypted {
+            tracing::debug!(%error, "cannot encrypt a datagram");
             return Vec::new();
         }
         let mut datagram = Vec::with_capacity(1 + NONCE_BYTES + body.len());
@@ -219,19 +235,21 @@ impl Seal {
         datagram
     }
 
-    fn additional_data(&self, receiver: IpAddr) -> [u8; 49] {
+    /// The bytes that are authenticated but not sent. Their order is part of the protocol: version, cluster, receiver.
+    fn additional_data(&self, receiver: IpAddr) -> [u8; ADDITIONAL_DATA_BYTES] {
         let receiver = match receiver {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
             IpAddr::V6(v6) => v6,
         };
-        let mut data = [VERSION; 49];
+        let mut data = [0; ADDITIONAL_DATA_BYTES];
+        data[0] = VERSION;
         data[1..33].copy_from_slice(&self.cluster);
         data[33..].copy_from_slice(&receiver.octets());
         data
     }
 
-    /// Decrypts a datagram that was sent to the address `receiver`, and marks it as received. `now` is the wall clock time. A
-    /// datagram that `admits` refuses has no effect on later ones.
+    /// Decrypts a datagram that was sent to the address `receiver`, and marks it as received. `now` is the wall clock
+    /// time. A datagram that `admits` refuses has no effect on later ones.
     ///
     /// # Errors
     /// The reason if the datagram is rejected.
@@ -244,7 +262,8 @@ impl Seal {
     ) -> Result<Opened, Rejected> {
         let (&version, rest) = datagram.split_first().ok_or(Rejected::Malformed)?;
         if version == UNSIGNED_VERSION {
-            return Err(self.identify_older(rest).unwrap_or(Rejected::Version));
+            let with_sender = self.identify_older(rest);
+            return Err(with_sender.unwrap_or(Rejected::Version));
         }
         if version != VERSION {
             return Err(Rejected::Version);
@@ -255,8 +274,7 @@ impl Seal {
             .split_last_chunk::<SIGNATURE_BYTES>()
             .ok_or(Rejected::Malformed)?;
         let ((sender, session, counter, key), payload) =
-            postcard::take_from_bytes::<(&str, u64, u64, PublicKey)>(body)
-                .map_err(|_| Rejected::Malformed)?;
+            postcard::take_from_bytes::<HeaderFields<'_>>(body).map_err(|_| Rejected::Malformed)?;
         let signed = [&additional_data, body].concat();
         if !key.verify(Purpose::Datagram, &signed, &Signature::new(*signature)) {
             return Err(Rejected::WrongSignature);
@@ -272,18 +290,20 @@ impl Seal {
                 Rejected::Replay
             });
         }
-        if !admits(Header {
+        let is_admitted = admits(Header {
             sender,
             session,
             key,
-        }) {
+        });
+        if !is_admitted {
             return Err(Rejected::NotAdmitted);
         }
         let window = self.senders.entry((key, sender.to_owned())).or_default();
         if session < window.session {
             return Err(Rejected::EndedSession(sender.to_owned()));
         }
-        if !window.accept(session, counter) {
+        let is_new = window.accept(session, counter);
+        if !is_new {
             return Err(Rejected::Replay);
         }
         Ok(Opened {
@@ -294,7 +314,7 @@ impl Seal {
         })
     }
 
-    /// Whether a datagram is encrypted for this receiver.
+    /// Whether a datagram is encrypted for this receiver, which is so exactly if its decryption succeeds.
     pub fn is_for(&self, datagram: &[u8], receiver: IpAddr) -> bool {
         let sealed = datagram.strip_prefix(&[VERSION]);
         sealed.is_some_and(|sealed| {
@@ -303,52 +323,69 @@ impl Seal {
         })
     }
 
-    /// Whether one of the keys has encrypted a datagram, for any cluster and receiver. The result is not authenticated, and serves only
-    /// the diagnosis: a second encryption with the same nonce reveals the header without a check of the tag.
+    /// Whether one of the keys has encrypted a datagram, for any cluster and receiver. The result is not authenticated,
+    /// and serves only the diagnosis: a second encryption with the same nonce reveals the header without a check of the
+    /// tag.
     pub fn knows_key_of(&self, datagram: &[u8]) -> bool {
         let sealed = datagram.strip_prefix(&[VERSION]);
         let Some((nonce, sealed)) = sealed.and_then(<[u8]>::split_first_chunk::<NONCE_BYTES>)
         else {
             return false;
         };
-        self.ciphers.iter().any(|cipher| {
-            let mut body = sealed.to_vec();
-            let revealed = cipher.encrypt_in_place(&XNonce::from(*nonce), &[], &mut body);
-            let header = postcard::take_from_bytes::<(&str, u64, u64, PublicKey)>(&body);
-            revealed.is_ok() && header.is_ok_and(|((sender, ..), _)| !sender.is_empty())
-        })
+        self.ciphers
+            .iter()
+            .any(|cipher| reveals_header(cipher, nonce, sealed))
     }
 
+    /// Names the sender of a datagram of version 1, and marks the datagram as received. `None` if it cannot be opened,
+    /// is a replay, or has this node's name; the caller then rejects it for its version alone.
+    ///
     /// The additional data of version 1 are the version only, and its header has no key.
     fn identify_older(&mut self, datagram: &[u8]) -> Option<Rejected> {
         let body = self.decrypt(datagram, &[UNSIGNED_VERSION]).ok()?;
-        let ((sender, session, counter), _) =
+        let ((sender, session, counter), _payload) =
             postcard::take_from_bytes::<(String, u64, u64)>(&body).ok()?;
-        let window = self.senders.entry((PublicKey::default(), sender.clone()));
-        (window.or_default().accept(session, counter) && sender != self.name)
-            .then_some(Rejected::OlderVersion { sender, session })
+        let window = self
+            .senders
+            .entry((PublicKey::default(), sender.clone()))
+            .or_default();
+        let is_new = window.accept(session, counter);
+        if !is_new || sender == self.name {
+            return None;
+        }
+        Some(Rejected::OlderVersion { sender, session })
     }
 
-    /// `datagram` starts with the nonce.
+    /// Decrypts with the first key that fits. `datagram` starts with the nonce.
     fn decrypt(&self, datagram: &[u8], additional_data: &[u8]) -> Result<Vec<u8>, Rejected> {
         let (nonce, sealed) = datagram
             .split_first_chunk::<NONCE_BYTES>()
             .filter(|(_, sealed)| sealed.len() >= TAG_BYTES)
             .ok_or(Rejected::Malformed)?;
         let nonce = XNonce::from(*nonce);
-        let body = self.ciphers.iter().find_map(|cipher| {
+        for cipher in &self.ciphers {
             let mut body = sealed.to_vec();
-            cipher
-                .decrypt_in_place(&nonce, additional_data, &mut body)
-                .ok()
-                .map(|()| body)
-        });
-        body.ok_or(Rejected::WrongKey)
+            let decrypted = cipher.decrypt_in_place(&nonce, additional_data, &mut body);
+            // An error has no details, and means that this key does not fit.
+            if decrypted.is_ok() {
+                return Ok(body);
+            }
+        }
+        Err(Rejected::WrongKey)
     }
 }
 
-/// Datagrams accepted from one sender: its newest session, the highest counter, and a bitmap of the last [`WINDOW`] counters
-/// (RFC 6479).
+/// Whether encrypting `sealed` again, which undoes a stream cipher, yields a header with a sender. With another key the
+/// result is noise, so any error means no.
+fn reveals_header(cipher: &XChaCha20Poly1305, nonce: &[u8; NONCE_BYTES], sealed: &[u8]) -> bool {
+    let mut body = sealed.to_vec();
+    let revealed = cipher.encrypt_in_place(&XNonce::from(*nonce), &[], &mut body);
+    let header = postcard::take_from_bytes::<HeaderFields<'_>>(&body);
+    revealed.is_ok() && header.is_ok_and(|((sender, ..), _payload)| !sender.is_empty())
+}
+
+/// Datagrams accepted from one sender: its newest session, the highest counter, and a bitmap of the last [`WINDOW`]
+/// counters (RFC 6479).
 #[derive(Default)]
 struct ReplayWindow {
     session: u64,
@@ -357,6 +394,8 @@ struct ReplayWindow {
 }
 
 impl ReplayWindow {
+    /// Marks a datagram as received; returns whether it is new. A later session starts an empty window, and counters
+    /// start at 1.
     fn accept(&mut self, session: u64, counter: u64) -> bool {
         if session < self.session {
             return false;
@@ -368,22 +407,31 @@ impl ReplayWindow {
             };
         }
         // The word of the highest counter is partly unused, so the usable window is one word shorter.
-        if counter == 0 || counter.saturating_add(WINDOW - 64) <= self.highest {
+        let is_too_old = counter.saturating_add(WINDOW - WORD_BITS) <= self.highest;
+        if counter == 0 || is_too_old {
             return false;
         }
-        let (word, last) = (counter / 64, self.highest / 64);
         if counter > self.highest {
-            for skipped in 1..=(word - last).min(WINDOW_WORDS as u64) {
-                self.seen[Self::index(last + skipped)] = 0;
-            }
-            self.highest = counter;
+            self.slide_to(counter);
         }
-        let (slot, bit) = (&mut self.seen[Self::index(word)], 1 << (counter % 64));
-        let new = *slot & bit == 0;
-        *slot |= bit;
-        new
+        let word = &mut self.seen[Self::index(counter / WORD_BITS)];
+        let bit = 1 << (counter % WORD_BITS);
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
     }
 
+    /// Makes `counter` the highest one, and clears the words of the ring that are reused for the counters up to it.
+    fn slide_to(&mut self, counter: u64) {
+        let highest_word = self.highest / WORD_BITS;
+        let new_words = counter / WORD_BITS - highest_word;
+        for offset in 1..=new_words.min(WINDOW_WORDS as u64) {
+            self.seen[Self::index(highest_word + offset)] = 0;
+        }
+        self.highest = counter;
+    }
+
+    /// The position in the ring `seen` of the word with this number.
     fn index(word: u64) -> usize {
         (word % WINDOW_WORDS as u64) as usize
     }

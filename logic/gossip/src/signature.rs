@@ -1,4 +1,5 @@
-//! The key pair of a node. It signs the node's record and datagrams (Ed25519, RFC 8032), so that no other member can speak for it.
+//! The key pair of a node. It signs the node's record and datagrams (Ed25519, RFC 8032), so that no other member can
+//! speak for it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,11 +17,12 @@ pub enum Purpose {
     Record,
     /// A datagram.
     Datagram,
-    /// The addresses of new pods, which nodes announce independently of the gossip protocol.
+    /// The addresses of new pods, which nodes send to each other independently of the gossip protocol.
     PodAddresses,
 }
 
 impl Purpose {
+    /// The bytes that are signed: a prefix for the purpose, then the content.
     fn message(self, content: &[u8]) -> Vec<u8> {
         let prefix: &[u8] = match self {
             Self::Record => b"heddle gossip record\0",
@@ -46,7 +48,8 @@ impl PrivateKey {
         PublicKey(SigningKey::from_bytes(&self.0).verifying_key().to_bytes())
     }
 
-    /// The secret bytes, for TLS 1.3. What it signs begins with spaces, so it is not valid for any [`Purpose`].
+    /// The secret bytes, for TLS 1.3. What TLS signs begins with spaces, so such a signature is not valid for any
+    /// [`Purpose`].
     pub fn reveal(&self) -> &[u8; 32] {
         &self.0
     }
@@ -57,18 +60,32 @@ impl PrivateKey {
         Signature(key.sign(&purpose.message(content)).to_bytes())
     }
 
-    /// Encrypts or decrypts a secret of at most 64 bytes that only this node and `peer` may read: XOR with a hash of their X25519
-    /// secret. One `context` must not be used for two secrets. The result is not authenticated.
+    /// Encrypts or decrypts a secret of at most 64 bytes that only this node and `peer` may read: XOR with a hash of
+    /// their X25519 secret. One `context` must not be used for two secrets. The result is not authenticated.
+    ///
+    /// `None` if the secret is too long, or if the peer's key is invalid or weak, as the all-zero key of an earlier
+    /// version is.
     pub fn mask(&self, peer: PublicKey, context: u64, secret: &[u8]) -> Option<Vec<u8>> {
+        // The error says no more than that the bytes are no key.
         let peer = VerifyingKey::from_bytes(&peer.0).ok()?;
-        let own = SigningKey::from_bytes(&self.0).to_scalar_bytes();
+        if peer.is_weak() {
+            return None;
+        }
+        let own_scalar = SigningKey::from_bytes(&self.0).to_scalar_bytes();
+        let shared_secret = peer.to_montgomery().mul_clamped(own_scalar);
         let pad = Sha512::new()
             .chain_update(b"heddle gossip mask\0")
-            .chain_update(peer.to_montgomery().mul_clamped(own).as_bytes())
+            .chain_update(shared_secret.as_bytes())
             .chain_update(context.to_be_bytes())
             .finalize();
-        (!peer.is_weak() && secret.len() <= pad.len())
-            .then(|| secret.iter().zip(pad).map(|(a, b)| a ^ b).collect())
+        if secret.len() > pad.len() {
+            return None;
+        }
+        let masked = secret
+            .iter()
+            .zip(pad)
+            .map(|(byte, pad_byte)| byte ^ pad_byte);
+        Some(masked.collect())
     }
 }
 
@@ -90,7 +107,8 @@ impl PublicKey {
         &self.0
     }
 
-    /// Whether `signature` is that of the key's owner for `content`.
+    /// Whether `signature` is that of the key's owner for `content`. The errors of an invalid key and of a wrong
+    /// signature both mean that it is not.
     pub fn verify(&self, purpose: Purpose, content: &[u8], signature: &Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
         VerifyingKey::from_bytes(&self.0).is_ok_and(|key| {
@@ -177,21 +195,24 @@ pub(crate) mod hex {
     pub(crate) fn encode(bytes: &[u8]) -> String {
         let mut text = String::with_capacity(2 * bytes.len());
         for byte in bytes {
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{byte:02x}");
         }
         text
     }
 
+    /// The bytes of exactly 2 × `N` hexadecimal digits; `None` for any other text, which the callers report.
     pub(super) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
         let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-        let digits = pairs.iter().map(|pair| {
-            let pair = std::str::from_utf8(pair).ok()?;
-            u8::from_str_radix(pair, 16).ok()
-        });
-        digits
-            .collect::<Option<Vec<u8>>>()
-            .filter(|_| rest.is_empty())
-            .and_then(|bytes| bytes.try_into().ok())
+        if pairs.len() != N || !rest.is_empty() {
+            return None;
+        }
+        let mut bytes = [0; N];
+        for (byte, pair) in bytes.iter_mut().zip(pairs) {
+            let digits = std::str::from_utf8(pair).ok()?;
+            *byte = u8::from_str_radix(digits, 16).ok()?;
+        }
+        Some(bytes)
     }
 }
 

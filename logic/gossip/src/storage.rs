@@ -1,4 +1,7 @@
 //! Tracks which part of the persistent state is on disk: the driver's side of [`Output::Store`](crate::Output::Store).
+//!
+//! The driver passes each new state to [`StateWriter::set`], writes what [`StateWriter::begin`] returns, and reports
+//! the result to [`StateWriter::finish`]. A state that is replaced before its write has begun is never written.
 
 use crate::claim::Claim;
 use crate::interface::PersistentState;
@@ -52,12 +55,16 @@ impl StateWriter {
         self.writing.as_deref()
     }
 
-    /// Ends the write with its result. After an error, the next write repeats the state or a newer one.
+    /// Ends the write with its result, which the caller reports. After an error, the next write repeats the state or a
+    /// newer one.
     pub fn finish<E>(&mut self, result: &Result<(), E>) {
-        match (self.writing.take(), result) {
-            (Some(state), Ok(())) => self.stored_claim = state.claim,
-            (Some(state), Err(_)) => drop(self.pending.get_or_insert(state)),
-            (None, _) => {}
+        let Some(state) = self.writing.take() else {
+            return;
+        };
+        if result.is_ok() {
+            self.stored_claim = state.claim;
+        } else if self.pending.is_none() {
+            self.pending = Some(state);
         }
     }
 
@@ -66,8 +73,8 @@ impl StateWriter {
         self.current_claim != self.stored_claim
     }
 
-    /// Whether a datagram may be sent. One that requires stored state must wait for the write, and is dropped if that fails, like
-    /// any lost datagram.
+    /// Whether a datagram may be sent. One that requires stored state must wait for the write, and is dropped if that
+    /// fails, like any lost datagram.
     pub fn may_send(&self, requires_store: bool) -> bool {
         !requires_store || self.is_written()
     }

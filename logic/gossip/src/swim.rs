@@ -1,9 +1,13 @@
 //! Failure detection: the SWIM protocol as implemented by the crate `foca`, with its timers and a cache of its results.
+//!
+//! Each method passes an event to foca, which queues its timers, notifications and messages in `runtime`. `drain` then
+//! schedules the timers and returns the messages to the caller. The state of the members is copied from foca only by
+//! [`Swim::refresh`]. A process is known by an [`Identity`], whose *generation* orders the identities of one node.
 
 mod codec;
 
 use std::cmp::Reverse;
-use std::collections::binary_heap::PeekMut;
+
 use std::collections::{BinaryHeap, HashMap};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -33,6 +37,7 @@ impl foca::Identity for Identity {
         self.id
     }
 
+    /// Of two identities of one node, the one with the higher generation wins.
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
         self >= adversary
     }
@@ -43,6 +48,18 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time that a member has to answer [`Swim::probe`]: the second half of foca's period.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The largest SWIM message; the rest of the payload is reserved for the message around it.
+const MAX_MESSAGE_BYTES: usize = MAX_PAYLOAD - 8;
+
+/// What is known of a member.
+#[derive(Clone, Copy)]
+struct MemberState {
+    identity: Identity,
+    liveness: Liveness,
+    /// When the member entered that state.
+    since: Duration,
+}
 
 /// A timer of foca with its due time. Timers that are due at the same time keep foca's order.
 type DueTimer = Reverse<(Duration, Timer<Identity>)>;
@@ -65,8 +82,8 @@ pub struct Swim {
     configured_size: u32,
     /// Whether foca's membership may differ from `states`.
     stale: bool,
-    /// State of each node by [`Identity::id`], with its start.
-    states: HashMap<u64, (Identity, Liveness, Duration)>,
+    /// By [`Identity::id`].
+    states: HashMap<u64, MemberState>,
     active: Vec<SocketAddr>,
     suspects: Vec<(Identity, u16)>,
 }
@@ -82,9 +99,18 @@ impl std::fmt::Debug for Swim {
 /// Destinations and bodies of [`crate::wire::Message::Swim`] messages.
 pub type SwimMessages = Vec<(SocketAddr, Vec<u8>)>;
 
+/// Logs a failure of foca. SWIM tolerates that, as it tolerates a lost datagram: its periodic probes repair the state.
+fn log_failure(operation: &str, result: Result<(), foca::Error>) {
+    if let Err(error) = result {
+        tracing::debug!(operation, %error, "an operation of failure detection has failed");
+    }
+}
+
+/// Foca's settings for a LAN with this many members. Records find new members, so foca only contacts those that are
+/// down.
 fn config(members: u32) -> Config {
     Config {
-        max_packet_size: NonZeroUsize::new(MAX_PAYLOAD - 8).unwrap_or(NonZeroUsize::MIN),
+        max_packet_size: NonZeroUsize::new(MAX_MESSAGE_BYTES).unwrap_or(NonZeroUsize::MIN),
         periodic_announce: None,
         periodic_announce_to_down_members: Some(PeriodicParams {
             frequency: Duration::from_secs(5),
@@ -140,44 +166,54 @@ impl Swim {
     /// Whether a probe is failing, or a change of a member has yet to be spread or read.
     pub fn is_busy(&self) -> bool {
         let has_news = self.stale || self.foca.updates_backlog() > 0;
-        self.has_missed_reply || has_news && !self.active.is_empty()
+        self.has_missed_reply || (has_news && !self.active.is_empty())
     }
 
-    /// Probes a member that has just missed another kind of probe, directly and through others at once. For the end of a rest only: foca
-    /// is run until it chooses this member, which would use up the transmissions of pending updates.
+    /// Probes a member that has just missed another kind of probe, directly and through others at once. For the end of
+    /// a rest only: foca is run until it chooses this member, which would use up the transmissions of pending updates.
     pub fn probe(&mut self, id: u64, now: Duration) -> SwimMessages {
         let is_probe = |timer: &Timer<Identity>| matches!(timer, Timer::ProbeRandomMember(_));
         let mut routine = self.routine.iter().map(|Reverse((_, timer))| timer);
         let Some(next_probe) = routine.find(|timer| is_probe(timer)).cloned() else {
             return Vec::new();
         };
-        // Foca probes each member once, and then shuffles them.
+        // Foca probes each member once and then shuffles them, so two passes reach any member.
         for _ in 0..2 * self.active.len() {
-            // The error means that the previous probe is abandoned.
+            // Foca reports that the previous probe is incomplete. That is intended: the probes of other members are
+            // abandoned.
             let _ = self
                 .foca
                 .handle_timer(next_probe.clone(), &mut self.runtime);
-            let mut is_chosen = false;
-            while let Some((after, timer)) = self.runtime.to_schedule() {
-                match &timer {
-                    Timer::SendIndirectProbe { probed_id, .. } if probed_id.id == id => {
-                        is_chosen = true;
-                        self.schedule(now, timer);
-                    }
-                    Timer::SendIndirectProbe { .. } | Timer::ProbeRandomMember(_) => {}
-                    _ => self.schedule(now + after, timer),
-                }
-            }
+            let is_chosen = self.schedule_timers_of_probe(id, now);
             if is_chosen {
                 self.routine.retain(|Reverse((_, timer))| !is_probe(timer));
                 self.schedule(now + PROBE_TIMEOUT, next_probe);
                 break;
             }
+            // Discards the probe of the other member.
             while self.runtime.to_send().is_some() {}
         }
         self.drain(now)
     }
 
+    /// Takes the timers of a probe that foca has just begun, and returns whether it probes the member `id`. If so, the
+    /// indirect probe is due at once. The timers for the probes of other members are dropped.
+    fn schedule_timers_of_probe(&mut self, id: u64, now: Duration) -> bool {
+        let mut is_chosen = false;
+        while let Some((after, timer)) = self.runtime.to_schedule() {
+            match &timer {
+                Timer::SendIndirectProbe { probed_id, .. } if probed_id.id == id => {
+                    is_chosen = true;
+                    self.schedule(now, timer);
+                }
+                Timer::SendIndirectProbe { .. } | Timer::ProbeRandomMember(_) => {}
+                _ => self.schedule(now + after, timer),
+            }
+        }
+        is_chosen
+    }
+
+    /// Queues a timer: a periodic one in `routine`, which a rest postpones, and any other in `timers`.
     fn schedule(&mut self, due: Duration, timer: Timer<Identity>) {
         let timers = match timer {
             Timer::ProbeRandomMember(_)
@@ -189,15 +225,20 @@ impl Swim {
         timers.push(Reverse((due, timer)));
     }
 
+    /// Takes the earliest timer if it is due. During a rest, the periodic ones are not considered.
     fn take_due_timer(&mut self, now: Duration) -> Option<Timer<Identity>> {
-        // An earlier timer is greater.
-        let timers = if self.rest_end <= now && self.routine.peek() > self.timers.peek() {
+        // Because of `Reverse`, an earlier timer is greater; any timer is greater than `None`.
+        let is_routine_first = self.routine.peek() > self.timers.peek();
+        let timers = if self.rest_end <= now && is_routine_first {
             &mut self.routine
         } else {
             &mut self.timers
         };
-        let next = timers.peek_mut().filter(|next| next.0.0 <= now)?;
-        let Reverse((_, timer)) = PeekMut::pop(next);
+        let Reverse((due, _)) = timers.peek()?;
+        if *due > now {
+            return None;
+        }
+        let Reverse((_, timer)) = timers.pop()?;
         Some(timer)
     }
 
@@ -211,8 +252,10 @@ impl Swim {
         while let Some(timer) = self.take_due_timer(now) {
             let is_deadline = matches!(timer, Timer::SendIndirectProbe { .. });
             // Errors mean that a timer is late or out of order, which happens after a suspend.
-            let _ = self.foca.handle_timer(timer, &mut self.runtime);
+            let result = self.foca.handle_timer(timer, &mut self.runtime);
+            log_failure("timer", result);
             let messages = self.drain(now);
+            // At the deadline of a direct probe, foca sends messages only if the reply is missing.
             self.has_missed_reply |= is_deadline && !messages.is_empty();
             sends.extend(messages);
         }
@@ -225,37 +268,54 @@ impl Swim {
         self.codec.set_time(now.wall);
         let result = self.foca.handle_data(body, &mut self.runtime);
         let sends = self.drain(now.monotonic);
-        match result {
-            Err(Error::Decode(_) | Error::MalformedPacket | Error::DataTooBig) => None,
-            _ => Some(sends),
-        }
+        let is_malformed = matches!(
+            result,
+            Err(Error::Decode(_) | Error::MalformedPacket | Error::DataTooBig)
+        );
+        log_failure("receive", result);
+        if is_malformed { None } else { Some(sends) }
     }
 
     /// Adds a process that was learned from a record, if SWIM does not know it or only an older one of the same node.
-    pub fn add(&mut self, identity: Identity, down: bool, now: Duration) -> SwimMessages {
+    pub fn add(&mut self, identity: Identity, liveness: Liveness, now: Duration) -> SwimMessages {
         let known = self.states.get(&identity.id);
-        if identity.id == self.identity().id || known.is_some_and(|(known, ..)| *known >= identity)
+        if identity.id == self.identity().id
+            || known.is_some_and(|known| known.identity >= identity)
         {
             return Vec::new();
         }
-        let member = foca::Member::new(identity, 0, if down { State::Down } else { State::Alive });
-        let _ = self
-            .foca
-            .apply_many(std::iter::once(member), false, &mut self.runtime);
-        let state = if down {
-            Liveness::Down
-        } else {
-            Liveness::Alive
+        let state = match liveness {
+            Liveness::Alive => State::Alive,
+            Liveness::Suspect => State::Suspect,
+            Liveness::Down => State::Down,
         };
-        self.states.insert(identity.id, (identity, state, now));
+        let first_incarnation = 0;
+        let member = foca::Member::new(identity, first_incarnation, state);
+        // The other members learn of the process from its record too.
+        let do_broadcast = false;
+        let result = self
+            .foca
+            .apply_many(std::iter::once(member), do_broadcast, &mut self.runtime);
+        log_failure("add", result);
+        self.states.insert(
+            identity.id,
+            MemberState {
+                identity,
+                liveness,
+                since: now,
+            },
+        );
         self.stale = true;
         self.drain(now)
     }
 
-    /// Contacts a node that is considered down, so that it can rejoin.
-    pub fn announce(&mut self, id: u64, now: Duration) -> SwimMessages {
-        if let Some((identity, Liveness::Down, _)) = self.states.get(&id) {
-            let _ = self.foca.announce(*identity, &mut self.runtime);
+    /// Contacts a node if it is considered down, so that it can rejoin.
+    pub fn contact_if_down(&mut self, id: u64, now: Duration) -> SwimMessages {
+        if let Some(member) = self.states.get(&id)
+            && member.liveness == Liveness::Down
+        {
+            let result = self.foca.announce(member.identity, &mut self.runtime);
+            log_failure("contact", result);
         }
         self.drain(now)
     }
@@ -270,10 +330,13 @@ impl Swim {
     /// Refutes a suspicion against this process.
     pub fn refute(&mut self, identity: Identity, incarnation: u16, now: Duration) -> SwimMessages {
         if identity == self.identity() {
+            // Foca answers a suspicion against itself by spreading a higher incarnation.
             let member = foca::Member::new(identity, incarnation, State::Suspect);
-            let _ = self
-                .foca
-                .apply_many(std::iter::once(member), true, &mut self.runtime);
+            let do_broadcast = true;
+            let result =
+                self.foca
+                    .apply_many(std::iter::once(member), do_broadcast, &mut self.runtime);
+            log_failure("refute", result);
         }
         self.drain(now)
     }
@@ -286,62 +349,87 @@ impl Swim {
     /// Notifies some members that this process exits.
     pub fn leave(&mut self, now: Duration) -> SwimMessages {
         self.has_left = true;
-        let _ = self.foca.leave_cluster(&mut self.runtime);
+        let result = self.foca.leave_cluster(&mut self.runtime);
+        log_failure("leave", result);
         self.drain(now)
     }
 
-    /// Reads the state of all members from foca and returns the ids of those that changed. Costs O(members), so the caller
-    /// limits it to once a second, except for the first member.
+    /// Reads the state of all members from foca and returns the ids of those that changed. Costs O(members), so the
+    /// caller limits it to once a second, except for the first member.
     pub fn refresh(&mut self, now: Duration) -> Vec<u64> {
         self.has_missed_reply = false;
-        if !self.stale && self.foca.updates_backlog() == 0 {
+        let has_backlog = self.foca.updates_backlog() > 0;
+        if !self.stale && !has_backlog {
             return Vec::new();
         }
-        self.stale = self.foca.updates_backlog() > 0;
+        let changed = self.copy_members(now);
+        // Foca informs a suspect only while the suspicion is being disseminated; keep refreshing until it is resolved.
+        self.stale = has_backlog || !self.suspects.is_empty();
+        self.adapt_to_cluster_size();
+        changed
+    }
+
+    /// Rebuilds `states`, `active` and `suspects` from foca's members. Returns the ids of those with another liveness.
+    fn copy_members(&mut self, now: Duration) -> Vec<u64> {
         self.active.clear();
         self.suspects.clear();
         let mut changed = Vec::new();
         for member in self.foca.iter_membership_state() {
-            let state = match member.state() {
+            let identity = *member.id();
+            let liveness = match member.state() {
                 State::Alive => Liveness::Alive,
-                State::Suspect => {
-                    self.suspects.push((*member.id(), member.incarnation()));
-                    Liveness::Suspect
-                }
+                State::Suspect => Liveness::Suspect,
                 State::Down => Liveness::Down,
             };
-            if state != Liveness::Down {
-                self.active.push(member.id().addr);
+            if liveness == Liveness::Suspect {
+                self.suspects.push((identity, member.incarnation()));
             }
-            let known = self.states.get(&member.id().id);
-            if known.is_some_and(|(id, was, _)| id == member.id() && *was == state) {
-                continue;
+            if liveness != Liveness::Down {
+                self.active.push(identity.addr);
             }
-            let since = known
-                .filter(|(_, was, _)| *was == state)
-                .map(|(.., since)| *since);
-            if since.is_none() {
-                changed.push(member.id().id);
+            match self.states.get_mut(&identity.id) {
+                Some(known) if known.liveness == liveness => known.identity = identity,
+                _ => {
+                    changed.push(identity.id);
+                    self.states.insert(
+                        identity.id,
+                        MemberState {
+                            identity,
+                            liveness,
+                            since: now,
+                        },
+                    );
+                }
             }
-            self.states
-                .insert(member.id().id, (*member.id(), state, since.unwrap_or(now)));
-        }
-        // Foca informs a suspect only while the suspicion is being disseminated; keep refreshing until it is resolved.
-        self.stale |= !self.suspects.is_empty();
-        let members = u32::try_from(self.active.len() + 1)
-            .unwrap_or(u32::MAX)
-            .next_power_of_two();
-        if members != self.configured_size && self.foca.set_config(config(members)).is_ok() {
-            self.configured_size = members;
         }
         changed
     }
 
+    /// Configures foca for the number of running members. That is rounded up to a power of two, so that it rarely
+    /// changes.
+    fn adapt_to_cluster_size(&mut self) {
+        // No cluster has so many members that the conversion fails.
+        let members = u32::try_from(self.active.len() + 1).unwrap_or(u32::MAX);
+        let size = members.next_power_of_two();
+        if size == self.configured_size {
+            return;
+        }
+        let result = self.foca.set_config(config(size));
+        if result.is_ok() {
+            self.configured_size = size;
+        }
+        log_failure("configure", result);
+    }
+
     /// State of a node and its start, as of the last refresh.
     pub fn state(&self, id: u64) -> Option<(Liveness, Duration)> {
-        self.states
-            .get(&id)
-            .map(|(_, state, since)| (*state, *since))
+        let member = self.states.get(&id)?;
+        Some((member.liveness, member.since))
+    }
+
+    /// Whether a node is known to be down, as of the last refresh.
+    pub fn is_down(&self, id: u64) -> bool {
+        matches!(self.state(id), Some((Liveness::Down, _)))
     }
 
     /// Gossip addresses of the members that are not down, as of the last refresh.
@@ -351,16 +439,22 @@ impl Swim {
 
     /// Returns with a newer identity after others have declared this process down.
     ///
-    /// If a member has reported a generation that is far newer, others continue to reject this process until it knows that number, which
-    /// is in their next probes. Until then, it tries again once in [`REJOIN_INTERVAL`] instead of replying to each rejection.
+    /// If a member has reported a generation that is far newer, others continue to reject this process until it knows
+    /// that number, which is in their next probes. Until then, it tries again once in [`REJOIN_INTERVAL`] instead of
+    /// replying to each rejection.
     fn rejoin(&mut self, now: Duration) {
-        let (identity, reported) = (self.identity(), self.codec.reported_generation());
-        let due = self.last_rejoin.map(|last| last + REJOIN_INTERVAL);
-        if let Some(due) = due.filter(|due| *due > now && reported <= identity.generation) {
-            self.next_rejoin = Some(due);
+        let identity = self.identity();
+        let reported = self.codec.reported_generation();
+        let knows_newer_generation = reported > identity.generation;
+        if !knows_newer_generation
+            && let Some(last) = self.last_rejoin
+            && now < last + REJOIN_INTERVAL
+        {
+            self.next_rejoin = Some(last + REJOIN_INTERVAL);
             return;
         }
-        (self.last_rejoin, self.next_rejoin) = (Some(now), None);
+        self.last_rejoin = Some(now);
+        self.next_rejoin = None;
         let newer = Identity {
             generation: reported.max(identity.generation).saturating_add(1),
             ..identity
@@ -368,18 +462,24 @@ impl Swim {
         self.assume(newer);
     }
 
-    /// With a new identity, foca stops its probes until the next update, which never comes if all members have failed.
+    /// Gives foca a new identity for this process.
     fn assume(&mut self, identity: Identity) {
-        let _ = self.foca.change_identity(identity, &mut self.runtime);
-        let _ = self
+        let result = self.foca.change_identity(identity, &mut self.runtime);
+        log_failure("change identity", result);
+        // With a new identity, foca stops its probes until the next update, which never comes if all members have
+        // failed. An empty update restarts them.
+        let do_broadcast = false;
+        let result = self
             .foca
-            .apply_many(std::iter::empty(), false, &mut self.runtime);
+            .apply_many(std::iter::empty(), do_broadcast, &mut self.runtime);
+        log_failure("restart probes", result);
     }
 
-    /// Takes timers, notifications and messages from foca.
+    /// Takes what foca has queued: reacts to its notifications, schedules its timers, and returns its messages.
     fn drain(&mut self, now: Duration) -> SwimMessages {
         while let Some(note) = self.runtime.to_notify() {
             self.stale |= !matches!(note, OwnedNotification::Active);
+            // `Defunct` means that others have declared this process down.
             if matches!(note, OwnedNotification::Defunct) && !self.has_left {
                 self.rejoin(now);
             }
@@ -409,7 +509,7 @@ mod tests {
             addr: ([192, 0, 2, 1], 7946).into(),
         };
         let mut swim = Swim::new(identity(1, 1), StdRng::seed_from_u64(1));
-        swim.add(identity(2, 1), false, Duration::ZERO);
+        swim.add(identity(2, 1), Liveness::Alive, Duration::ZERO);
         swim.change_identity(identity(1, 2), Duration::ZERO);
         for now in (0..300).map(|step| Duration::from_millis(100 * step)) {
             swim.tick(now);

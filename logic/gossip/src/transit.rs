@@ -1,4 +1,5 @@
-//! Addresses that follow from a node's key, and so stay the same wherever the node is. They exist only inside WireGuard tunnels.
+//! Addresses that follow from a node's key, and so stay the same wherever the node is. They exist only inside WireGuard
+//! tunnels.
 //!
 //! ```text
 //! | fd68:6564 | lane (32 bits) | node id (64 bits) |
@@ -19,16 +20,16 @@ use crate::signature::PublicKey;
 )]
 pub struct NodeId(pub u64);
 
-/// The way by which a packet to a transit address travels.
+/// The part of a transit address that selects how a packet travels: through the direct tunnel, or through a certain
+/// relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lane(u32);
 
 impl NodeId {
     /// The id of the node with this key.
     pub fn of(key: PublicKey) -> Self {
-        Self(u64::from_be_bytes(std::array::from_fn(|index| {
-            key.bytes()[index]
-        })))
+        let first_bytes = std::array::from_fn(|index| key.bytes()[index]);
+        Self(u64::from_be_bytes(first_bytes))
     }
 
     /// The node's address on a lane.
@@ -43,9 +44,11 @@ impl Lane {
     /// The tunnel between the two nodes.
     pub const DIRECT: Self = Self(1);
 
-    /// Through this relay.
+    /// The lane through this relay: the upper half of its id, with the highest bit set so that it differs from
+    /// [`Lane::ANY`] and [`Lane::DIRECT`].
     pub fn through(relay: NodeId) -> Self {
-        Self((relay.0 >> 32) as u32 | 1 << 31)
+        let upper_half = (relay.0 >> 32) as u32;
+        Self(upper_half | (1 << 31))
     }
 
     /// The addresses of all nodes on the lane.
@@ -53,8 +56,9 @@ impl Lane {
         network(self.bits(), 64)
     }
 
+    /// The lane's addresses without a node id: prefix and lane in the upper 64 bits.
     fn bits(self) -> u128 {
-        TRANSIT_BITS | u128::from(self.0) << 64
+        TRANSIT_BITS | (u128::from(self.0) << 64)
     }
 }
 
@@ -62,9 +66,9 @@ impl Lane {
 pub fn split(address: IpAddr) -> Option<(Lane, NodeId)> {
     let IpAddr::V6(v6) = address else { return None };
     let bits = v6.to_bits();
-    PREFIX
-        .contains(address)
-        .then_some((Lane((bits >> 64) as u32), NodeId(bits as u64)))
+    let lane = Lane((bits >> 64) as u32);
+    let node = NodeId(bits as u64);
+    PREFIX.contains(address).then_some((lane, node))
 }
 
 pub(crate) fn is_transit(address: SocketAddr) -> bool {
@@ -79,6 +83,7 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// The IPv6 network with this address. `length` must be at most 128.
 const fn network(bits: u128, length: u8) -> IpNetwork {
     match Ipv6Network::new_checked(Ipv6Addr::from_bits(bits), length) {
         Some(network) => IpNetwork::V6(network),

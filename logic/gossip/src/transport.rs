@@ -1,4 +1,8 @@
 //! [`Gossip`]: the state machine behind encryption, as the daemon uses it.
+//!
+//! [`Gossip::handle`] lets the [`Seal`] decrypt a datagram, passes its content or any other input to the [`Machine`],
+//! and encrypts the datagrams among the outputs. Datagrams that cannot be opened are counted, and their senders are
+//! remembered for the diagnosis.
 
 mod members;
 
@@ -15,7 +19,7 @@ use crate::keyring::Keyring;
 use crate::machine::Machine;
 use crate::older_peers::OlderPeers;
 use crate::record::Record;
-use crate::seal::{Rejected, Seal};
+use crate::seal::{Opened, Rejected, Seal};
 use crate::signature::PrivateKey;
 
 /// How long the sender of a datagram that cannot be opened is remembered.
@@ -68,8 +72,9 @@ impl Counters {
             + self.wrong_sender
     }
 
+    /// Increments the counter for this reason.
     fn count(&mut self, rejected: &Rejected) {
-        *match rejected {
+        let counter = match rejected {
             Rejected::WrongKey => &mut self.wrong_key,
             Rejected::Replay | Rejected::EndedSession(_) | Rejected::FutureSession => {
                 &mut self.replay
@@ -78,7 +83,8 @@ impl Counters {
             Rejected::Malformed => &mut self.malformed,
             Rejected::DuplicateName => &mut self.duplicate_name,
             Rejected::WrongSignature | Rejected::NotAdmitted => &mut self.wrong_sender,
-        } += 1;
+        };
+        *counter += 1;
     }
 }
 
@@ -100,8 +106,8 @@ impl Gossip {
         state: Option<PersistentState>,
         now: Time,
     ) -> (Self, Vec<Output>) {
-        let (cluster, name) = (settings.cluster.clone(), settings.name.clone());
-
+        let cluster = settings.cluster.clone();
+        let name = settings.name.clone();
         let (machine, outputs) = Machine::new(settings, state, now);
         let keys = machine.keyring().keys();
         let mut seal = Seal::new(keys, &cluster, name, machine.private_key().clone());
@@ -119,20 +125,22 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
-        if let Input::Datagram { from, bytes } = &input
-            && let Some(answer) = self.answer_former_key(*from, bytes, now)
-        {
-            return answer;
+        if let Input::Datagram { from, bytes } = &input {
+            let answer = self.answer_former_key(*from, bytes, now);
+            if let Some(outputs) = answer {
+                return outputs;
+            }
         }
-        let (step, address) = (self.keyring().step(), self.record().address);
+        let step_before = self.keyring().step();
+        let address_before = self.record().address;
         let outputs = match input {
             Input::Datagram { from, bytes } => self.receive(from, &bytes, now),
             input => self.machine.handle(input, now),
         };
-        if self.keyring().step() != step {
+        if self.keyring().step() != step_before {
             self.seal.set_keys(self.machine.keyring().keys());
         }
-        if self.record().address != address {
+        if self.record().address != address_before {
             // Peers have sealed their replies for the new address before this node knew it.
             self.mismatches.clear();
         }
@@ -141,46 +149,62 @@ impl Gossip {
         self.encrypt(outputs)
     }
 
+    /// Decrypts a datagram and passes it to the machine. Returns the outputs, which are not encrypted yet.
     fn receive(&mut self, from: SocketAddr, bytes: &[u8], now: Time) -> Vec<Output> {
         self.counters.received_datagrams += 1;
         self.counters.received_bytes += bytes.len() as u64;
-        let receivers: Vec<IpAddr> = self.machine.receivers().collect();
-        let opened = receivers
-            .into_iter()
-            .map(|receiver| {
-                self.seal.open(bytes, receiver, now.wall, |header| {
-                    self.machine.admits(from, header, now)
-                })
-            })
-            .find(|result| !matches!(result, Err(Rejected::WrongKey)));
-        match opened.unwrap_or(Err(Rejected::WrongKey)) {
+        match self.open(from, bytes, now) {
             Ok(opened) => {
                 let outputs = self.machine.receive(from, opened, now);
                 if self.seen_at(now).is_some() {
-                    // Its earlier datagrams were sealed for the translated address.
+                    // The sender's earlier datagrams were sealed for this node's translated address, and were no
+                    // mismatch.
                     self.mismatches.remove(&from.ip());
                 }
                 outputs
             }
             Err(rejected) => {
-                tracing::trace!(%from, reason = %rejected, "datagram rejected");
-                self.counters.count(&rejected);
-                match &rejected {
-                    Rejected::WrongKey => match self.translated_receiver(bytes, now) {
-                        Some(address) => self.machine.sighted(address, now),
-                        None => self.remember_mismatch(from.ip(), bytes, now.monotonic),
-                    },
-                    Rejected::OlderVersion { sender, session } => {
-                        self.older_peers.heard(sender, *session, now.monotonic);
-                    }
-                    _ => {}
-                }
-                self.machine.rejected(from, &rejected, now)
+                self.note_rejection(from, bytes, &rejected, now);
+                self.machine.handle_rejection(from, &rejected, now)
             }
         }
     }
 
-    /// The address for which a datagram is sealed, if a router may have translated it into one of this node.
+    /// Decrypts a datagram that may be sealed for any address of this node.
+    fn open(&mut self, from: SocketAddr, bytes: &[u8], now: Time) -> Result<Opened, Rejected> {
+        let receivers: Vec<IpAddr> = self.machine.receivers().collect();
+        for receiver in receivers {
+            let result = self.seal.open(bytes, receiver, now.wall, |header| {
+                self.machine.check_source(from, header, now)
+            });
+            // A datagram for another address fails like one with a wrong key.
+            if !matches!(result, Err(Rejected::WrongKey)) {
+                return result;
+            }
+        }
+        Err(Rejected::WrongKey)
+    }
+
+    /// Counts a rejected datagram, and remembers what it reveals about its sender or about this node's address.
+    fn note_rejection(&mut self, from: SocketAddr, bytes: &[u8], rejected: &Rejected, now: Time) {
+        tracing::trace!(%from, reason = %rejected, "datagram rejected");
+        self.counters.count(rejected);
+        match rejected {
+            Rejected::WrongKey => match self.translated_receiver(bytes, now) {
+                Some(address) => self.machine.note_sighting(address, now),
+                None => self.remember_mismatch(from.ip(), bytes, now.monotonic),
+            },
+            Rejected::OlderVersion { sender, session } => {
+                self.older_peers
+                    .note_datagram(sender, *session, now.monotonic);
+            }
+            _ => {}
+        }
+    }
+
+    /// The address for which a datagram is sealed, if a router may have translated it into one of this node. The
+    /// candidates are the addresses of electors that have never answered, and the one at which a peer has last seen
+    /// this node.
     fn translated_receiver(&self, bytes: &[u8], now: Time) -> Option<IpAddr> {
         let seats = self.machine.unbound_seats().map(|seat| seat.ip());
         seats
@@ -188,6 +212,7 @@ impl Gossip {
             .find(|address| self.seal.is_for(bytes, *address))
     }
 
+    /// Remembers why a sender's datagram cannot be opened, unless [`MAX_MISMATCHES`] other senders are remembered.
     fn remember_mismatch(&mut self, from: IpAddr, bytes: &[u8], now: Duration) {
         self.mismatches
             .retain(|_, (_, last)| now.saturating_sub(*last) < MISMATCH_TIMEOUT);
@@ -202,6 +227,7 @@ impl Gossip {
         self.mismatches.insert(from, (mismatch, now));
     }
 
+    /// Replaces the payload of each [`Output::Send`] by the encrypted datagram, and counts it.
     fn encrypt(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
         for output in &mut outputs {
             if let Output::Send {
@@ -229,7 +255,8 @@ impl Gossip {
         self.machine.dialed_address(member)
     }
 
-    /// The address by which a peer has known this node within the last minute, if it is neither a local nor the public one.
+    /// The address by which a peer has known this node within the last minute, if it is neither a local nor the public
+    /// one.
     pub fn seen_at(&self, now: Time) -> Option<IpAddr> {
         self.machine.seen_at(now)
     }
@@ -274,7 +301,8 @@ impl Gossip {
         self.machine.name_conflict()
     }
 
-    /// Whether this node has the state of a process at another address, which may still run. Its claim must not be used then.
+    /// Whether this node has the state of a process at another address, which may still run. Its claim must not be used
+    /// then.
     pub fn may_be_clone(&self) -> bool {
         self.machine.may_be_clone()
     }
@@ -305,7 +333,7 @@ impl Gossip {
         self.machine.check_electors(addresses, now)
     }
 
-    /// The same for an [`Input::ForceElectors`].
+    /// Checks that an [`Input::ForceElectors`] leaves a cluster that works.
     ///
     /// # Errors
     /// Why not.

@@ -1,4 +1,10 @@
 //! Messages between nodes: one per datagram, encoded with postcard.
+//!
+//! ```text
+//! | message | summary or holders, for some messages | flags, for some messages |
+//! ```
+//! Postcard encodes neither names nor types, so the order of all fields and variants is part of the protocol. What
+//! later releases have added follows the message, where earlier releases ignore it.
 
 use std::net::SocketAddr;
 
@@ -20,7 +26,7 @@ pub enum Message {
     Suspected {
         /// The suspected process.
         identity: Identity,
-        /// Its incarnation as known to the sender.
+        /// The incarnation of that process, as known to the sender.
         incarnation: u16,
     },
     /// Records that changed recently. Each receiver to which a record is new forwards it.
@@ -84,7 +90,7 @@ pub enum Message {
 /// What shows that a node has missed a change. What the sender's release does not know is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// The number of its list of electors.
+    /// The number of the sender's list of electors.
     pub number: u64,
     /// [`crate::removals::Removals::hash`].
     pub removals: u64,
@@ -145,6 +151,7 @@ pub enum ListMessage {
 }
 
 impl ListMessage {
+    /// The holders in this message. They follow it in the datagram, and the order of this vector is their wire format.
     fn holders(&mut self) -> Vec<&mut Holders> {
         match self {
             Self::Request {
@@ -195,7 +202,7 @@ pub struct ClaimRequest {
     pub sent: u64,
     /// Configured address of the elector.
     pub elector: SocketAddr,
-    /// They follow the message, so an elector of release 0.2.0 neither sees nor returns them.
+    /// The terms follow the message, so an elector of release 0.2.0 neither sees nor returns them.
     #[serde(skip)]
     pub terms: Terms,
 }
@@ -260,7 +267,8 @@ impl Message {
         )
     }
 
-    /// Expresses a claim or an answer under the list with this number. Other messages are unchanged.
+    /// Expresses a claim or an answer under the list with this number. Under list 0, and for other messages, nothing
+    /// changes.
     #[must_use]
     pub fn under_list(self, number: u64) -> Self {
         match self {
@@ -274,12 +282,14 @@ impl Message {
         }
     }
 
-    /// Encodes the message, followed by what earlier releases do not know: holders or the sender's summary, then the flags.
+    /// Encodes the message, followed by what earlier releases do not know: holders or the sender's summary, then the
+    /// flags.
     ///
     /// # Errors
     /// As [`Message::encode`].
     pub fn encode_with(&self, summary: Summary) -> postcard::Result<Vec<u8>> {
         let mut bytes = self.encode()?;
+        // `holders` and `flags` also serve the decoding, and so need a mutable message.
         let mut message = self.clone();
         match &mut message {
             Self::Digest { .. } | Self::Key(_) => {
@@ -322,7 +332,8 @@ impl Message {
         Ok((message, summary))
     }
 
-    /// The fields that release 0.2.0 does not know.
+    /// The fields that release 0.2.0 does not know. They end the datagram, and the order of this vector is their wire
+    /// format.
     fn flags(&mut self) -> Vec<&mut bool> {
         match self {
             Self::Claim(claim)
@@ -333,7 +344,11 @@ impl Message {
             Self::List(ListMessage::Reply {
                 reply: Reply::Grants(page),
                 ..
-            }) => page.grants.iter_mut().map(|it| &mut it.is_kept).collect(),
+            }) => page
+                .grants
+                .iter_mut()
+                .map(|grant| &mut grant.is_kept)
+                .collect(),
             Self::Key(message) => vec![&mut message.is_deferred],
             _ => Vec::new(),
         }
@@ -356,7 +371,8 @@ impl Message {
     }
 }
 
-/// Takes the next value from the bytes after a message.
+/// Takes the next value from the bytes after a message. A sender of an earlier release has not appended it, so a
+/// failure to decode is no error: this value and all following ones then have their defaults.
 fn take_appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> T {
     let (value, remaining) = postcard::take_from_bytes(rest).unwrap_or_default();
     *rest = remaining;

@@ -1,5 +1,8 @@
-//! An elector of a new list copies the grants before it grants: from a majority of the previous list, or from one elector of the new
-//! list that has done so.
+//! An elector of a new list copies the grants before it grants: from a majority of the previous list, or from one
+//! elector of the new list that has done so.
+//!
+//! The new elector requests the grants of all previous and new electors, a [`Page`] at a time ([`Handover::tick`],
+//! [`Handover::add_page`]); these answer with [`page`]. [`Handover::result`] decides when the copies are sufficient.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,28 +14,39 @@ use crate::limits::MAX_PAYLOAD;
 
 /// Interval at which requests are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// How long to wait for the other previous electors after a majority. Their copies show which grants never had a majority.
+/// How long to wait for the other previous electors after a majority. Their copies show which grants never had a
+/// majority.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// If the copies are not sufficient for this time, they are requested again: their senders may have more by now.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(4);
 /// More grants from one elector are ignored.
 const MAX_GRANTS: usize = 1 << 20;
+/// The bytes of a datagram's payload that are reserved for the message around the grants of a page.
+const PAGE_OVERHEAD: usize = 64;
 
-/// The pages of one elector.
+/// The grants that one elector has sent so far.
 #[derive(Debug)]
-struct Pages {
+struct GrantCopy {
+    /// Name of the elector.
     node: String,
     /// The lowest [`Page::serves`].
     serves: u64,
+    /// First slot of the next page; `None` if the copy is complete.
     next: Option<u32>,
     grants: Vec<Grant>,
 }
 
-/// See the module.
+impl GrantCopy {
+    fn is_complete(&self) -> bool {
+        self.next.is_none()
+    }
+}
+
+/// A new elector's collection of the grants.
 #[derive(Debug)]
 pub struct Handover {
     list: ElectorList,
-    copies: BTreeMap<SocketAddr, Pages>,
+    copies: BTreeMap<SocketAddr, GrantCopy>,
     last_progress: Duration,
     due: Duration,
 }
@@ -53,22 +67,30 @@ impl Handover {
         self.due
     }
 
-    /// The requests that are due.
+    /// Returns the requests that are due: for the next page of each elector whose copy is incomplete.
     pub fn tick(&mut self, now: Duration) -> Vec<(SocketAddr, Request)> {
         if now < self.due {
             return Vec::new();
         }
         self.due = now + REPEAT_INTERVAL;
         if now > self.last_progress + REFRESH_INTERVAL {
-            self.copies.retain(|_, copy| copy.next.is_some());
+            // The complete copies were not sufficient, so they are requested again.
+            self.copies.retain(|_, copy| !copy.is_complete());
         }
-        let request = |address: SocketAddr| {
-            let from = self.copies.get(&address).map_or(Some(0), |copy| copy.next);
-            Some((address, Request::Grants(from?)))
-        };
-        self.sources().into_iter().filter_map(request).collect()
+        let mut requests = Vec::new();
+        for address in self.sources() {
+            let next_slot = match self.copies.get(&address) {
+                Some(copy) => copy.next,
+                None => Some(0),
+            };
+            if let Some(from) = next_slot {
+                requests.push((address, Request::Grants(from)));
+            }
+        }
+        requests
     }
 
+    /// The seats that are asked for their grants: those of the previous and of the new list.
     fn sources(&self) -> BTreeSet<SocketAddr> {
         let list = &self.list;
         let sources = list.previous.iter().chain(&list.addresses);
@@ -76,7 +98,7 @@ impl Handover {
     }
 
     /// Adds a page that `node` has sent as the elector at `address`. Returns the request for the next one.
-    pub fn received(
+    pub fn add_page(
         &mut self,
         address: SocketAddr,
         node: &str,
@@ -86,17 +108,19 @@ impl Handover {
         if !self.sources().contains(&address) {
             return None;
         }
-        let copy = self.copies.entry(address).or_insert_with(|| Pages {
+        let copy = self.copies.entry(address).or_insert_with(|| GrantCopy {
             node: node.to_owned(),
             serves: page.serves,
             next: Some(0),
             grants: Vec::new(),
         });
+        let is_expected = copy.next == Some(page.from);
         let advances = page.next.is_none_or(|next| next > page.from);
-        if copy.next != Some(page.from) || !advances || copy.grants.len() > MAX_GRANTS {
+        if !is_expected || !advances || copy.grants.len() > MAX_GRANTS {
             return None;
         }
-        (copy.serves, copy.next) = (copy.serves.min(page.serves), page.next);
+        copy.serves = copy.serves.min(page.serves);
+        copy.next = page.next;
         copy.grants.extend(page.grants);
         self.last_progress = now;
         page.next.map(Request::Grants)
@@ -104,13 +128,22 @@ impl Handover {
 
     /// The grants that an owner may rely on, as soon as the copies are sufficient. A slot can have several.
     pub fn result(&self, now: Duration) -> Option<Vec<Grant>> {
-        let complete = || self.copies.iter().filter(|(_, copy)| copy.next.is_none());
-        if let Some((_, copy)) = complete().find(|(_, copy)| copy.serves == self.list.number) {
-            return Some(copy.grants.clone());
+        // An elector that serves the new list has completed its own handover.
+        let mut copies = self.copies.values();
+        match copies.find(|copy| copy.is_complete() && copy.serves == self.list.number) {
+            Some(copy) => Some(copy.grants.clone()),
+            None => self.grants_of_previous_majority(now),
         }
+    }
+
+    /// The grants of the previous electors, once a majority of them has sent all and the others have had time to do so.
+    fn grants_of_previous_majority(&self, now: Duration) -> Option<Vec<Grant>> {
         let previous = &self.list.previous;
-        let by_node: BTreeMap<&str, &Pages> = complete()
-            .filter(|(address, _)| previous.contains(address))
+        // By name, so that an elector with two addresses counts once.
+        let by_node: BTreeMap<&str, &GrantCopy> = self
+            .copies
+            .iter()
+            .filter(|(address, copy)| copy.is_complete() && previous.contains(address))
             .map(|(_, copy)| (copy.node.as_str(), copy))
             .collect();
         let majority = previous.len() / 2 + 1;
@@ -118,28 +151,36 @@ impl Handover {
         if by_node.len() < majority || is_waiting {
             return None;
         }
-        // The others have granted nothing under the previous list, and lack the grants from before it.
-        let has_served = |copy: &&Pages| copy.serves.saturating_add(1) == self.list.number;
-        let served: Vec<&Pages> = by_node.into_values().filter(has_served).collect();
-        (!served.is_empty()).then(|| possibly_valid(&served, previous.len() - majority))
+        // An elector that has not served the previous list has granted nothing under it, and lacks the grants from
+        // before it.
+        let has_served = |copy: &&GrantCopy| copy.serves.saturating_add(1) == self.list.number;
+        let served: Vec<&GrantCopy> = by_node.into_values().filter(has_served).collect();
+        if served.is_empty() {
+            return None;
+        }
+        Some(possibly_valid(&served, previous.len() - majority))
     }
 }
 
-/// Leaves out the grants that are missing in more than `tolerated` copies: no majority can have them.
-fn possibly_valid(copies: &[&Pages], tolerated: usize) -> Vec<Grant> {
-    let grants = || {
-        let copies = copies.iter().enumerate();
-        copies.flat_map(|(number, copy)| copy.grants.iter().map(move |grant| (number, grant)))
-    };
-    let mut holders: BTreeMap<(u32, u64), BTreeSet<usize>> = BTreeMap::new();
-    for (number, grant) in grants() {
-        let holders = holders.entry((grant.slot, grant.instance)).or_default();
-        holders.insert(number);
+/// The grants of all copies, except those that are missing in more than `tolerated` copies: no majority can have them.
+fn possibly_valid(copies: &[&GrantCopy], tolerated: usize) -> Vec<Grant> {
+    let slot_and_owner = |grant: &Grant| (grant.slot, grant.instance);
+    // For each grant, the indexes of the copies that have it.
+    let mut occurrences: BTreeMap<(u32, u64), BTreeSet<usize>> = BTreeMap::new();
+    for (index, copy) in copies.iter().enumerate() {
+        for grant in &copy.grants {
+            occurrences
+                .entry(slot_and_owner(grant))
+                .or_default()
+                .insert(index);
+        }
     }
-    holders.retain(|_, holders| copies.len() - holders.len() <= tolerated);
-    grants()
-        .filter(|(_, grant)| holders.contains_key(&(grant.slot, grant.instance)))
-        .map(|(_, grant)| grant.clone())
+    occurrences.retain(|_, indexes| copies.len() - indexes.len() <= tolerated);
+    copies
+        .iter()
+        .flat_map(|copy| &copy.grants)
+        .filter(|grant| occurrences.contains_key(&slot_and_owner(grant)))
+        .cloned()
         .collect()
 }
 
@@ -153,16 +194,17 @@ pub fn page<'a>(grants: impl Iterator<Item = &'a Grant>, serves: u64, from: u32)
         next: None,
         grants: Vec::new(),
     };
-    let mut size = 64;
-    for slot in rest.chunk_by(|a, b| a.slot == b.slot) {
-        size += postcard::to_allocvec(slot).map_or(MAX_PAYLOAD, |bytes| bytes.len());
-        // `Grant::is_kept` follows the message.
-        size += slot.len();
+    let mut size = PAGE_OVERHEAD;
+    for of_slot in rest.chunk_by(|a, b| a.slot == b.slot) {
+        // Encoding into a `Vec` cannot fail. If it did, the slot would get a page of its own.
+        size += postcard::to_allocvec(of_slot).map_or(MAX_PAYLOAD, |bytes| bytes.len());
+        // Each `Grant::is_kept` takes a byte after the message.
+        size += of_slot.len();
         if size > MAX_PAYLOAD && !page.grants.is_empty() {
-            page.next = slot.first().map(|grant| grant.slot);
+            page.next = of_slot.first().map(|grant| grant.slot);
             break;
         }
-        page.grants.extend(slot.iter().copied().cloned());
+        page.grants.extend(of_slot.iter().copied().cloned());
     }
     page
 }
@@ -204,7 +246,7 @@ mod tests {
         while let Some(Request::Grants(from)) = request {
             let page = page(grants.iter(), serves, from);
             assert!(postcard::to_allocvec(&page).unwrap().len() < MAX_PAYLOAD - 32);
-            request = handover.received(address(node), &node.to_string(), page, Duration::ZERO);
+            request = handover.add_page(address(node), &node.to_string(), page, Duration::ZERO);
         }
     }
 
@@ -214,7 +256,7 @@ mod tests {
         let mut handover = handover();
         copy(&mut handover, 1, 1, &grants);
         assert_eq!(handover.result(PATIENCE), None);
-        // It never had the grants of list 1, so their absence means nothing.
+        // Electors 2 and 3 never had the grants of list 1, so their absence means nothing.
         copy(&mut handover, 2, 0, &[]);
         copy(&mut handover, 3, 0, &[]);
         assert_eq!(handover.result(Duration::ZERO), Some(grants));

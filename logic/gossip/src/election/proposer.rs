@@ -1,8 +1,15 @@
-//! The node on which the command runs: lets a majority of the electors choose the next list, by single-decree Paxos (Lamport 2001).
-//! Before that, the proposed electors must answer: a list whose majority does not run could not be changed again.
+//! The node on which the command runs: lets a majority of the electors choose the next list, by single-decree Paxos
+//! (Lamport 2001). Before that, the proposed electors must answer: a list whose majority does not run could not be
+//! changed again.
+//!
+//! ```text
+//! Checking ── the proposed electors answer ──▶ Preparing ── a majority promises ──▶ Accepting ── a majority accepts ──▶ chosen
+//! ```
+//! If an elector has promised a higher ballot, the proposer returns to `Preparing` with a still higher one.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
@@ -13,24 +20,27 @@ use super::{Ballot, ElectorList, Holders, Proposal, Reply, Request};
 const REPEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// After this time the proposer gives up.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The range of the random pause after being outbid, in ms. The pause lets one of two competing proposers finish.
+const OUTBID_PAUSE_MILLIS: Range<u64> = 50..800;
 
 #[derive(Debug)]
-enum Phase {
+enum ProposerPhase {
     /// With the proposed electors that have not answered.
     Checking(Vec<SocketAddr>),
     /// With the accepted proposal of the highest ballot among the promises.
     Preparing(Option<Proposal>),
+    /// With the proposal that the electors are asked to accept.
     Accepting(Proposal),
 }
 
-/// See the module.
+/// One node's attempt to have the next list of electors chosen.
 #[derive(Debug)]
 pub struct Proposer {
     current: ElectorList,
     wanted: Vec<SocketAddr>,
     holders: Holders,
     ballot: Ballot,
-    phase: Phase,
+    phase: ProposerPhase,
     /// Node names, so that an elector with two addresses counts once.
     votes: BTreeSet<String>,
     due: Duration,
@@ -38,7 +48,7 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Starts with a ballot above `seen`.
+    /// Starts to propose the `wanted` seats with their `holders` to the `current` electors, with a ballot above `seen`.
     pub fn new(
         current: ElectorList,
         wanted: Vec<SocketAddr>,
@@ -49,10 +59,10 @@ impl Proposer {
     ) -> Self {
         Self {
             current,
-            phase: Phase::Checking(wanted.clone()),
+            phase: ProposerPhase::Checking(wanted.clone()),
             wanted,
             holders,
-            ballot: above(seen, rng),
+            ballot: ballot_above(seen, rng),
             votes: BTreeSet::new(),
             due: now,
             deadline: now + TIMEOUT,
@@ -69,24 +79,25 @@ impl Proposer {
         now > self.deadline
     }
 
-    /// The requests that are due.
+    /// Returns the requests of the current phase, if they are due.
     pub fn tick(&mut self, now: Duration) -> Vec<(SocketAddr, Request)> {
         if now < self.due {
             return Vec::new();
         }
         self.due = now + REPEAT_INTERVAL;
         let (receivers, request) = match &self.phase {
-            Phase::Checking(silent) => (silent, Request::Presence),
-            Phase::Preparing(_) => (&self.current.addresses, Request::Prepare(self.ballot)),
-            Phase::Accepting(proposal) => {
+            ProposerPhase::Checking(silent) => (silent, Request::Presence),
+            ProposerPhase::Preparing(_) => (&self.current.addresses, Request::Prepare(self.ballot)),
+            ProposerPhase::Accepting(proposal) => {
                 (&self.current.addresses, Request::Accept(proposal.clone()))
             }
         };
         receivers.iter().map(|to| (*to, request.clone())).collect()
     }
 
-    /// Processes the reply that the node `elector` has sent for `address`. Returns the next list once it is chosen, which may be that of another proposer.
-    pub fn replied(
+    /// Processes the reply that the node `elector` has sent for `address`. Returns the next list once it is chosen,
+    /// which may be that of another proposer.
+    pub fn handle_reply(
         &mut self,
         address: SocketAddr,
         elector: &str,
@@ -94,68 +105,99 @@ impl Proposer {
         rng: &mut impl Rng,
         now: Duration,
     ) -> Option<Proposal> {
-        let (current, majority) = (&self.current.addresses, self.current.majority());
-        match (reply, &mut self.phase) {
-            (Reply::Present, Phase::Checking(silent)) => {
-                silent.retain(|other| *other != address);
-                let is_current = |wanted: &SocketAddr| {
-                    let holder = self.holders.of(*wanted);
-                    current.iter().any(|seat| {
-                        self.current
-                            .holders
-                            .of(*seat)
-                            .map_or(seat == wanted, |it| Some(it) == holder)
-                    })
-                };
-                let are_added_present = silent.iter().all(is_current);
-                if are_added_present && 2 * silent.len() < self.wanted.len() {
-                    self.enter(Phase::Preparing(None), now);
-                }
+        match reply {
+            Reply::Present => self.note_presence(address, now),
+            // Only the current electors vote.
+            _ if !self.current.addresses.contains(&address) => {}
+            Reply::Outbid(other) if other > self.ballot => {
+                self.ballot = ballot_above(other, rng);
+                let pause = Duration::from_millis(rng.random_range(OUTBID_PAUSE_MILLIS));
+                self.enter(ProposerPhase::Preparing(None), now + pause);
             }
-            _ if !current.contains(&address) => {}
-            (Reply::Outbid(other), _) if other > self.ballot => {
-                self.ballot = above(other, rng);
-                // The random pause lets one of two competing proposers finish.
-                let pause = Duration::from_millis(rng.random_range(50..800));
-                self.enter(Phase::Preparing(None), now + pause);
+            Reply::Promised(ballot, accepted) if ballot == self.ballot => {
+                self.count_promise(elector, accepted, now)
             }
-            (Reply::Promised(ballot, accepted), Phase::Preparing(highest))
-                if ballot == self.ballot =>
-            {
-                let known = highest.take().into_iter().chain(accepted);
-                *highest = known.max_by_key(|proposal| proposal.ballot);
-                self.votes.insert(elector.to_owned());
-                if self.votes.len() >= majority {
-                    let (addresses, holders) = match highest.take() {
-                        Some(earlier) => (earlier.addresses, earlier.holders),
-                        None => (self.wanted.clone(), self.holders.clone()),
-                    };
-                    self.enter(
-                        Phase::Accepting(Proposal {
-                            ballot,
-                            addresses,
-                            holders,
-                        }),
-                        now,
-                    );
-                }
-            }
-            (Reply::Accepted(ballot), Phase::Accepting(proposal)) if ballot == self.ballot => {
-                self.votes.insert(elector.to_owned());
-                return (self.votes.len() >= majority).then(|| proposal.clone());
+            Reply::Accepted(ballot) if ballot == self.ballot => {
+                return self.count_acceptance(elector);
             }
             _ => {}
         }
         None
     }
 
-    fn enter(&mut self, phase: Phase, due: Duration) {
-        (self.phase, self.due) = (phase, due);
+    /// Notes that a proposed elector runs. The vote begins when all added electors and a majority of the proposed list
+    /// have answered.
+    fn note_presence(&mut self, address: SocketAddr, now: Duration) {
+        let ProposerPhase::Checking(silent) = &mut self.phase else {
+            return;
+        };
+        silent.retain(|other| *other != address);
+        // A current seat is compared by its holder if that is known, and otherwise by its address.
+        let is_current_elector = |wanted: &SocketAddr| {
+            let mut seats = self.current.addresses.iter();
+            seats.any(|seat| match self.current.holders.of(*seat) {
+                Some(holder) => self.holders.of(*wanted) == Some(holder),
+                None => seat == wanted,
+            })
+        };
+        let are_added_present = silent.iter().all(is_current_elector);
+        let is_majority_present = 2 * silent.len() < self.wanted.len();
+        if are_added_present && is_majority_present {
+            self.enter(ProposerPhase::Preparing(None), now);
+        }
+    }
+
+    /// Counts the promise of an elector that has `accepted` a proposal before, or none. With a majority, phase 2
+    /// begins.
+    fn count_promise(&mut self, elector: &str, accepted: Option<Proposal>, now: Duration) {
+        let ProposerPhase::Preparing(highest) = &mut self.phase else {
+            return;
+        };
+        if let Some(accepted) = accepted
+            && highest
+                .as_ref()
+                .is_none_or(|known| known.ballot <= accepted.ballot)
+        {
+            *highest = Some(accepted);
+        }
+        self.votes.insert(elector.to_owned());
+        if self.votes.len() < self.current.majority() {
+            return;
+        }
+        // An accepted proposal may have been chosen already, so it takes precedence over the wanted list.
+        let proposal = match highest.take() {
+            Some(earlier) => Proposal {
+                ballot: self.ballot,
+                ..earlier
+            },
+            None => Proposal {
+                ballot: self.ballot,
+                addresses: self.wanted.clone(),
+                holders: self.holders.clone(),
+            },
+        };
+        self.enter(ProposerPhase::Accepting(proposal), now);
+    }
+
+    /// Counts an elector that has accepted the proposal. Returns the proposal once a majority has.
+    fn count_acceptance(&mut self, elector: &str) -> Option<Proposal> {
+        let ProposerPhase::Accepting(proposal) = &self.phase else {
+            return None;
+        };
+        self.votes.insert(elector.to_owned());
+        let is_chosen = self.votes.len() >= self.current.majority();
+        is_chosen.then(|| proposal.clone())
+    }
+
+    /// Begins a phase without votes. Its first requests are sent at `due`.
+    fn enter(&mut self, phase: ProposerPhase, due: Duration) {
+        self.phase = phase;
+        self.due = due;
         self.votes.clear();
     }
 }
 
-fn above(seen: Ballot, rng: &mut impl Rng) -> Ballot {
+fn ballot_above(seen: Ballot, rng: &mut impl Rng) -> Ballot {
     Ballot {
         round: seen.round.saturating_add(1),
         nonce: rng.next_u64(),

@@ -1,5 +1,9 @@
-//! Keeps three electors until the operator chooses some, and passes the seat of a reinstalled host on to its new installation. A node
-//! that is only down keeps its seat.
+//! Keeps three electors until the operator chooses some, and passes the seat of a reinstalled host on to its new
+//! installation. A node that is only down keeps its seat.
+//!
+//! A *seat* is an address in the list of electors, and its *holder* is the node that votes for it. A seat is *vacant*
+//! if its holder is known not to return; a running member with the holder's name or address is its *successor*. In each
+//! round, `fill_seats` looks for a better list and proposes it like a command would.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,27 +15,25 @@ use crate::node::Reach;
 use crate::record::Record;
 use crate::transit::is_private;
 
-const WANTED: usize = 3;
+const WANTED_ELECTORS: usize = 3;
 /// A node that has resigned takes no seat for this time, in which it leaves.
 const RESIGNATION_TIME: Duration = Duration::from_secs(60);
 
 impl Machine {
+    /// Whether the nodes choose the electors: they have chosen the list in force, or this node may add to the single
+    /// configured elector.
     pub(super) fn has_automatic_electors(&self) -> bool {
         let list = &self.election.list;
         list.holders.is_automatic
-            || list.number == 0 && list.addresses.len() == 1 && self.settings.has_automatic_electors
+            || (list.is_single_configured() && self.settings.has_automatic_electors)
     }
 
     /// Proposes a complete list if a seat is vacant.
     pub(super) fn fill_seats(&mut self, now: Time) {
         self.advance_recovery(now);
-        // If the seat at this node's address has never had a holder, the others cannot tell that it is vacant.
-        let mut holders = self.election.list.holders.by_seat.values();
-        let awaits_seat =
-            holders.any(|holder| *holder == Holders::PREDECESSOR) && self.election.list.number == 0;
         if self.is_serving() {
             self.remove_nameless_owners(now);
-        } else if !awaits_seat {
+        } else if !self.awaits_seat_of_predecessor() {
             return;
         }
         let next = if self.has_automatic_electors() {
@@ -39,39 +41,54 @@ impl Machine {
         } else {
             self.list_with_successors()
         };
-        if let Some((addresses, holders)) = next
-            && self.member_records().all(Record::supports_roaming)
-            && self.check_electors(&addresses, now).is_ok()
-        {
+        let Some((addresses, holders)) = next else {
+            return;
+        };
+        if !self.member_records().all(Record::supports_roaming) {
+            return;
+        }
+        // A refusal needs no report, because the next round tries again.
+        if self.check_electors(&addresses, now).is_ok() {
             self.propose(addresses, holders, now);
         }
     }
 
+    /// Whether a configured seat at this node's address belongs to an earlier installation. If that seat has never had
+    /// a holder, the other nodes cannot tell that it is vacant, so this node has to propose the change.
+    fn awaits_seat_of_predecessor(&self) -> bool {
+        let list = &self.election.list;
+        let mut holders = list.holders.by_seat.values();
+        list.number == 0 && holders.any(|holder| *holder == Holders::PREDECESSOR)
+    }
+
+    /// An automatic list of three electors. `None` if three seats are taken already, or if there are too few
+    /// candidates.
     fn completed_list(&self) -> Option<(Vec<SocketAddr>, Holders)> {
         // A new elector may not know all holders yet.
         let is_known = |seat: &SocketAddr| self.holder(*seat).is_some() || self.is_vacant(*seat);
-        if self.seated().count() >= WANTED || !self.election.list.addresses.iter().all(is_known) {
+        if self.seated().count() >= WANTED_ELECTORS
+            || !self.election.list.addresses.iter().all(is_known)
+        {
             return None;
         }
         let addresses = self.best_electors(|_| true);
         let holders = self.automatic_holders(&addresses);
-        (addresses.len() == WANTED).then_some((addresses, holders))
+        (addresses.len() == WANTED_ELECTORS).then_some((addresses, holders))
     }
 
     /// The operator's list, in which successors have the vacant seats; `None` if there is no successor.
     fn list_with_successors(&self) -> Option<(Vec<SocketAddr>, Holders)> {
         let list = &self.election.list;
-        let heir = |seat: SocketAddr| {
-            let successor = self.is_vacant(seat).then(|| self.successor(seat))?;
-            successor.filter(|record| !self.has_seat(record.id()))
-        };
-        list.addresses.iter().find_map(|seat| heir(*seat))?;
+        if list.addresses.iter().all(|seat| self.heir(*seat).is_none()) {
+            return None;
+        }
         let mut addresses = Vec::new();
         let mut holders = Holders::default();
         for seat in list.addresses.iter().copied() {
-            let record = heir(seat).or_else(|| self.holder(seat));
+            let record = self.heir(seat).or_else(|| self.holder(seat));
             let address = record.map_or(seat, |record| record.address);
             addresses.push(address);
+            // A holder without a record keeps its seat.
             if let Some(id) = record.map(Record::id).or(list.holders.of(seat)) {
                 holders.by_seat.insert(address, id);
             }
@@ -79,6 +96,16 @@ impl Machine {
         Some((addresses, holders))
     }
 
+    /// The successor that may take a seat: the seat is vacant, and the successor has no other one.
+    fn heir(&self, seat: SocketAddr) -> Option<&Record> {
+        if !self.is_vacant(seat) {
+            return None;
+        }
+        self.successor(seat)
+            .filter(|record| !self.has_seat(record.id()))
+    }
+
+    /// Proposes a list without this node, if it has a seat in an automatic list.
     pub(super) fn resign(&mut self, now: Time) {
         if self.election.list.holders.is_automatic && self.is_elector() {
             self.resigned_until = now.monotonic + RESIGNATION_TIME;
@@ -100,7 +127,8 @@ impl Machine {
             .filter_map(|seat| self.holder(*seat))
     }
 
-    /// The current electors, then the nodes that have run longest: three, or else one.
+    /// The addresses for an automatic list: the current electors, then the owners of slots that have run longest. Three
+    /// if that many are available, otherwise at most one, because two electors tolerate no failure either.
     fn best_electors(&self, is_available: impl Fn(&Record) -> bool) -> Vec<SocketAddr> {
         let candidates = self.candidates().filter(|record| record.slot.is_some());
         let best = self
@@ -108,12 +136,19 @@ impl Machine {
             .chain(candidates)
             .filter(|record| is_available(record));
         let mut addresses: Vec<SocketAddr> = best.map(|record| record.address).collect();
-        addresses.truncate(if addresses.len() < WANTED { 1 } else { WANTED });
+        let count = if addresses.len() < WANTED_ELECTORS {
+            1
+        } else {
+            WANTED_ELECTORS
+        };
+        addresses.truncate(count);
         addresses
     }
 
     /// The running members that could take a seat, in the order in which they have started.
     pub(super) fn candidates(&self) -> impl Iterator<Item = &Record> {
+        // If a member is behind NAT, the cluster has several sites, and a private address is of no use to the other
+        // sites.
         let has_sites = self
             .member_records()
             .any(|record| record.reach() != Reach::Local);
@@ -122,6 +157,7 @@ impl Machine {
             Reach::Public(_) => true,
             Reach::Hidden => false,
         };
+        // An elector of a release before 0.3.0 would break the promise that a grant does not expire.
         let has_kept_slots = self.has_kept_slots();
         let mut candidates: Vec<&Record> = self
             .member_records()
@@ -136,7 +172,8 @@ impl Machine {
         candidates.into_iter()
     }
 
-    fn automatic_holders(&self, addresses: &[SocketAddr]) -> Holders {
+    /// The holders for a new list with these addresses, marked as chosen by the nodes.
+    pub(super) fn automatic_holders(&self, addresses: &[SocketAddr]) -> Holders {
         Holders {
             is_automatic: true,
             ..self.holders_at(addresses)

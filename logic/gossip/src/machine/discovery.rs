@@ -1,4 +1,9 @@
 //! Peer discovery: contacts electors and known nodes, exchanges records, and follows changes of this node's addresses.
+//!
+//! `discover` sends digests to the nodes that are absent, and `run_round` to a random running one. Their answers, and
+//! all updates, end in `merge_record`, which checks each record and passes it to the record store and to failure
+//! detection (SWIM). A *tombstone* is a record that marks its node as forgotten, and a *session* is the number of one
+//! process of a node.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -8,9 +13,10 @@ use rand::RngExt;
 use super::Machine;
 use super::families::joined_address;
 use super::name_owners::{Sender, is_accepted, is_moderately_ahead};
-use super::renames::Successor;
+use super::nat::RecordAddresses;
+use super::renames::RenamedProcess;
 use crate::interface::{Settings, Time};
-use crate::node::Reach;
+use crate::node::{Liveness, Reach};
 use crate::record::{Identity, Record, name_hash};
 use crate::transit::{Lane, NodeId};
 use crate::wire::Message;
@@ -25,32 +31,46 @@ const RECORDS_STORE_INTERVAL: Duration = Duration::from_secs(10);
 const RESTORED_RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum pause between two attempts to contact missing electors.
 const MAX_DISCOVERY_PAUSE: Duration = Duration::from_secs(10);
+/// The pause of a node without peers is this time, doubled for each attempt.
+const BASE_DISCOVERY_PAUSE: Duration = Duration::from_millis(500);
+/// The doublings after which the pause has exceeded [`MAX_DISCOVERY_PAUSE`].
+const MAX_DOUBLINGS: u32 = 5;
+/// Number of absent members, other than electors, that each attempt contacts.
+const RANDOM_CONTACTS: usize = 2;
 
 impl Machine {
-    /// Runs once a second, except during a rest: refreshes the members and sends a digest to a random one.
-    pub(super) fn round(&mut self, now: Time) {
-        self.next_round = now.monotonic + ROUND_INTERVAL.mul_f64(self.rng.random_range(0.9..1.1));
-        self.refresh(now);
-        self.check_owners(now);
-        self.nat_round(now);
+    /// Runs once a second, except during a rest: refreshes the members, performs the periodic work of the other
+    /// modules, and sends a digest to a random member.
+    pub(super) fn run_round(&mut self, now: Time) {
+        let jitter = self.rng.random_range(0.9..1.1);
+        self.next_round = now.monotonic + ROUND_INTERVAL.mul_f64(jitter);
+        self.refresh_liveness(now);
+        self.repeat_checks(now);
+        self.run_nat_round(now);
         self.fill_seats(now);
         if now.monotonic > RESTORED_RECORD_TIMEOUT {
             self.adopt_restored();
         }
-        let suspects = self.swim.suspects();
-        if !suspects.is_empty() {
-            let (identity, incarnation) = suspects[self.rng.random_range(0..suspects.len())];
-            let message = Message::Suspected {
-                identity,
-                incarnation,
-            };
-            self.send(identity.addr, &message);
-        }
+        self.notify_random_suspect();
         let active = self.swim.active();
         if !active.is_empty() && self.rest.is_digest_due() {
             let to = active[self.rng.random_range(0..active.len())];
             self.send(to, &self.records.digest());
         }
+    }
+
+    /// Tells one suspected member of the suspicion, so that it can refute it.
+    fn notify_random_suspect(&mut self) {
+        let suspects = self.swim.suspects();
+        if suspects.is_empty() {
+            return;
+        }
+        let (identity, incarnation) = suspects[self.rng.random_range(0..suspects.len())];
+        let message = Message::Suspected {
+            identity,
+            incarnation,
+        };
+        self.send(identity.addr, &message);
     }
 
     /// Keeps the restored records that no peer has confirmed: these nodes are down, but not forgotten.
@@ -62,11 +82,12 @@ impl Machine {
         }
     }
 
+    /// Sends one datagram of recently changed records to [`UPDATE_FANOUT`] random running members.
     pub(super) fn send_updates(&mut self) {
         if self.swim.active().is_empty() {
             return;
         }
-        let Some(updates) = self.records.next_updates(UPDATE_FANOUT) else {
+        let Some(updates) = self.records.take_updates(UPDATE_FANOUT) else {
             return;
         };
         for _ in 0..UPDATE_FANOUT {
@@ -76,9 +97,9 @@ impl Machine {
         }
     }
 
-    /// Sends this node's record to all nodes that it knew before the restart. If its WireGuard key is new, they cannot reach its pods
-    /// until they have the record, for which gossip needs several rounds.
-    pub(super) fn announce_tunnel_keys(&mut self) {
+    /// Sends this node's record to all nodes that it knew before the restart. If its WireGuard key is new, they cannot
+    /// reach its pods until they have the record, for which gossip needs several rounds.
+    pub(super) fn send_tunnel_keys(&mut self) {
         if self.settings.tunnel_keys.is_none() {
             return;
         }
@@ -89,69 +110,89 @@ impl Machine {
         }
     }
 
-    /// Contacts some absent nodes, and the absent electors: all of them while this node has no peers, otherwise one at a time.
+    /// Contacts some absent nodes, and the absent electors: all of them while this node has no peers, otherwise one at
+    /// a time.
     pub(super) fn discover(&mut self, now: Time) {
-        let is_alone = self.swim.active().is_empty();
-        self.discovery_attempts = if is_alone {
-            self.discovery_attempts + 1
-        } else {
-            0
-        };
-        let pause = if is_alone {
-            Duration::from_millis(500) * (1 << self.discovery_attempts.min(5))
-        } else {
-            MAX_DISCOVERY_PAUSE
-        };
-        let pause = pause.min(MAX_DISCOVERY_PAUSE);
-        self.next_discovery = now.monotonic + pause.mul_f64(self.rng.random_range(0.8..1.2));
-        for address in self.contacts(is_alone) {
+        self.schedule_discovery(now);
+        for address in self.choose_contacts() {
             self.send(address, &self.records.digest());
             let known = self
                 .records
                 .others()
                 .find(|record| record.address == address && !record.forgotten);
             if let Some(id) = known.map(|record| name_hash(&record.node.name)) {
-                let messages = self.swim.announce(id, now.monotonic);
+                let messages = self.swim.contact_if_down(id, now.monotonic);
                 self.send_swim(messages);
             }
         }
     }
 
-    fn contacts(&mut self, is_alone: bool) -> Vec<SocketAddr> {
-        let own = self.records.own().address;
-        let seats = self.election.list.addresses.iter();
-        let mut missing: Vec<SocketAddr> = seats.map(|seat| self.locate(*seat)).collect();
-        let is_absent =
-            |elector: &SocketAddr| *elector != own && !self.swim.active().contains(elector);
-        // A name in the configuration may lead to the new address of an elector.
-        if is_alone || missing.iter().any(is_absent) {
-            missing.extend(&self.settings.electors);
-            missing.sort_unstable();
-            missing.dedup();
-        }
-        missing.retain(is_absent);
-        if !is_alone && !missing.is_empty() {
-            missing = vec![missing[self.rng.random_range(0..missing.len())]];
-        }
-        // The electors may be unreachable or replaced, and a node that seems down may not know this one's new address.
-        let known: Vec<SocketAddr> = self
-            .member_records()
-            .skip(1)
-            .filter(|known| known.reach() != Reach::Hidden && (is_alone || !self.is_running(known)))
-            .map(|known| known.address)
-            .collect();
-        for _ in 0..known.len().min(2) {
-            missing.push(known[self.rng.random_range(0..known.len())]);
-        }
-        missing.extend(self.probation.map(|probation| probation.previous_address));
-        missing
+    /// Sets the time of the next attempt. A node without peers begins with short pauses.
+    fn schedule_discovery(&mut self, now: Time) {
+        let pause = if self.is_alone() {
+            self.discovery_attempts += 1;
+            let doublings = self.discovery_attempts.min(MAX_DOUBLINGS);
+            MAX_DISCOVERY_PAUSE.min(BASE_DISCOVERY_PAUSE * (1 << doublings))
+        } else {
+            self.discovery_attempts = 0;
+            MAX_DISCOVERY_PAUSE
+        };
+        let jitter = self.rng.random_range(0.8..1.2);
+        self.next_discovery = now.monotonic + pause.mul_f64(jitter);
     }
 
-    /// Stores a received record if it is valid and newer than the known one; returns whether it was.
-    pub(super) fn record_received(
+    /// Whether failure detection knows no running peer.
+    fn is_alone(&self) -> bool {
+        self.swim.active().is_empty()
+    }
+
+    /// The addresses that one attempt of [`Machine::discover`] contacts.
+    fn choose_contacts(&mut self) -> Vec<SocketAddr> {
+        let is_alone = self.is_alone();
+        let mut contacts = self.absent_electors();
+        if !is_alone && !contacts.is_empty() {
+            let chosen = contacts[self.rng.random_range(0..contacts.len())];
+            contacts = vec![chosen];
+        }
+        // The electors may be unreachable or replaced, and a node that seems down may not know this one's new address.
+        let absent_peers: Vec<SocketAddr> = self
+            .peer_records()
+            .filter(|peer| peer.reach() != Reach::Hidden && (is_alone || !self.is_running(peer)))
+            .map(|peer| peer.address)
+            .collect();
+        for _ in 0..absent_peers.len().min(RANDOM_CONTACTS) {
+            contacts.push(absent_peers[self.rng.random_range(0..absent_peers.len())]);
+        }
+        // If this node is a clone, the original answers at the previous address.
+        if let Some(probation) = self.probation {
+            contacts.push(probation.previous_address);
+        }
+        contacts
+    }
+
+    /// The addresses of the other electors at which no running member is known.
+    fn absent_electors(&self) -> Vec<SocketAddr> {
+        let own = self.records.own().address;
+        let is_absent =
+            |elector: &SocketAddr| *elector != own && !self.swim.active().contains(elector);
+        let seats = self.election.list.addresses.iter();
+        let mut electors: Vec<SocketAddr> = seats.map(|seat| self.locate(*seat)).collect();
+        // A name in the configuration may lead to the new address of an elector.
+        if self.is_alone() || electors.iter().any(is_absent) {
+            electors.extend(&self.settings.electors);
+            electors.sort_unstable();
+            electors.dedup();
+        }
+        electors.retain(is_absent);
+        electors
+    }
+
+    /// Stores a received record if it is valid and newer than the known one; returns whether it was. `liveness` is the
+    /// sender's opinion of the node.
+    pub(super) fn merge_record(
         &mut self,
         record: Record,
-        is_down: bool,
+        liveness: Liveness,
         sender: &Sender,
         now: Time,
     ) -> bool {
@@ -163,96 +204,124 @@ impl Machine {
             return false;
         }
         if self.is_former_self(&record) {
+            // The record has a former name of this node, which is no member any more.
             let tombstone = record.tombstone();
             let is_new = self.records.is_newer(&tombstone) && record.is_signed();
             if is_new {
-                self.store_record(tombstone, true, now);
+                self.store_record(tombstone, Liveness::Down, now);
             }
             return is_new;
         }
-        let is_new = self.is_newer(&record, sender, now) && self.is_authentic(&record, sender, now);
-        if is_new {
-            if !record.forgotten {
-                self.follow_rename(Successor::of(&record), now);
-            }
-            self.store_record(record, is_down, now);
+        if !self.is_newer(&record, sender, now) {
+            return false;
         }
-        is_new
+        let is_authentic = self.authenticate(&record, sender, now);
+        if !is_authentic {
+            return false;
+        }
+        if !record.forgotten {
+            self.follow_rename(RenamedProcess::of(&record), now);
+        }
+        self.store_record(record, liveness, now);
+        true
     }
 
-    fn store_record(&mut self, record: Record, is_down: bool, now: Time) {
+    /// Replaces the record of a peer by a checked one, and updates all that depends on it: seats, addresses behind NAT,
+    /// grants and failure detection.
+    fn store_record(&mut self, record: Record, liveness: Liveness, now: Time) {
         self.follow_holder(&record);
-        let former = self
-            .known_record(&record.node.name)
-            .map(|known| (known.address, known.local_address()));
-        if former.is_some_and(|former| former != (record.address, record.local_address())) {
-            self.checked.remove(&record.node.name);
+        let name = record.node.name.clone();
+        let former_addresses = self.known_record(&name).map(RecordAddresses::of);
+        if former_addresses.is_some_and(|former| former != RecordAddresses::of(&record)) {
+            // A running check of whether the node answers concerns its former address.
+            self.checked.remove(&name);
         }
-        self.restored.remove(&record.node.name);
-        let (name, forgotten, session) =
-            (record.node.name.clone(), record.forgotten, record.session);
-        let id = name_hash(&name);
+        let is_tombstone = record.forgotten;
+        let session = record.session;
         let identity = Identity {
             generation: record.generation,
-            id,
+            id: name_hash(&name),
             addr: record.address,
         };
+
+        self.restored.remove(&name);
         self.records.insert(record);
-        self.follow_site(&name, former, now);
-        self.names.insert(id, name.clone());
+        self.follow_site(&name, former_addresses, now);
+        self.names.insert(identity.id, name.clone());
         self.outdated.insert(name.clone());
         self.records_store_due
             .get_or_insert(now.monotonic + RECORDS_STORE_INTERVAL);
-        if forgotten && self.elector.forget(&name, session) {
-            self.store(now);
+        if is_tombstone {
+            let had_grants = self.elector.forget(&name, session);
+            if had_grants {
+                self.store(now);
+            }
         }
-        let messages = self.swim.add(identity, is_down || forgotten, now.monotonic);
+
+        let liveness = if is_tombstone {
+            Liveness::Down
+        } else {
+            liveness
+        };
+        let messages = self.swim.add(identity, liveness, now.monotonic);
         self.send_swim(messages);
         // The first member is needed before the next round.
-        if self.swim.active().is_empty() {
-            self.refresh(now);
+        if self.is_alone() {
+            self.refresh_liveness(now);
         }
     }
 
-    fn refresh(&mut self, now: Time) {
+    /// Reads the results of failure detection, and marks the members whose state has changed as outdated.
+    fn refresh_liveness(&mut self, now: Time) {
         for id in self.swim.refresh(now.monotonic) {
-            self.outdated.extend(self.names.get(&id).cloned());
+            if let Some(name) = self.names.get(&id) {
+                self.outdated.insert(name.clone());
+            }
         }
     }
 
-    /// Reacts to a record of this node that another process has created.
+    /// Reacts to a record with this node's name, which another process may have created.
     fn merge_own_record(&mut self, record: &Record, now: Time) {
+        if !record.is_signed() {
+            return;
+        }
         let own = self.records.own();
         let is_own_key = record.key == own.key && record.instance == own.instance;
         // A different key at the same address is that of an earlier installation of this node.
         let is_same_host =
             record.local_address() == own.local_address() && record.reach() == own.reach();
-        let is_newer = record.stamp() > own.stamp();
-        if !record.is_signed() {
-            return;
-        }
         if !is_own_key && !record.forgotten && !is_same_host {
-            self.duplicate_reported(record.local_address(), now);
+            self.note_accepted_duplicate(record.local_address(), now);
             return;
         }
-        if !is_newer || !(is_own_key || is_moderately_ahead(record, now)) {
-            return;
+        let is_newer = record.stamp() > own.stamp();
+        if is_newer && (is_own_key || is_moderately_ahead(record, now)) {
+            // This node was forgotten while it runs, was reinstalled, or its disk was restored from a backup.
+            self.start_session_after(record, now);
         }
-        // This node was forgotten while it runs, was reinstalled, or its disk was restored from a backup: start a new session.
+    }
+
+    /// Continues with a session and a SWIM identity that are newer than those of the record, so that peers accept this
+    /// node again.
+    fn start_session_after(&mut self, record: &Record, now: Time) {
         let session = record.session.saturating_add(1);
         self.session = session;
-        // Peers ignore an identity that is older than the one they know. SWIM would increase the generation in single steps.
+        // Peers ignore an identity that is older than the one they know. SWIM would increase the generation in single
+        // steps.
         let old = self.swim.identity();
-        let known = record.generation.max(old.generation);
+        let known_generation = record.generation.max(old.generation);
         let identity = Identity {
-            generation: session.max(known.saturating_add(1)),
+            generation: session.max(known_generation.saturating_add(1)),
             ..old
         };
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
-        self.owner.forgotten(session, now.monotonic);
+        self.owner.start_session(session, now.monotonic);
         let version = self.settings.first_version;
-        self.change_own(|own| (own.session, own.version) = (session, version));
+        self.change_own(|own| {
+            own.session = session;
+            own.version = version;
+        });
         self.store(now);
     }
 
@@ -261,17 +330,17 @@ impl Machine {
         if name == self.settings.name {
             return;
         }
-        let record = self.records.get(name).or_else(|| self.restored.get(name));
-        if let Some(tombstone) = record
-            .filter(|record| !record.forgotten)
-            .map(Record::tombstone)
+        if let Some(record) = self.known_record(name)
+            && !record.forgotten
         {
-            self.store_record(tombstone, true, now);
+            let tombstone = record.tombstone();
+            self.store_record(tombstone, Liveness::Down, now);
             self.records.schedule_update(name.to_owned());
         }
     }
 
-    /// Sends this node's tombstone to all peers, twice because it cannot be repeated later.
+    /// Gives up the slot and falls silent. Sends this node's tombstone to all peers, twice because it cannot be
+    /// repeated later.
     pub(super) fn retire(&mut self, now: Time) {
         self.owner.lose("the node leaves", now.monotonic);
         self.claim = self.owner.state(now.monotonic);
@@ -281,9 +350,12 @@ impl Machine {
         for peer in peers.collect::<Vec<_>>().repeat(2) {
             self.send(peer, &tombstone);
         }
-        (self.has_left, self.changed) = (true, true);
+        self.has_left = true;
+        self.changed = true;
     }
 
+    /// Applies new underlay addresses. With another first address, which receives gossip, this node may be in another
+    /// site.
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<IpAddr>, now: Time) {
         if endpoints.first() != self.settings.endpoints.first() {
             self.leave_site();
@@ -297,6 +369,8 @@ impl Machine {
         self.publish_addresses(now);
     }
 
+    /// Puts the addresses of the settings into this node's record and SWIM identity, and stores them. With a new gossip
+    /// address, the peers are contacted at once.
     fn publish_addresses(&mut self, now: Time) {
         let address = gossip_address(&self.settings, self.records.own().id());
         let endpoints = self.settings.endpoints.clone();
@@ -311,14 +385,18 @@ impl Machine {
             self.send_swim(messages);
             self.next_discovery = now.monotonic;
         }
-        self.change_own(|own| (own.node.endpoints, own.address) = (endpoints, address));
+        self.change_own(|own| {
+            own.node.endpoints = endpoints;
+            own.address = address;
+        });
         self.bind_seats();
         self.take_own_seats();
         self.store(now);
     }
 }
 
-/// The address in the record of a node; unspecified without endpoints.
+/// The gossip address that a node with these settings publishes in its record; unspecified without endpoints. A hidden
+/// node publishes its [transit address](crate::transit).
 pub(super) fn gossip_address(settings: &Settings, id: NodeId) -> SocketAddr {
     // No router translates IPv6, so there is no public address to discover.
     if settings.discovers_address

@@ -1,4 +1,9 @@
 //! Carries out a change of the electors: as proposer, as old or new elector, and as owner.
+//!
+//! The proposer lets the electors of the current list choose the next one. Each node that learns of that list calls
+//! `adopt`. Its new electors then copy the grants (the *handover*), and all nodes ask them for their progress until a
+//! majority has the grants. [`crate::election`] has the rules; this module sends and receives the messages. An elector
+//! is addressed by its *seat*, its address in the list.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,12 +11,13 @@ use std::time::Duration;
 
 use super::Machine;
 use super::name_owners::Sender;
-use crate::claim::FenceReason;
+use crate::claim::{FenceReason, Grant};
 use crate::election::handover::{self, Handover};
 use crate::election::proposer::Proposer;
 use crate::election::{ElectorList, Holders, Reply, Request, is_valid_list};
 use crate::elector::Elector;
 use crate::interface::Time;
+use crate::record::Record;
 use crate::transit::NodeId;
 use crate::wire::{ListMessage, Message};
 
@@ -21,31 +27,36 @@ const MAX_PAUSE: Duration = Duration::from_secs(4);
 
 /// The part of a change that is not stored.
 #[derive(Debug, Default)]
-pub(super) struct Change {
+pub(super) struct ElectorChange {
     pub proposer: Option<Proposer>,
     handover: Option<Handover>,
     /// Names of the electors that are known to have the grants.
     serving: BTreeSet<String>,
+    /// When the electors are next asked for the progress of the handover.
     next_inquiry: Duration,
+    /// The pause before that inquiry. It doubles each time.
     pause: Duration,
 }
 
 impl Machine {
+    /// Starts to propose the next list, in place of any running proposal of this node. An invalid list is ignored;
+    /// [`Machine::check_electors`] reports why.
     pub(super) fn propose(&mut self, addresses: Vec<SocketAddr>, holders: Holders, now: Time) {
-        if is_valid_list(&addresses) {
-            let (current, seen) = (self.election.list.clone(), self.election.promised);
-            let proposer = Proposer::new(
-                current,
-                addresses,
-                holders,
-                seen,
-                &mut self.rng,
-                now.monotonic,
-            );
-            self.change.proposer = Some(proposer);
+        if !is_valid_list(&addresses) {
+            return;
         }
+        let proposer = Proposer::new(
+            self.election.list.clone(),
+            addresses,
+            holders,
+            self.election.promised,
+            &mut self.rng,
+            now.monotonic,
+        );
+        self.change.proposer = Some(proposer);
     }
 
+    /// When [`Machine::advance_change`] is due; `Duration::MAX` if no change is in progress.
     pub(super) fn next_change_tick(&self) -> Duration {
         let change = &self.change;
         let ticks = [
@@ -58,43 +69,65 @@ impl Machine {
 
     /// Sends the requests that are due.
     pub(super) fn advance_change(&mut self, now: Time) {
-        let at = now.monotonic;
         self.advance_handover(now);
-        let change = &mut self.change;
-        change.proposer.take_if(|proposer| proposer.has_expired(at));
-        let requests = change.proposer.as_mut().map(|proposer| proposer.tick(at));
-        for (elector, request) in requests.unwrap_or_default() {
-            self.request(elector, request);
+        self.advance_proposal(now);
+        self.inquire_progress(now);
+    }
+
+    /// Repeats the requests of this node's proposal, or gives it up after its time limit.
+    fn advance_proposal(&mut self, now: Time) {
+        let Some(proposer) = &mut self.change.proposer else {
+            return;
+        };
+        if proposer.has_expired(now.monotonic) {
+            self.change.proposer = None;
+            return;
         }
-        if self.election.is_handing_over && self.change.next_inquiry <= at {
-            self.change.pause = (2 * self.change.pause).clamp(MIN_PAUSE, MAX_PAUSE);
-            self.change.next_inquiry = at + self.change.pause;
-            for elector in self.election.list.addresses.clone() {
-                self.request(elector, Request::Progress);
-            }
+        let requests = proposer.tick(now.monotonic);
+        for (elector, request) in requests {
+            self.send_request(elector, request);
         }
     }
 
+    /// During a handover, asks the electors with growing pauses whether they have the grants.
+    fn inquire_progress(&mut self, now: Time) {
+        if !self.election.is_handing_over || now.monotonic < self.change.next_inquiry {
+            return;
+        }
+        self.change.pause = (2 * self.change.pause).clamp(MIN_PAUSE, MAX_PAUSE);
+        self.change.next_inquiry = now.monotonic + self.change.pause;
+        for elector in self.election.list.addresses.clone() {
+            self.send_request(elector, Request::Progress);
+        }
+    }
+
+    /// If this node is an elector that lacks the grants, requests them, and starts to serve once it has them.
     fn advance_handover(&mut self, now: Time) {
         if self.election.has_grants() || !self.is_elector() {
             self.change.handover = None;
             return;
         }
-        let at = now.monotonic;
-        let rebuilt = self
-            .election
-            .list
-            .is_forced()
-            .then(|| self.grants_from_records());
-        let start = || Handover::new(self.election.list.clone(), at);
-        let handover = self.change.handover.get_or_insert_with(start);
-        let Some(grants) = rebuilt.or_else(|| handover.result(at)) else {
-            for (elector, request) in handover.tick(at) {
-                self.request(elector, request);
-            }
+        if self.election.list.is_forced() {
+            // Nobody hands the grants over to a forced list.
+            let grants = self.grants_from_records();
+            self.start_serving(grants, now);
             return;
-        };
-        self.elector = Elector::new(grants, self.settings.quarantine, at);
+        }
+        let start = || Handover::new(self.election.list.clone(), now.monotonic);
+        let handover = self.change.handover.get_or_insert_with(start);
+        if let Some(grants) = handover.result(now.monotonic) {
+            self.start_serving(grants, now);
+            return;
+        }
+        let requests = handover.tick(now.monotonic);
+        for (elector, request) in requests {
+            self.send_request(elector, request);
+        }
+    }
+
+    /// Ends the handover: takes these grants, except those of forgotten and removed nodes, and stores them.
+    fn start_serving(&mut self, grants: Vec<Grant>, now: Time) {
+        self.elector = Elector::new(grants, self.settings.quarantine, now.monotonic);
         for tombstone in self.records.others().filter(|record| record.forgotten) {
             self.elector.forget(&tombstone.node.name, tombstone.session);
         }
@@ -104,7 +137,8 @@ impl Machine {
         self.store(now);
     }
 
-    fn request(&mut self, elector: SocketAddr, request: Request) {
+    /// Sends a request to an elector, together with the list in force.
+    fn send_request(&mut self, elector: SocketAddr, request: Request) {
         // A proposed elector is named by its current address, and not by a seat.
         let to = if request == Request::Presence {
             elector
@@ -119,24 +153,27 @@ impl Machine {
         self.send(to, &Message::List(message));
     }
 
-    pub(super) fn list_message(&mut self, sender: &Sender, message: ListMessage, now: Time) {
+    pub(super) fn handle_list_message(&mut self, sender: &Sender, message: ListMessage, now: Time) {
         match message {
             ListMessage::Current(list) => self.adopt(&list, now),
-            ListMessage::Claim { number, claim } => self.claim_received(sender, number, claim, now),
+            ListMessage::Claim { number, claim } => self.handle_claim(sender, number, claim, now),
             ListMessage::Answer {
                 number,
                 of,
                 granted,
-            } => self.answer_received(sender, number, &of, granted, now),
+            } => self.handle_answer(sender, number, &of, granted, now),
             ListMessage::Request {
                 list,
                 elector,
                 request,
             } => {
                 self.adopt(&list, now);
-                if self.has_same_number(sender, list.number)
-                    && let Some(reply) = self.reply_to(&list, request, now)
-                {
+                if list.number != self.election.list.number {
+                    self.send_list_if_outdated(sender, list.number);
+                    return;
+                }
+                let reply = self.handle_request(&list, request, now);
+                if let Some(reply) = reply {
                     let message = ListMessage::Reply {
                         number: list.number,
                         elector,
@@ -149,29 +186,35 @@ impl Machine {
                 number,
                 elector,
                 reply,
-            } if number == self.election.list.number => self.replied(sender, elector, reply, now),
+            } if number == self.election.list.number => {
+                self.handle_reply(sender, elector, reply, now)
+            }
+            // A reply under another list is void.
             ListMessage::Reply { .. } => {}
         }
     }
 
-    /// Whether the sender has the same list as this node. If it has an older one, it is sent the current one.
-    pub(super) fn has_same_number(&mut self, sender: &Sender, number: u64) -> bool {
-        let own = self.election.list.number;
+    /// Sends the list in force to a sender whose list has a lower number, unless its release cannot follow a change.
+    pub(super) fn send_list_if_outdated(&mut self, sender: &Sender, senders_number: u64) {
+        let is_outdated = senders_number < self.election.list.number;
         let known = self.known_record(&sender.name);
-        if number < own && known.is_none_or(|record| record.follows_commands()) {
+        if is_outdated && known.is_none_or(Record::follows_commands) {
             let message = ListMessage::Current(self.election.list.clone());
             self.send(self.address_of(sender), &Message::List(message));
         }
-        number == own
     }
 
+    /// Continues with a list if it is newer than the one in force: stores it, and directs this node's claim to its
+    /// electors.
     pub(super) fn adopt(&mut self, list: &ElectorList, now: Time) {
+        // A forced list rebuilds the grants from the records, so that earlier confirmations of the claim do not count.
         let are_grants_copied = list.has_same_origin(&self.election.list);
-        if !self.election.adopt(list, &self.settings.written_electors) {
+        let is_newer = self.election.adopt(list, &self.settings.written_electors);
+        if !is_newer {
             return;
         }
         tracing::info!(number = list.number, electors = ?list.addresses, "the electors have changed");
-        self.change = Change::default();
+        self.change = ElectorChange::default();
         self.take_own_seats();
         self.changed = true;
         let addresses = list.addresses.clone();
@@ -183,71 +226,98 @@ impl Machine {
         self.send_to_electors(messages, now);
     }
 
-    /// `list` is that of the sender, and has the current number.
-    fn reply_to(&mut self, list: &ElectorList, request: Request, now: Time) -> Option<Reply> {
-        let is_serving = self.is_serving();
-        // During the manual procedure, lists with the same number differ.
-        let may_vote = is_serving
-            && self
-                .election
-                .list
-                .has_electors(&list.addresses, &list.holders)
-            && self.check_versions().is_ok();
-        let reply = match request {
+    /// Processes a request to this node as an elector; `None` if it gets no reply. `list` is that of the sender, and
+    /// has the current number.
+    fn handle_request(&mut self, list: &ElectorList, request: Request, now: Time) -> Option<Reply> {
+        match request {
             Request::Grants(from) => {
                 let page = handover::page(self.elector.grants(), self.election.serves, from);
-                return Some(Reply::Grants(page));
+                Some(Reply::Grants(page))
             }
-            Request::Progress => return is_serving.then_some(Reply::Serving),
+            Request::Progress => self.is_serving().then_some(Reply::Serving),
             Request::Presence => {
-                return (self.resigned_until <= now.monotonic).then_some(Reply::Present);
+                let has_resigned = now.monotonic < self.resigned_until;
+                (!has_resigned).then_some(Reply::Present)
             }
-            Request::Prepare(ballot) if may_vote => self.election.prepare(ballot),
-            Request::Accept(proposal)
-                if self.has_kept_slots() && self.adds_older_elector(&proposal) =>
-            {
-                return None;
+            Request::Prepare(ballot) => {
+                if !self.may_vote(list) {
+                    return None;
+                }
+                let reply = self.election.prepare(ballot);
+                self.store(now);
+                Some(reply)
             }
-            Request::Accept(proposal) if may_vote && is_valid_list(&proposal.addresses) => {
-                self.election.accept(proposal)
+            Request::Accept(proposal) => {
+                // An elector of release 0.2.0 would let the grants expire that owners rely on to be kept.
+                let breaks_promises = self.has_kept_slots() && self.adds_older_elector(&proposal);
+                if breaks_promises || !self.may_vote(list) || !is_valid_list(&proposal.addresses) {
+                    return None;
+                }
+                let reply = self.election.accept(proposal);
+                self.store(now);
+                Some(reply)
             }
-            Request::Prepare(_) | Request::Accept(_) => return None,
-        };
-        self.store(now);
-        Some(reply)
+        }
     }
 
-    fn replied(&mut self, sender: &Sender, elector: SocketAddr, reply: Reply, now: Time) {
-        let (list, at) = (&self.election.list, now.monotonic);
+    /// Whether this node may vote on the list that follows the proposer's.
+    fn may_vote(&self, proposers_list: &ElectorList) -> bool {
+        // While the operator changes the electors by editing the configurations, lists with the same number differ.
+        let has_same_electors = self
+            .election
+            .list
+            .has_electors(&proposers_list.addresses, &proposers_list.holders);
+        // The command checks the versions too, and reports the nodes that could not follow.
+        let can_all_follow = self.check_versions().is_ok();
+        self.is_serving() && has_same_electors && can_all_follow
+    }
+
+    /// Passes the reply for the seat `elector` to the handover or the proposal that has requested it.
+    fn handle_reply(&mut self, sender: &Sender, elector: SocketAddr, reply: Reply, now: Time) {
+        let list = &self.election.list;
+        // Only the holder may reply for a seat. A proposed elector, which replies `Present`, has no seat yet.
         if reply != Reply::Present && !list.holders.admits(elector, NodeId::of(sender.key)) {
             return;
         }
         match reply {
             Reply::Grants(page) => {
-                let handover = self.change.handover.as_mut();
-                let next = handover.and_then(|it| it.received(elector, &sender.name, page, at));
-                if let Some(request) = next {
-                    self.request(elector, request);
+                let Some(handover) = &mut self.change.handover else {
+                    return;
+                };
+                let next_request = handover.add_page(elector, &sender.name, page, now.monotonic);
+                if let Some(request) = next_request {
+                    self.send_request(elector, request);
                 }
             }
-            Reply::Serving if list.addresses.contains(&elector) => {
-                self.change.serving.insert(sender.name.clone());
-                if self.election.is_handing_over && self.change.serving.len() >= list.majority() {
-                    self.election.is_handing_over = false;
-                    self.changed = true;
-                    self.owner.repeat_claim(at);
-                    self.store(now);
-                }
-            }
+            Reply::Serving if list.addresses.contains(&elector) => self.note_serving(sender, now),
             vote => {
-                let chosen = self.change.proposer.as_mut().and_then(|proposer| {
-                    proposer.replied(elector, &sender.name, vote, &mut self.rng, at)
-                });
+                let Some(proposer) = &mut self.change.proposer else {
+                    return;
+                };
+                let chosen = proposer.handle_reply(
+                    elector,
+                    &sender.name,
+                    vote,
+                    &mut self.rng,
+                    now.monotonic,
+                );
                 if let Some(chosen) = chosen {
                     let next = list.followed_by(chosen.addresses, chosen.holders);
                     self.adopt(&next, now);
                 }
             }
+        }
+    }
+
+    /// Notes that an elector has the grants. With a majority of such electors, the handover is complete.
+    fn note_serving(&mut self, elector: &Sender, now: Time) {
+        self.change.serving.insert(elector.name.clone());
+        let is_majority = self.change.serving.len() >= self.election.list.majority();
+        if self.election.is_handing_over && is_majority {
+            self.election.is_handing_over = false;
+            self.changed = true;
+            self.owner.repeat_claim(now.monotonic);
+            self.store(now);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! The electors in force: whether they are available, long before the claim of this node depends on it, and whether they can change.
+//! Queries about the electors in force: whether they are available, which the operator should learn long before the
+//! claim of this node depends on it, and whether a command may change them.
+//!
+//! A *seat* is an address in the list of electors. Its *holder* is the node that votes for it, and may have moved to
+//! another address.
 
 use std::net::SocketAddr;
 
@@ -9,24 +13,24 @@ use crate::node::Reach;
 use crate::record::Record;
 
 impl Machine {
-    /// See [`crate::Gossip::electors`].
+    /// The electors in force, with their current addresses and their availability.
     pub fn electors(&self, now: Time) -> Electors {
         let election = &self.election;
-        let seats = || {
-            election
-                .list
-                .addresses
-                .iter()
-                .map(|seat| (self.locate(*seat), self.holder(*seat)))
-        };
-        let missing = seats().filter(|(_, holder)| !holder.is_some_and(|it| self.is_running(it)));
+        let mut nodes = Vec::new();
+        let mut missing = Vec::new();
+        for seat in election.list.addresses.iter().copied() {
+            let address = self.locate(seat);
+            let holder = self.holder(seat);
+            nodes.push((address, holder.map(|record| record.node.name.clone())));
+            if !holder.is_some_and(|record| self.is_running(record)) {
+                missing.push(address);
+            }
+        }
         Electors {
             list: election.list.clone(),
-            nodes: seats()
-                .map(|(address, holder)| (address, holder.map(|it| it.node.name.clone())))
-                .collect(),
+            nodes,
             are_automatic: self.has_automatic_electors(),
-            missing: missing.map(|(address, _)| address).collect(),
+            missing,
             is_confirmation_overdue: self.owner.is_confirmation_overdue(now.monotonic),
             keep_own_slot: self.owner.is_kept(),
             includes_this_node: self.is_elector(),
@@ -36,24 +40,29 @@ impl Machine {
         }
     }
 
-    /// See [`crate::Gossip::has_electors`].
+    /// Whether the nodes at these addresses are the electors in force.
     pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
         self.election
             .list
             .has_electors(addresses, &self.holders_at(addresses))
     }
 
-    /// See [`crate::Gossip::check_electors`].
+    /// Checks that a change to the electors at these addresses can complete, and leaves a cluster that works.
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
         self.check_versions()?;
-        let (electors, missing) = (self.electors(now), self.check_candidates(addresses)?);
-        let is_new = |address: &SocketAddr| !electors.missing.contains(address);
-        if electors.is_proposing || electors.is_handing_over {
+        let absent = self.check_candidates(addresses)?;
+        let current = self.electors(now);
+        let lacks_majority = 2 * absent.len() >= addresses.len();
+        // An absent elector may keep its seat, but no absent node may get one.
+        let adds_absent_node = absent
+            .iter()
+            .any(|address| !current.missing.contains(address));
+        if current.is_proposing || current.is_handing_over {
             Err(Refusal::InProgress)
-        } else if !electors.have_majority() {
-            Err(Refusal::NoMajority(electors.missing))
-        } else if 2 * missing.len() >= addresses.len() || missing.iter().any(is_new) {
-            Err(Refusal::AbsentElectors(missing))
+        } else if !current.have_majority() {
+            Err(Refusal::NoMajority(current.missing))
+        } else if lacks_majority || adds_absent_node {
+            Err(Refusal::AbsentElectors(absent))
         } else {
             Ok(())
         }
@@ -73,6 +82,7 @@ impl Machine {
                 Some(record) if record.reach() == Reach::Hidden => {
                     return Err(Refusal::Hidden(record.node.name.clone()));
                 }
+                // A new elector of a release before 0.3.0 would break the promise that a grant does not expire.
                 Some(record)
                     if !record.is_since_0_3()
                         && !self.has_seat(record.id())
@@ -92,6 +102,7 @@ impl Machine {
         self.check_members(Record::follows_commands)
     }
 
+    /// Checks that the release of each member is recent enough; the refusal names the other members.
     pub(super) fn check_members(&self, is_recent: impl Fn(&Record) -> bool) -> Result<(), Refusal> {
         let older = self.member_records().filter(|record| !is_recent(record));
         let older: Vec<String> = older.map(|record| record.node.name.clone()).collect();

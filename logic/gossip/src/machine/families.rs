@@ -1,12 +1,14 @@
 //! Gossip between nodes whose underlay addresses have different families.
 //!
-//! A node with both families is known by its IPv4 address, unless it has joined by IPv6. A peer that cannot use this address sends to the
-//! node's other one. Nodes without a common family need a relay, which the driver chooses.
+//! A node with both families is known by its IPv4 address, unless it has joined by IPv6. A peer that cannot use this
+//! address sends to the node's other one. Nodes without a common family need a relay, which the driver chooses.
+//!
+//! A node's *gossip address* is the one in its record. Its *other address* is its endpoint in the other family.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::Machine;
-use crate::election::Holders;
+
 use crate::interface::{Member, Newcomer, Settings, Time};
 use crate::node::Reach;
 use crate::record::Record;
@@ -21,63 +23,74 @@ impl Machine {
         let peer = self.member_records().find(|peer| peer.address == address);
         let other =
             peer.and_then(|peer| other_address(address, peer.reach(), &peer.node.endpoints));
-        self.replace(address, other)
+        self.prefer_other(address, other)
     }
 
     /// See [`crate::Gossip::dialed_address`].
     pub fn dialed_address(&self, member: &Member) -> SocketAddr {
-        let other = member.other_address();
-        self.replace(
-            member.address,
-            other.filter(|_| self.avoids(member.address)),
-        )
+        if self.avoids(member.address) {
+            self.prefer_other(member.address, member.other_address())
+        } else {
+            member.address
+        }
     }
 
-    /// Takes an automatic seat if this node has both families, and no elector has that of a host which it admits. Without relays, one seat
-    /// of three would not help that host.
+    /// Proposes this node for a seat in an automatic list if it has both families, and no elector has the family of the
+    /// host that it admits. That host could not claim a slot otherwise.
     pub(super) fn serve_family(&mut self, newcomer: &Newcomer, now: Time) {
-        // Routers translate only IPv4.
+        let own = self.record();
+        let has_both_families =
+            other_address(own.address, own.reach(), &own.node.endpoints).is_some();
+        let list = &self.election.list;
+        if !has_both_families || !list.may_be_automatic() {
+            return;
+        }
+        // A newcomer without an address is behind NAT, and routers translate only IPv4.
         let needs_ipv4 = newcomer.address.is_none_or(|ip| ip.is_ipv4());
-        let has_family = |record: &Record| {
+        let has_needed_family = |record: &Record| {
             let mut endpoints = record.node.endpoints.iter();
             endpoints.any(|ip| ip.is_ipv4() == needs_ipv4)
         };
-        let own = self.record();
-        let has_both = other_address(own.address, own.reach(), &own.node.endpoints).is_some();
-        let list = &self.election.list;
-        // Only the first node knows whether it, as the single configured elector, would add others.
-        let is_automatic =
-            list.holders.is_automatic || list.number == 0 && list.addresses.len() == 1;
-        let mut addresses: Vec<SocketAddr> = self.seated().map(|it| it.address).collect();
-        let helps = addresses.len() == 1 || own.node.tunnel_keys.is_some();
-        let is_complete = addresses.len() == list.addresses.len();
-        if !(has_both && is_automatic && helps && is_complete) || self.seated().any(has_family) {
+        if self.seated().any(has_needed_family) {
             return;
         }
+        let mut addresses: Vec<SocketAddr> = self.seated().map(|record| record.address).collect();
+        let are_all_seats_taken = addresses.len() == list.addresses.len();
+        // One seat of three helps the newcomer only if this node can relay to the others, which requires WireGuard.
+        let would_help = addresses.len() == 1 || own.node.tunnel_keys.is_some();
+        if !are_all_seats_taken || !would_help {
+            return;
+        }
+        // This node replaces the last elector.
         addresses.pop();
         addresses.push(own.address);
-        if self.check_electors(&addresses, now).is_ok() {
-            let holders = Holders {
-                is_automatic: true,
-                ..self.holders_at(&addresses)
-            };
-            self.propose(addresses, holders, now);
+        match self.check_electors(&addresses, now) {
+            Ok(()) => {
+                let holders = self.automatic_holders(&addresses);
+                self.propose(addresses, holders, now);
+            }
+            Err(refusal) => tracing::debug!(%refusal, "no seat is taken for a newcomer's family"),
         }
     }
 
-    fn replace(&self, address: SocketAddr, other: Option<IpAddr>) -> SocketAddr {
+    /// A peer's other address, if it has one and this node has that family; otherwise its gossip address.
+    fn prefer_other(&self, address: SocketAddr, other: Option<IpAddr>) -> SocketAddr {
         let usable = other.filter(|ip| self.has_family_of(*ip));
         usable.map_or(address, |ip| SocketAddr::new(ip, address.port()))
     }
 
+    /// Whether a peer's other address is better than this gossip address: this node lacks its family, or prefers IPv6.
     fn avoids(&self, address: SocketAddr) -> bool {
+        if is_transit(address) {
+            return false;
+        }
         let own = self.record();
         let prefers_ipv6 = match own.reach() {
+            // A private address may belong to another site than that of this node.
             Reach::Hidden => is_private(address.ip()) && joined_address(&self.settings).is_some(),
             Reach::Local | Reach::Public(_) => own.address.is_ipv6(),
         };
-        !is_transit(address)
-            && (!self.has_family_of(address.ip()) || address.is_ipv4() && prefers_ipv6)
+        !self.has_family_of(address.ip()) || (address.is_ipv4() && prefers_ipv6)
     }
 
     fn has_family_of(&self, ip: IpAddr) -> bool {
@@ -87,12 +100,13 @@ impl Machine {
 }
 
 impl Member {
-    /// Its address that can be dialed in the family which its gossip address lacks.
+    /// The address at which the member can be dialed in the family that its gossip address lacks.
     pub fn other_address(&self) -> Option<IpAddr> {
         other_address(self.address, self.reach, &self.node.endpoints)
     }
 }
 
+/// A node's endpoint in the family that its gossip `address` lacks, if other sites can dial it.
 fn other_address(address: SocketAddr, reach: Reach, endpoints: &[IpAddr]) -> Option<IpAddr> {
     let mut endpoints = endpoints.iter().copied();
     let other = endpoints.find(|ip| ip.is_ipv4() != address.is_ipv4())?;
@@ -103,13 +117,23 @@ fn other_address(address: SocketAddr, reach: Reach, endpoints: &[IpAddr]) -> Opt
     }
 }
 
-/// The global IPv6 address of a node that has joined by IPv6: `heddle join` writes the electors in the family that has worked.
+/// The global IPv6 address of a node that has joined by IPv6: `heddle join` writes the electors in the family that has
+/// worked.
 pub(super) fn joined_address(settings: &Settings) -> Option<IpAddr> {
-    let is_global = |ip: &IpAddr| ip.is_ipv6() && !is_private(*ip);
-    let mut electors = settings.written_electors.iter().filter_map(|text| {
-        let with_port = text.parse::<SocketAddr>().map(|address| address.ip());
-        with_port.or_else(|_| text.parse()).ok()
-    });
-    let own = settings.endpoints.iter().copied().find(is_global)?;
-    electors.any(|ip| is_global(&ip)).then_some(own)
+    let is_global_ipv6 = |ip: &IpAddr| ip.is_ipv6() && !is_private(*ip);
+    let own = settings.endpoints.iter().copied().find(is_global_ipv6)?;
+    let mut electors = settings
+        .written_electors
+        .iter()
+        .filter_map(|text| literal_address(text));
+    electors.any(|ip| is_global_ipv6(&ip)).then_some(own)
+}
+
+/// The address of an elector that is written as one, with or without a port. Any other text is a DNS name, and no
+/// error.
+fn literal_address(text: &str) -> Option<IpAddr> {
+    match text.parse::<SocketAddr>() {
+        Ok(with_port) => Some(with_port.ip()),
+        Err(_) => text.parse().ok(),
+    }
 }

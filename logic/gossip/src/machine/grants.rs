@@ -1,11 +1,14 @@
 //! This node as an elector: what the records and the removals add to the decisions of [`crate::elector`].
+//!
+//! A node *claims* a slot, the index of a node CIDR, and the elector *grants* or denies it. On request, the elector
+//! also *promises* to keep the grant without expiry, which electors before release 0.3.0 cannot do.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::Machine;
 use super::name_owners::Sender;
-use super::renames::Successor;
+use super::renames::RenamedProcess;
 use crate::election::Proposal;
 use crate::elector::Decision;
 use crate::interface::Time;
@@ -18,10 +21,12 @@ use crate::swim::Swim;
 use crate::wire::{ClaimRequest, Message};
 
 impl Machine {
-    pub(super) fn claim_received(
+    /// Decides on a claim and answers it, if this node serves as an elector of the list with this number. A new grant
+    /// or promise is stored before the answer.
+    pub(super) fn handle_claim(
         &mut self,
         sender: &Sender,
-        number: u64,
+        list_number: u64,
         mut claim: ClaimRequest,
         now: Time,
     ) {
@@ -29,16 +34,20 @@ impl Machine {
             self.malformed += 1;
             return;
         }
-        if !self.has_same_number(sender, number) || !self.is_serving() {
+        if list_number != self.election.list.number {
+            self.send_list_if_outdated(sender, list_number);
             return;
         }
-        let successor = Successor {
+        if !self.is_serving() {
+            return;
+        }
+        let claimant = RenamedProcess {
             name: &sender.name,
             key: sender.key,
             session: claim.session,
             endpoints: &[sender.address.ip()],
         };
-        self.follow_rename(successor, now);
+        self.follow_rename(claimant, now);
         let decision = if self.is_withheld(&claim, sender.key) {
             Decision::Denied
         } else {
@@ -48,7 +57,11 @@ impl Machine {
             return;
         }
         let granted = decision != Decision::Denied;
-        let was_kept = self.elector.grant(claim.slot).is_some_and(|it| it.is_kept);
+        let was_kept = self
+            .elector
+            .grant(claim.slot)
+            .is_some_and(|grant| grant.is_kept);
+        // The answer returns the claim, in which `keep` becomes the promise.
         claim.terms.keep &= granted && (was_kept || self.may_promise());
         let is_new_promise = claim.terms.keep && !was_kept;
         if is_new_promise {
@@ -58,19 +71,20 @@ impl Machine {
             self.store(now);
         }
         let answer = Message::Answer { of: claim, granted };
-        self.send(self.address_of(sender), &answer.under_list(number));
+        self.send(self.address_of(sender), &answer.under_list(list_number));
     }
 
     /// Whether a slot must not go to a node that does not have it yet, although the grants may permit that.
     fn is_withheld(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
-        let is_granted = self.elector.grant(claim.slot).map(|it| it.key) == Some(key);
+        let is_granted = self.elector.grant(claim.slot).map(|grant| grant.key) == Some(key);
         let is_published = self
             .known_record(&claim.owner)
             .is_some_and(|record| record.key == key && record.slot == Some(claim.slot));
         !is_granted && !is_published && (self.is_reserved(claim, key) || self.comes_last(claim))
     }
 
-    /// Whether another member publishes the slot. This elector may lack that grant, because its disk was restored from a backup.
+    /// Whether another member publishes the slot. This elector may lack that grant, because its disk was restored from
+    /// a backup.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_other_owner = |record: &Record| {
             record.slot == Some(claim.slot) && record.key != key && record.is_since_0_3()
@@ -78,13 +92,18 @@ impl Machine {
         self.member_records().any(is_other_owner) && self.may_promise()
     }
 
-    /// Whether the slot was taken away from a node while others are free. The claimant may not know of that yet.
+    /// Whether the slot has to wait until all others are used, because it was taken away from a removed node that may
+    /// still run. The claimant may not know of the removal yet.
     fn comes_last(&self, claim: &ClaimRequest) -> bool {
         let removals = self.removals.iter();
-        let last = removals.filter(|it| it.slot == Some(claim.slot)).max();
+        let last_removal = removals
+            .filter(|removal| removal.slot == Some(claim.slot))
+            .max();
+        let Some(last_removal) = last_removal else {
+            return false;
+        };
         // The pods of a host that has lost its state keep their addresses.
-        if last.is_none_or(|removal| claim.terms.resume && removal.name == name_hash(&claim.owner))
-        {
+        if claim.terms.resume && last_removal.name == name_hash(&claim.owner) {
             return false;
         }
         let granted = self.elector.grants().map(|grant| grant.slot);
@@ -94,11 +113,13 @@ impl Machine {
         used.len() < self.settings.slots as usize
     }
 
-    /// Whether all electors, also those of the list that this one has accepted, would hold to a promise to keep a grant.
+    /// Whether all electors, also those of the list that this one has accepted, would hold to a promise to keep a
+    /// grant.
     fn may_promise(&self) -> bool {
-        let holds_promises = |seat: &SocketAddr| {
-            self.holder(*seat)
-                .map_or_else(|| self.is_vacant(*seat), Record::is_since_0_3)
+        let holds_promises = |seat: &SocketAddr| match self.holder(*seat) {
+            Some(holder) => holder.is_since_0_3(),
+            // An unknown holder may have any release, unless it will not return.
+            None => self.is_vacant(*seat),
         };
         let accepted = self.election.accepted.as_ref();
         self.settings.keeps_slots
@@ -117,28 +138,32 @@ impl Machine {
             let Some(id) = proposal.holders.of(*seat) else {
                 return !self.member_at(*seat).is_some_and(Record::is_since_0_3);
             };
-            let is_recent = |record: &Record| record.id() == id && record.is_since_0_3();
-            !self.has_seat(id)
-                && !self.member_records().any(is_recent)
-                && self.removals.of_id(id).is_none()
+            let is_added = !self.has_seat(id);
+            let is_recent = self
+                .member_records()
+                .any(|record| record.id() == id && record.is_since_0_3());
+            let is_removed = self.removals.of_id(id).is_some();
+            is_added && !is_recent && !is_removed
         })
     }
 }
 
-/// The slots that are not free, by the records of the other nodes.
+/// The slots that are not free, by the records of the other nodes and by the removals. Of several uses of one slot, the
+/// one that delays a claim most counts.
 pub(super) fn owned_slots<'a>(
     records: impl Iterator<Item = &'a Record>,
     removals: &Removals,
     swim: &Swim,
 ) -> OwnedSlots {
-    let published = records.filter_map(|record| {
-        let state = swim.state(name_hash(&record.node.name));
-        let usage = match state {
-            _ if removals.contains(record.key) => return None,
-            // A node of release 0.2.0 has forgotten it.
-            _ if record.forgotten => SlotUse::TakenAway(0),
-            Some((Liveness::Alive, _)) => SlotUse::Alive,
-            _ => SlotUse::Silent,
+    let not_removed = records.filter(|record| !removals.contains(record.key));
+    let published = not_removed.filter_map(|record| {
+        let usage = if record.forgotten {
+            // A tombstone without a removal: a node of release 0.2.0 has forgotten the owner.
+            SlotUse::TakenAway(0)
+        } else if let Some((Liveness::Alive, _)) = swim.state(name_hash(&record.node.name)) {
+            SlotUse::Alive
+        } else {
+            SlotUse::Silent
         };
         Some((record.slot?, usage))
     });

@@ -1,4 +1,9 @@
-//! Replaces the encryption key: the node on which the command runs takes all members through the steps of [`crate::keyring`].
+//! Replaces the encryption key: the node on which the command runs takes all members through the steps of
+//! [`crate::keyring`].
+//!
+//! That node, the *coordinator*, sends its step with the new key to each member, which stores the step and replies with
+//! it. When all have confirmed, the coordinator takes the next step: the key is first added, then used, and finally the
+//! only one. A *deferred* rotation remembers the former key, to give the new one to members that return.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -47,7 +52,7 @@ impl Machine {
         &self.rotation_progress
     }
 
-    /// See [`crate::Gossip::check_rotation`].
+    /// Checks that all members can take part in a rotation that treats absent nodes in this way.
     pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
         self.check_versions()?;
         if absent == AbsentNodes::Defer {
@@ -62,6 +67,7 @@ impl Machine {
         Ok(())
     }
 
+    /// Makes this node the coordinator of a rotation. If it is one already, only the treatment of absent nodes changes.
     pub(super) fn rotate_key(&mut self, key: Key, absent: AbsentNodes, now: Time) {
         self.rotation_progress = RotationProgress::Running;
         if let Some(running) = &mut self.coordinator {
@@ -78,19 +84,23 @@ impl Machine {
         });
     }
 
+    /// Runs a round of this node's rotation if one is due. The coordinator is dropped when it is done or has stalled.
     pub(super) fn advance_rotation(&mut self, now: Time) {
-        let at = now.monotonic;
-        let Some(mut coordinator) = self.coordinator.take_if(|it| it.due <= at) else {
+        let due = self
+            .coordinator
+            .take_if(|coordinator| coordinator.due <= now.monotonic);
+        let Some(mut coordinator) = due else {
             return;
         };
-        coordinator.due = at + ROUND_INTERVAL;
-        self.rotation_progress = self.rotation_round(&mut coordinator, now);
+        coordinator.due = now.monotonic + ROUND_INTERVAL;
+        self.rotation_progress = self.run_rotation_round(&mut coordinator, now);
         if self.rotation_progress == RotationProgress::Running {
             self.coordinator = Some(coordinator);
         }
     }
 
-    fn rotation_round(&mut self, coordinator: &mut Coordinator, now: Time) -> RotationProgress {
+    /// Sends the current step to the members that have not confirmed it, or takes the next step if all have.
+    fn run_rotation_round(&mut self, coordinator: &mut Coordinator, now: Time) -> RotationProgress {
         let step = self.follow_highest_step(coordinator, now);
         let is_awaited = |member: &&Member| {
             member.node.name != self.settings.name
@@ -99,25 +109,26 @@ impl Machine {
         };
         let awaited = self.nodes().filter(is_awaited);
         let awaited: Vec<String> = awaited.map(|member| member.node.name.clone()).collect();
-        let quiet = now.monotonic.saturating_sub(coordinator.last_progress);
+        let time_without_progress = now.monotonic.saturating_sub(coordinator.last_progress);
         if !awaited.is_empty() {
-            if quiet > TIMEOUT {
+            if time_without_progress > TIMEOUT {
                 return RotationProgress::Stalled(awaited);
             }
             for name in awaited.iter().take(MAX_REQUESTS) {
                 if let Some(record) = self.known_record(name) {
-                    self.send_step(record.address, record.key, Role::Coordinator);
+                    self.send_step(record.address, record.key, RotationRole::Coordinator);
                 }
             }
             return RotationProgress::Running;
         }
         let phase = match step.phase {
             Phase::Added => Phase::Used,
-            Phase::Used if quiet < DRAIN_TIME => return RotationProgress::Running,
+            Phase::Used if time_without_progress < DRAIN_TIME => return RotationProgress::Running,
             Phase::Used => Phase::Complete,
             Phase::Complete => return RotationProgress::Done,
         };
-        if let Some(key) = self.keyring.rotation().map(|it| it.key.clone()) {
+        if let Some(rotation) = self.keyring.rotation() {
+            let key = rotation.key.clone();
             let dropped = match coordinator.absent {
                 AbsentNodes::Defer => DroppedKeys::Remember,
                 AbsentNodes::Wait | AbsentNodes::Exclude => DroppedKeys::Discard,
@@ -127,46 +138,54 @@ impl Machine {
         RotationProgress::Running
     }
 
-    /// An unfinished rotation is continued, whoever began it. If the highest one was complete before this node took part, it
-    /// begins another one.
+    /// Sets the step that the coordinator spreads, and returns it. An unfinished rotation is continued, whoever began
+    /// it. If the highest one was complete before this coordinator took part, the coordinator begins another one.
     fn follow_highest_step(&mut self, coordinator: &mut Coordinator, now: Time) -> Step {
-        let is_followed = |step: &Step| {
-            let own = coordinator.step;
-            step.phase != Phase::Complete
-                || own.is_some_and(|own| own.fingerprint == step.fingerprint)
+        let is_followed = |step: Step| {
+            let has_taken_part = coordinator
+                .step
+                .is_some_and(|own| own.fingerprint == step.fingerprint);
+            step.phase != Phase::Complete || has_taken_part
         };
-        let highest = self.keyring.step();
-        let step = highest.filter(is_followed).unwrap_or_else(|| {
-            let step = Step {
-                generation: highest.map_or(1, |step| step.generation.saturating_add(1)),
-                fingerprint: coordinator.key.fingerprint(),
-                phase: Phase::Added,
-            };
-            self.take_step(step, coordinator.key.clone(), DroppedKeys::Discard, now);
-            step
-        });
-        if coordinator.step.replace(step) != Some(step) {
+        let step = match self.keyring.step() {
+            Some(highest) if is_followed(highest) => highest,
+            completed => {
+                let first = Step {
+                    generation: completed.map_or(1, |step| step.generation.saturating_add(1)),
+                    fingerprint: coordinator.key.fingerprint(),
+                    phase: Phase::Added,
+                };
+                self.take_step(first, coordinator.key.clone(), DroppedKeys::Discard, now);
+                first
+            }
+        };
+        if coordinator.step != Some(step) {
+            coordinator.step = Some(step);
             coordinator.confirmed.clear();
             coordinator.last_progress = now.monotonic;
         }
         step
     }
 
+    /// Moves the keyring to a step and stores it, if the step is higher than the current one.
     fn take_step(&mut self, step: Step, key: Key, dropped: DroppedKeys, now: Time) {
-        if self.keyring.advance(step, key, dropped) {
+        let has_advanced = self.keyring.advance(step, key, dropped);
+        if has_advanced {
             tracing::info!(phase = ?step.phase, "the gossip key is being replaced");
             self.changed = true;
             self.store(now);
         }
     }
 
-    fn send_step(&mut self, to: SocketAddr, receiver: PublicKey, role: Role) {
+    fn send_step(&mut self, to: SocketAddr, receiver: PublicKey, role: RotationRole) {
         if let Some(message) = self.step_message(receiver, role) {
             self.send(to, &message);
         }
     }
 
-    fn step_message(&self, receiver: PublicKey, role: Role) -> Option<Message> {
+    /// This node's step, with the new key encrypted for the receiver alone. `None` without a rotation, or if the
+    /// receiver's key is unusable.
+    fn step_message(&self, receiver: PublicKey, role: RotationRole) -> Option<Message> {
         let rotation = self.keyring.rotation()?;
         let secret = rotation.key.reveal().as_bytes();
         let fingerprint = rotation.step.fingerprint;
@@ -174,20 +193,21 @@ impl Machine {
             step: rotation.step,
             masked_key: self.private_key.mask(receiver, fingerprint, secret)?,
             members: self.members.len(),
-            wants_reply: role == Role::Coordinator,
+            wants_reply: role == RotationRole::Coordinator,
             is_deferred: !rotation.former.is_empty(),
         }))
     }
 
-    /// Whether a datagram with a [former key](crate::keyring::Rotation::former) gets an answer. Anybody may know such a key, so the
-    /// sender's own key decides.
+    /// Whether a datagram with a [former key](crate::keyring::Rotation::former) gets an answer. Anybody may know such a
+    /// key, so the sender's own key decides.
     pub fn is_present_or_former_member(&self, sender: Header<'_>) -> bool {
         let known = self.known_record(sender.sender);
         self.removals.contains(sender.key)
             || known.is_some_and(|record| record.key == sender.key && !record.forgotten)
     }
 
-    /// Gives such a sender the current key, or tells it that it was removed.
+    /// Answers a datagram with a former key: gives a member the current key, or tells a removed node that it is
+    /// removed.
     pub fn answer_former_key(
         &mut self,
         from: SocketAddr,
@@ -195,23 +215,29 @@ impl Machine {
         now: Time,
     ) -> Vec<Output> {
         let sender = datagram.key;
-        // Otherwise two nodes with the current key would answer each other for ever.
+        // An answer gets no answer, or two nodes with the current key would answer each other for ever. The content of
+        // any other datagram does not matter, so it may be malformed.
         let is_answer = matches!(Message::decode(&datagram.payload), Ok(Message::Key(_)));
         if self.removals.contains(sender) {
             self.notify_removed(from, sender, now);
         } else if !is_answer
             && self.keyring.step().map(|step| step.phase) == Some(Phase::Complete)
-            && let Some(message) = self.step_message(sender, Role::Member)
+            && let Some(message) = self.step_message(sender, RotationRole::Member)
         {
             self.transmit(from, NodeId::of(sender).address(Lane::ANY), &message);
         }
         self.finish(now)
     }
 
-    pub(super) fn key_message(&mut self, sender: &Sender, message: &KeyMessage, now: Time) {
-        let (step, masked) = (message.step, &message.masked_key);
+    /// Takes the sender's step if it is higher, counts it as a confirmation if this node coordinates, and replies on
+    /// request.
+    pub(super) fn handle_key_message(&mut self, sender: &Sender, message: &KeyMessage, now: Time) {
+        let step = message.step;
+        // Masking the masked key again reveals it.
         if Some(step) > self.keyring.step()
-            && let Some(secret) = self.private_key.mask(sender.key, step.fingerprint, masked)
+            && let Some(secret) =
+                self.private_key
+                    .mask(sender.key, step.fingerprint, &message.masked_key)
         {
             let dropped = if message.is_deferred {
                 DroppedKeys::Remember
@@ -224,18 +250,21 @@ impl Machine {
         if let Some(coordinator) = &mut self.coordinator
             && coordinator.step == Some(step)
             && message.members <= self.members.len()
-            && coordinator.confirmed.insert(sender.name.clone())
         {
-            coordinator.last_progress = now.monotonic;
+            let is_new = coordinator.confirmed.insert(sender.name.clone());
+            if is_new {
+                coordinator.last_progress = now.monotonic;
+            }
         }
         if message.wants_reply {
-            self.send_step(self.address_of(sender), sender.key, Role::Member);
+            self.send_step(self.address_of(sender), sender.key, RotationRole::Member);
         }
     }
 }
 
+/// In which role a node sends its step. Only the coordinator wants a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum RotationRole {
     Coordinator,
     Member,
 }

@@ -1,4 +1,5 @@
-//! The list of members for display, updated for the nodes that changed.
+//! The list of members for display. The other modules add the names of changed nodes to `outdated`; at the end of each
+//! input, `finish` rebuilds their entries from the records and from failure detection.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ impl Machine {
                 None => self.members.remove(&name),
             };
         }
-        if std::mem::take(&mut self.changed) {
+        if self.changed {
+            self.changed = false;
             self.outputs.push(Output::Changed);
         }
         std::mem::take(&mut self.outputs)
@@ -56,26 +58,26 @@ impl Machine {
         std::iter::once(self.records.own()).chain(peers.filter(|record| !record.forgotten))
     }
 
+    /// The records of all other nodes that are not forgotten.
+    pub(super) fn peer_records(&self) -> impl Iterator<Item = &Record> {
+        self.member_records().skip(1)
+    }
+
+    /// Whether the node is a member that is not down. A suspect counts as running.
     pub(super) fn is_running(&self, record: &Record) -> bool {
         self.members
             .get(&record.node.name)
             .is_some_and(|member| member.state != Liveness::Down)
     }
 
-    /// `None` if the node is unknown or forgotten.
+    /// Builds the entry of a node; `None` if the node is unknown or forgotten.
     fn member(&self, name: &str, now: Time) -> Option<Member> {
-        let (record, (state, since)) = match self.records.get(name) {
-            Some(own) if name == self.settings.name => (own, (Liveness::Alive, Duration::ZERO)),
-            Some(record) => {
-                let state = self.swim.state(name_hash(name));
-                (record, state.unwrap_or((Liveness::Down, now.monotonic)))
-            }
-            None => (
-                self.restored.get(name)?,
-                (Liveness::Suspect, Duration::ZERO),
-            ),
-        };
-        (!record.forgotten).then(|| Member {
+        let record = self.known_record(name)?;
+        if record.forgotten {
+            return None;
+        }
+        let (state, since) = self.liveness_since(name, now);
+        Some(Member {
             node: record.node.clone(),
             state,
             since,
@@ -88,5 +90,18 @@ impl Machine {
             session: record.session,
             key: Some(record.key).filter(|key| *key != PublicKey::default()),
         })
+    }
+
+    /// The liveness of a known node, and its start by the monotonic clock.
+    fn liveness_since(&self, name: &str, now: Time) -> (Liveness, Duration) {
+        if name == self.settings.name {
+            return (Liveness::Alive, Duration::ZERO);
+        }
+        if self.records.get(name).is_none() {
+            // The node is only known from the state file.
+            return (Liveness::Suspect, Duration::ZERO);
+        }
+        let detected = self.swim.state(name_hash(name));
+        detected.unwrap_or((Liveness::Down, now.monotonic))
     }
 }

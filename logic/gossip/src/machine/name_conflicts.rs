@@ -1,7 +1,8 @@
 //! What a node does if another one has its name: the one that is a member keeps it.
 //!
-//! A clone of a host has its name, its key and its claim, and differs only in the address. So does a host whose address changed during
-//! a restart. A node that starts at another address therefore waits for [`PROBATION_TIME`] whether anybody knows of a running original.
+//! A clone of a host has its name, its key and its claim, and differs only in the address. So does a host whose address
+//! changed during a restart. A node that starts at another address is therefore on *probation*: for [`PROBATION_TIME`],
+//! it waits whether anybody knows of a running original.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Duplicate {
     address: SocketAddr,
     seen: Duration,
-    /// Whether a third node has accepted it.
+    /// Whether a third node has accepted the duplicate as a member.
     is_member: bool,
 }
 
@@ -46,7 +47,7 @@ impl Probation {
 }
 
 impl Machine {
-    /// See [`crate::Gossip::name_conflict`].
+    /// Whether another node uses this node's name, and which of the two keeps it.
     pub fn name_conflict(&self) -> Option<NameConflict> {
         if let Some(original) = self.probation.and_then(|probation| probation.original) {
             return Some(NameConflict::CloneOf(original));
@@ -66,40 +67,47 @@ impl Machine {
     }
 
     /// Processes a datagram that another process has sent in this node's name.
-    pub(super) fn duplicate_heard(&mut self, from: SocketAddr, now: Time) {
-        match self.probation {
-            _ if self.is_local(from) => {}
-            Some(probation) if probation.previous_address == from => self.withdraw(from),
-            Some(_) => {}
-            None => {
-                let known = self.duplicate.filter(|known| known.address == from);
-                self.set_duplicate(Duplicate {
-                    address: from,
-                    seen: now.monotonic,
-                    is_member: known.is_some_and(|known| known.is_member),
-                });
-                if self.owner.claim().is_some() {
-                    let original = self.records.own().local_address();
-                    self.send_notice(from, &Message::Cloned { original }, now);
-                }
+    pub(super) fn handle_duplicate_datagram(&mut self, from: SocketAddr, now: Time) {
+        // A datagram from this host is one of its previous process.
+        if self.is_local(from) {
+            return;
+        }
+        if let Some(probation) = self.probation {
+            if probation.previous_address == from {
+                // The original still runs, so this node is its clone.
+                self.withdraw(from);
             }
+            return;
+        }
+        let is_member = self
+            .duplicate
+            .is_some_and(|known| known.address == from && known.is_member);
+        self.set_duplicate(Duplicate {
+            address: from,
+            seen: now.monotonic,
+            is_member,
+        });
+        // With a slot, this node is the original, and tells the other one so.
+        if self.owner.claim().is_some() {
+            let original = self.records.own().local_address();
+            self.send_notice(from, &Message::Cloned { original }, now);
         }
     }
 
-    /// Processes [`Message::Cloned`].
-    pub(super) fn original_reported(&mut self, original: SocketAddr, now: Time) {
+    /// Processes [`Message::Cloned`], which says that a node with this node's name and key answers at `original`.
+    pub(super) fn handle_clone_notice(&mut self, original: SocketAddr, now: Time) {
         if self.is_local(original) {
             return;
         }
         if self.probation.is_some() {
             self.withdraw(original);
         } else {
-            self.duplicate_reported(original, now);
+            self.note_accepted_duplicate(original, now);
         }
     }
 
-    /// A peer has accepted another node with this node's name.
-    pub(super) fn duplicate_reported(&mut self, address: SocketAddr, now: Time) {
+    /// Notes that a peer has accepted another node with this node's name.
+    pub(super) fn note_accepted_duplicate(&mut self, address: SocketAddr, now: Time) {
         self.set_duplicate(Duplicate {
             address,
             seen: now.monotonic,
@@ -113,19 +121,22 @@ impl Machine {
         self.changed |= self.name_conflict() != before;
     }
 
-    /// A clone stays silent until its process ends. Otherwise it would take over at the next reboot of the original.
+    /// Silences this node, a clone, until its process ends. If it kept trying, it would take over at the next reboot of
+    /// the original.
     fn withdraw(&mut self, original: SocketAddr) {
         if let Some(probation) = &mut self.probation {
             probation.original = Some(original);
         }
-        (self.has_left, self.changed) = (true, true);
+        self.has_left = true;
+        self.changed = true;
     }
 
     /// Informs a node that another one has the same name, by the record of that one.
     pub(super) fn notify_duplicate(&mut self, to: SocketAddr, name: &str, now: Time) {
         if let Some(record) = self.records.get(name) {
+            let is_down = false;
             let notice = Message::Records {
-                records: vec![(record.clone(), false)],
+                records: vec![(record.clone(), is_down)],
                 wanted: 0,
                 more: false,
             };
@@ -133,6 +144,8 @@ impl Machine {
         }
     }
 
+    /// Sends a notice, unless another one was sent within [`NOTICE_INTERVAL`]. A dropped notice is caused again by the
+    /// receiver's next datagram.
     pub(super) fn send_notice(&mut self, to: SocketAddr, notice: &Message, now: Time) {
         if self.is_notice_due(now) {
             self.postpone_notices(now);
@@ -141,19 +154,26 @@ impl Machine {
     }
 
     pub(super) fn is_notice_due(&self, now: Time) -> bool {
-        self.next_duplicate_notice <= now.monotonic
+        self.next_notice <= now.monotonic
     }
 
     pub(super) fn postpone_notices(&mut self, now: Time) {
-        self.next_duplicate_notice = now.monotonic + NOTICE_INTERVAL;
+        self.next_notice = now.monotonic + NOTICE_INTERVAL;
     }
 
     /// Ends the probation, and the report of a duplicate that has not been seen for a while.
     pub(super) fn expire_conflicts(&mut self, now: Time) {
-        let at = now.monotonic;
-        let is_old = |known: &mut Duplicate| at.saturating_sub(known.seen) > DUPLICATE_TIMEOUT;
-        self.changed |= self.duplicate.take_if(is_old).is_some();
-        if self.probation.take_if(|it| it.until <= at).is_some() {
+        let is_old =
+            |duplicate: Duplicate| now.monotonic.saturating_sub(duplicate.seen) > DUPLICATE_TIMEOUT;
+        if self.duplicate.is_some_and(is_old) {
+            self.duplicate = None;
+            self.changed = true;
+        }
+        if self
+            .probation
+            .is_some_and(|probation| probation.until <= now.monotonic)
+        {
+            self.probation = None;
             self.changed = true;
             self.store(now);
         }

@@ -1,4 +1,10 @@
-//! Who may speak for a node: the first key that used its name, and of several hosts with this key the first one, until the node is gone.
+//! Who may speak for a node: the first key that used its name, and of several hosts with this key the first one, until
+//! the node is gone.
+//!
+//! If another key uses a known name, a *clone* uses a known key at another address, or a tombstone ends a name, this
+//! node begins a [`LivenessCheck`]: it asks the known node for a signed answer once a second. An answer ends the check,
+//! and the newcomer stays rejected. After [`RELEASE_TIME`] without one, the known node counts as *gone*. The methods
+//! `check_*` return the verdict so far, and begin the check if necessary.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,7 +12,7 @@ use std::time::Duration;
 use super::Machine;
 use crate::interface::Time;
 use crate::limits::{MAX_CLOCK_SKEW, is_plausible_session};
-use crate::node::{Liveness, Reach};
+use crate::node::Reach;
 use crate::record::{Record, name_hash};
 use crate::seal::Header;
 use crate::signature::PublicKey;
@@ -15,22 +21,23 @@ use crate::wire::Message;
 
 /// If a node has not answered for this time, it may be removed, or another key may use its name.
 const RELEASE_TIME: Duration = Duration::from_secs(5);
-/// The same for a node that is known to be down, and that a token replaces.
+/// The time to answer for a node that is known to be down, and that a host with a token replaces.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
-/// How long the result of such a check is valid.
+/// How long a [`LivenessCheck`] and its result last.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// After its start, a node may have received forged records before the real ones.
+/// For this time after its start, a node lets the electors decide who has a name: it may have received forged records
+/// before the real ones.
 const JOIN_TIME: Duration = Duration::from_secs(60);
 
 /// A test whether a node still answers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Check {
+pub(super) struct LivenessCheck {
     since: Duration,
-    /// Address of a process that has the node's key.
+    /// Address of another process that has the node's key. It is a clone if the node answers.
     pretender: Option<SocketAddr>,
 }
 
-impl Check {
+impl LivenessCheck {
     fn is_over(&self, now: Time) -> bool {
         now.monotonic.saturating_sub(self.since) >= RELEASE_TIME
     }
@@ -47,58 +54,68 @@ pub(super) struct Sender {
 }
 
 impl Machine {
-    /// Whether a datagram may be processed. That of a clone must not even end the session of the original.
-    pub fn admits(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
-        let is_usual_source =
-            self.known_record(header.sender)
-                .is_some_and(|known| match known.reach() {
-                    Reach::Local => false,
-                    Reach::Public(public) => public == from.ip(),
-                    Reach::Hidden => self
-                        .nat
-                        .shortcut(known.address)
-                        .is_none_or(|source| source == from),
-                });
-        is_usual_source || is_transit(from) || !self.is_clone(header, &[from.ip()], from, now)
+    /// Returns whether a datagram may be processed: its sender is no clone of a running node. The datagram of a clone
+    /// must not even end the session of the original.
+    pub fn check_source(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
+        if self.is_usual_nat_source(header.sender, from) || is_transit(from) {
+            return true;
+        }
+        let may_be_clone = self.check_clone(header, &[from.ip()], from, now);
+        !may_be_clone
     }
 
-    /// Whether a process has the name and the key of a node that may still run at another address.
-    fn is_clone(
+    /// Whether the named node is behind NAT, and its router is expected to send from this address.
+    fn is_usual_nat_source(&self, name: &str, from: SocketAddr) -> bool {
+        let Some(known) = self.known_record(name) else {
+            return false;
+        };
+        match known.reach() {
+            Reach::Local => false,
+            Reach::Public(public) => public == from.ip(),
+            Reach::Hidden => {
+                let verified = self.nat.verified_address(known.address);
+                verified.is_none_or(|source| source == from)
+            }
+        }
+    }
+
+    /// Returns whether a process has the name and the key of a node that may still run at another address. If so, the
+    /// process, which has these `endpoints` and is reached at `address`, becomes the pretender in a check of that node.
+    fn check_clone(
         &mut self,
         process: Header<'_>,
         endpoints: &[IpAddr],
         address: SocketAddr,
         now: Time,
     ) -> bool {
-        let is_elsewhere = self.known_record(process.sender).is_some_and(|known| {
-            known.key == process.key
-                && !known.forgotten
-                && known.session != process.session
-                && !endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
-                && !endpoints.contains(&known.local_address().ip())
-        });
-        let state = self.swim.state(name_hash(process.sender));
-        let is_down = state.is_some_and(|(state, _)| state == Liveness::Down);
-        if !is_elsewhere || is_down {
+        let Some(known) = self.known_record(process.sender) else {
+            return false;
+        };
+        let is_other_process =
+            known.key == process.key && !known.forgotten && known.session != process.session;
+        let is_same_host = endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
+            || endpoints.contains(&known.local_address().ip());
+        if !is_other_process || is_same_host || self.swim.is_down(name_hash(process.sender)) {
             return false;
         }
-        let is_gone = self.is_gone(process.sender, now);
+        let is_gone = self.check_gone(process.sender, now);
         if let Some(check) = self.checked.get_mut(process.sender) {
             check.pretender = Some(address);
         }
         !is_gone
     }
 
-    /// Whether the owner of this key may use the name.
-    pub(super) fn may_use_name(&mut self, name: &str, key: PublicKey, now: Time) -> bool {
+    /// Returns whether the node with this key may use the name: the name is unused, has this key, or its node is gone.
+    pub(super) fn check_name(&mut self, name: &str, key: PublicKey, now: Time) -> bool {
         let Some(known) = self.known_record(name) else {
             return true;
         };
-        if known.key == key {
+        // A state file of an earlier version has no keys.
+        let lacks_key = known.key == PublicKey::default();
+        if known.key == key || lacks_key || known.forgotten {
             return true;
         }
-        // A state file of an earlier version has no keys.
-        known.key == PublicKey::default() || known.forgotten || self.is_gone(name, now)
+        self.check_gone(name, now)
     }
 
     /// The record of the named node, also if it is from before the restart.
@@ -106,37 +123,41 @@ impl Machine {
         self.records.get(name).or_else(|| self.restored.get(name))
     }
 
-    /// Ends the check of a node that has sent a message, and informs its clone. `pinged` is the second of the ping that the message answers.
-    pub(super) fn owner_answered(&mut self, sender: &Sender, pinged: Option<u64>, now: Time) {
-        let Some(&Check { since, pretender }) = self.checked.get(&sender.name) else {
+    /// Ends the check of a node whose message proves that it runs, and informs its clone. If the message answers a
+    /// ping, `pinged` is the second in which that was sent, by the monotonic clock.
+    pub(super) fn end_check(&mut self, sender: &Sender, pinged: Option<u64>, now: Time) {
+        let Some(&LivenessCheck { since, pretender }) = self.checked.get(&sender.name) else {
             return;
         };
-        // A late datagram of the previous process must not make a clone of a host that has moved.
-        let runs_beside = |owner: &Record, pretender: SocketAddr| {
-            if owner.supports_roaming() {
-                owner.session == sender.session && pinged >= Some(since.as_secs())
+        let Some(known) = self.known_record(&sender.name) else {
+            return;
+        };
+        if known.key != sender.key {
+            return;
+        }
+        if let Some(pretender) = pretender {
+            // The known process must run beside the pretender. Its late datagram must not make a clone of a host that
+            // has moved.
+            let runs_beside = if known.supports_roaming() {
+                let is_fresh_pong = pinged.is_some_and(|second| second >= since.as_secs());
+                known.session == sender.session && is_fresh_pong
             } else {
                 pretender != sender.address
+            };
+            if !runs_beside {
+                return;
             }
-        };
-        let owner = self.known_record(&sender.name);
-        let Some(original) = owner
-            .filter(|owner| {
-                owner.key == sender.key && pretender.is_none_or(|it| runs_beside(owner, it))
-            })
-            .map(Record::local_address)
-        else {
-            return;
-        };
+        }
+        let original = known.local_address();
         self.checked.remove(&sender.name);
         if let Some(clone) = pretender {
             self.send_notice(clone, &Message::Cloned { original }, now);
         }
     }
 
-    /// Whether a node does not answer any more. The first call for a node starts the check. Failure detection is not sufficient:
-    /// other members can report any node as down, or as replaced.
-    fn is_gone(&mut self, name: &str, now: Time) -> bool {
+    /// Whether a node does not answer any more. The first call for a node starts the check. Failure detection is not
+    /// sufficient: other members can report any node as down, or as replaced.
+    fn check_gone(&mut self, name: &str, now: Time) -> bool {
         if name == self.settings.name {
             return false;
         }
@@ -146,9 +167,10 @@ impl Machine {
             .is_some_and(|check| check.is_over(now))
     }
 
+    /// Begins a [`LivenessCheck`] of the named node, unless one is running.
     pub(super) fn begin_check(&mut self, name: &str, now: Time) {
         if !self.checked.contains_key(name) {
-            let check = Check {
+            let check = LivenessCheck {
                 since: now.monotonic,
                 pretender: None,
             };
@@ -160,6 +182,7 @@ impl Machine {
     /// Whether a member whose check has begun is down or has failed to answer; `None` while that is open.
     pub(super) fn is_silent(&self, record: &Record, now: Time) -> Option<bool> {
         match self.checked.get(&record.node.name) {
+            // An answer has ended the check.
             None => Some(false),
             Some(check) if check.is_over(now) => Some(true),
             Some(check) => {
@@ -170,7 +193,7 @@ impl Machine {
     }
 
     /// Repeats the requests to nodes that are being checked. Called once a second.
-    pub(super) fn check_owners(&mut self, now: Time) {
+    pub(super) fn repeat_checks(&mut self, now: Time) {
         self.checked
             .retain(|_, check| now.monotonic.saturating_sub(check.since) < CHECK_TIMEOUT);
         let names: Vec<String> = self.checked.keys().cloned().collect();
@@ -181,27 +204,28 @@ impl Machine {
 
     /// Requests a signed answer from the node itself: a pong, or from an older version its record.
     fn request_answer(&mut self, name: &str, now: Time) {
-        if let Some(known) = self.known_record(name) {
-            let request = Message::Records {
+        let Some(known) = self.known_record(name) else {
+            return;
+        };
+        let to = known.address;
+        let request = if known.supports_roaming() {
+            // With a transit address in it, a ping only tests whether the node runs.
+            let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
+            self.ping(known.id(), transit_address, now)
+        } else {
+            Message::Records {
                 records: Vec::new(),
                 wanted: 1 << known.bucket(),
                 more: false,
-            };
-            let (to, id) = (known.address, known.id());
-            let ping = self.ping(id, (id.address(Lane::ANY), to.port()).into(), now);
-            self.send(
-                to,
-                if known.supports_roaming() {
-                    &ping
-                } else {
-                    &request
-                },
-            );
-        }
+            }
+        };
+        self.send(to, &request);
     }
 
-    /// Whether a record is newer than the known one. If two nodes use one name, the electors decide for nodes that have just joined.
+    /// Whether a record is newer than the known one. If two nodes use one name, the electors decide for nodes that have
+    /// just joined.
     pub(super) fn is_newer(&self, record: &Record, sender: &Sender, now: Time) -> bool {
+        // A tombstone from the state file outweighs the older versions that peers may still have.
         let restored = self.restored.get(&record.node.name);
         if restored.is_some_and(|stored| stored.forgotten && stored.stamp() > record.stamp()) {
             return false;
@@ -211,44 +235,66 @@ impl Machine {
         self.records.is_newer(record) || (is_other_node && self.is_decided_by(sender, now))
     }
 
-    /// Whether a record was signed by the node that it describes, and may replace the known one.
-    pub(super) fn is_authentic(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
-        let name = &record.node.name;
-        let is_permitted = if self.removals.contains(record.key) {
-            let is_successor = |known: &Record| known.key != record.key && !known.forgotten;
-            record.forgotten && !self.known_record(name).is_some_and(is_successor)
-        } else if record.forgotten {
-            (sender.name == *name && sender.key == record.key) || self.is_gone(name, now)
-        } else {
-            let process = Header {
-                sender: name,
-                session: record.session,
-                key: record.key,
-            };
-            (self.may_use_name(name, record.key, now) || self.is_decided_by(sender, now))
-                && !self.is_clone(process, &record.node.endpoints, record.address, now)
-        };
+    /// Returns whether a record was signed by the node that it describes, and may replace the known one. May begin a
+    /// check of the known node.
+    pub(super) fn authenticate(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
+        let is_permitted = self.check_replacement(record, sender, now);
         let is_authentic = is_permitted && record.is_signed();
         if !is_authentic {
-            tracing::debug!(node = name, ?sender, "record rejected");
+            tracing::debug!(node = record.node.name, ?sender, "record rejected");
         }
         is_authentic
     }
 
+    /// Returns whether a record may replace the known one with its name, if its signature is valid.
+    fn check_replacement(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
+        let name = &record.node.name;
+        if self.removals.contains(record.key) {
+            // Of a removed node only the tombstone is accepted, unless another node has taken the name.
+            let is_successor = |known: &Record| known.key != record.key && !known.forgotten;
+            return record.forgotten && !self.known_record(name).is_some_and(is_successor);
+        }
+        if record.forgotten {
+            // The signature does not cover `forgotten`, so any member can make a tombstone.
+            let is_from_node_itself = sender.name == *name && sender.key == record.key;
+            if is_from_node_itself {
+                return true;
+            }
+            return self.check_gone(name, now);
+        }
+        let may_use_name = self.check_name(name, record.key, now);
+        if !may_use_name && !self.is_decided_by(sender, now) {
+            return false;
+        }
+        let process = Header {
+            sender: name,
+            session: record.session,
+            key: record.key,
+        };
+        let may_be_clone = self.check_clone(process, &record.node.endpoints, record.address, now);
+        !may_be_clone
+    }
+
+    /// Whether the sender decides for this node which key has a name: the sender is an elector, and this node is none
+    /// and has just started.
     fn is_decided_by(&self, sender: &Sender, now: Time) -> bool {
-        let (list, id) = (&self.election.list, NodeId::of(sender.key));
-        now.monotonic < JOIN_TIME
-            && (self.has_seat(id)
-                || list.addresses.contains(&sender.address)
-                    && list.holders.admits(sender.address, id))
-            && !self.is_elector()
+        let list = &self.election.list;
+        let id = NodeId::of(sender.key);
+        // The holder of a seat may not be known yet.
+        let is_at_seat =
+            list.addresses.contains(&sender.address) && list.holders.admits(sender.address, id);
+        let is_sender_elector = self.has_seat(id) || is_at_seat;
+        now.monotonic < JOIN_TIME && is_sender_elector && !self.is_elector()
     }
 }
 
-/// Whether a received record may be stored. A record that describes its sender must contain the address from which it was sent,
-/// so that a node cannot claim the address of another one.
+/// Whether a received record may be stored. A record that describes its sender must contain the address from which it
+/// was sent, so that a node cannot claim the address of another one.
 pub(super) fn is_accepted(record: &Record, sender: &Sender, now: Time) -> bool {
-    let (source, is_hidden) = (sender.address.ip(), record.reach() == Reach::Hidden);
+    let source = sender.address.ip();
+    // A hidden node sends from its router's address, which it does not publish. It publishes the transit address of its
+    // key.
+    let is_hidden = record.reach() == Reach::Hidden;
     let is_own_address = is_hidden
         || record.is_at(source)
         || transit::split(source).is_some_and(|(_, id)| id == record.id());
@@ -262,14 +308,15 @@ pub(super) fn is_accepted(record: &Record, sender: &Sender, now: Time) -> bool {
     is_accepted
 }
 
-/// Whether session and generation are not in the future: they would prevent the node from ever publishing a newer record.
+/// Whether session and generation are not in the future: they would prevent the node from ever publishing a newer
+/// record.
 pub(super) fn is_plausible(record: &Record, now: Time) -> bool {
     is_plausible_session(record.session, now.wall)
         && is_plausible_session(record.generation, now.wall)
 }
 
-/// Whether this node may continue after a record that another key has signed. Otherwise, a member could advance this node's session
-/// so far that peers reject it.
+/// Whether this node may continue with a session after that of a record that another key has signed. Without this
+/// limit, a member could advance this node's session so far that peers reject it.
 pub(super) fn is_moderately_ahead(record: &Record, now: Time) -> bool {
     let latest = now.wall.saturating_add(MAX_CLOCK_SKEW / 2);
     Duration::from_micros(record.session.max(record.generation)) <= latest

@@ -1,7 +1,8 @@
-//! A forced list of electors, for a cluster whose majority is lost. The new electors rebuild the grants from the records, and all owners
-//! assign no address until they have a confirmation under the new list.
+//! A forced list of electors, for a cluster whose majority is lost. The new electors rebuild the grants from the
+//! records, and all owners assign no address until they have a confirmation under the new list.
 //!
-//! The operator forces a list by a command, or by removing or replacing so many electors that the others are no majority.
+//! The operator forces a list by a command, or by removing or replacing so many electors that the others are no
+//! majority.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -19,8 +20,8 @@ use crate::transit::NodeId;
 /// How long a node that has replaced an elector waits for concurrent removals, and for a member that can take over.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// An elector that this node has removed or replaced. Only this node checks whether the majority is lost: of several that learn of it
-/// later, each could force a list on its side of a partition.
+/// An elector that this node has removed or replaced. Only this node checks whether the majority is lost: of several
+/// that learn of it later, each could force a list on its side of a partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recovery {
     elector: NodeId,
@@ -28,7 +29,8 @@ pub(super) struct Recovery {
 }
 
 impl Machine {
-    /// See [`crate::Gossip::check_forced_electors`].
+    /// Checks that the nodes at these addresses can be a forced list: all of them run, and all running members can
+    /// follow.
     pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
         self.check_members(|record| record.supports_roaming() || !self.is_running(record))?;
         let absent = self.check_candidates(addresses)?;
@@ -39,11 +41,14 @@ impl Machine {
         }
     }
 
+    /// Makes the nodes at these addresses the electors, without the consent of the current ones.
     pub(super) fn force(&mut self, addresses: Vec<SocketAddr>, now: Time) {
         let holders = self.holders_at(&addresses);
         self.force_holders(addresses, holders, now);
     }
 
+    /// Notes that this node has removed or replaced a node. If that has a seat, the following rounds check whether the
+    /// majority is lost.
     pub(super) fn begin_recovery(&mut self, elector: NodeId, now: Time) {
         if self.has_seat(elector) {
             let until = now.monotonic + RECOVERY_TIME;
@@ -52,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// Forces a list if the remaining electors are no majority: those of them that run, or else one other node.
+    /// Forces a list if the electors that remain after a removal or replacement are no majority.
     pub(super) fn advance_recovery(&mut self, now: Time) {
         let Some(Recovery { elector, until }) = self.recovery else {
             return;
@@ -61,53 +66,65 @@ impl Machine {
             self.recovery = None;
             return;
         }
-        let list = &self.election.list;
-        let is_lost =
-            |seat: &&SocketAddr| list.holders.of(**seat) == Some(elector) || self.is_vacant(**seat);
-        let remaining = list.addresses.len() - list.addresses.iter().filter(is_lost).count();
-        if remaining >= list.majority() {
+        if self.has_majority_without(elector) {
             return;
         }
-        let survivors = self
-            .seated()
-            .filter(|record| record.id() != elector && self.is_running(record));
-        let mut addresses: Vec<SocketAddr> = survivors.map(|record| record.address).collect();
-        if addresses.is_empty() {
-            // Another candidate may have just failed.
-            let own = self.record().id();
-            let best = self.candidates().min_by_key(|record| record.id() != own);
-            addresses.extend(best.map(|record| record.address));
-        }
-        if self.check_forced_electors(&addresses).is_err() {
+        let addresses = self.electors_after_loss(elector);
+        if let Err(refusal) = self.check_forced_electors(&addresses) {
+            // The next round tries again.
+            tracing::debug!(%refusal, "the lost electors cannot be replaced yet");
             return;
         }
         let holders = Holders {
-            // Only the first node knows whether a single configured elector would have added others.
-            is_automatic: list.holders.is_automatic
-                || list.number == 0 && list.addresses.len() == 1,
+            is_automatic: self.election.list.may_be_automatic(),
             ..self.holders_at(&addresses)
         };
         self.recovery = None;
         self.force_holders(addresses, holders, now);
     }
 
+    /// Whether the seats that are neither vacant nor held by the lost elector are a majority.
+    fn has_majority_without(&self, lost: NodeId) -> bool {
+        let list = &self.election.list;
+        let seats = list.addresses.iter().copied();
+        let remaining =
+            seats.filter(|seat| list.holders.of(*seat) != Some(lost) && !self.is_vacant(*seat));
+        remaining.count() >= list.majority()
+    }
+
+    /// The addresses for a forced list: the other electors that run, or else one running member, if there is any.
+    fn electors_after_loss(&self, lost: NodeId) -> Vec<SocketAddr> {
+        let survivors = self
+            .seated()
+            .filter(|record| record.id() != lost && self.is_running(record));
+        let mut addresses: Vec<SocketAddr> = survivors.map(|record| record.address).collect();
+        if addresses.is_empty() {
+            // This node is preferred, because another candidate may have just failed.
+            let own_id = self.record().id();
+            let own = self.candidates().find(|record| record.id() == own_id);
+            if let Some(best) = own.or_else(|| self.candidates().next()) {
+                addresses.push(best.address);
+            }
+        }
+        addresses
+    }
+
+    /// Adopts a list that overrides the one in force. The other nodes learn of it by the number in their digests and
+    /// claims.
     fn force_holders(&mut self, addresses: Vec<SocketAddr>, holders: Holders, now: Time) {
-        let list = self
-            .election
-            .list
-            .overridden_by(addresses, holders, self.rng.next_u64());
+        let random = self.rng.next_u64();
+        let list = self.election.list.overridden_by(addresses, holders, random);
         self.adopt(&list, now);
     }
 
-    /// A grant for each published slot, also of nodes that are down. Of two nodes with one slot, a running one keeps it.
+    /// A grant for each published slot, also of nodes that are down. Of two nodes with one slot, a running one keeps
+    /// it.
     pub(super) fn grants_from_records(&self) -> Vec<Grant> {
         let mut records: Vec<&Record> = self.member_records().collect();
+        // The first record of each slot stays: running nodes come first, and among those the latest session.
         records.sort_by_key(|record| {
-            (
-                record.slot,
-                !self.is_running(record),
-                Reverse(record.session),
-            )
+            let is_down = !self.is_running(record);
+            (record.slot, is_down, Reverse(record.session))
         });
         records.dedup_by_key(|record| record.slot);
         let grant = |record: &Record| {

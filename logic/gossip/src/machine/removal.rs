@@ -1,4 +1,7 @@
 //! Removes nodes for good, and spreads the [removals](crate::removals). A node that learns of its own one falls silent.
+//!
+//! A removal names the key of a node. Its author sends it to all members at once. A node that has missed it finds out
+//! by the hash of all removals, which follows each digest, and exchanges the whole set with that peer.
 
 use std::net::SocketAddr;
 
@@ -28,14 +31,16 @@ impl Machine {
             return;
         };
         // The former name of a renamed node has its key.
-        let is_renamed = record.forgotten && self.member_records().any(|it| it.key == record.key);
+        let is_renamed =
+            record.forgotten && self.member_records().any(|member| member.key == record.key);
         if record.key != self.record().key && !is_renamed {
             self.remove(record.key, name, record.slot, now);
         }
-        // A node of protocol version 1 has no key.
+        // The tombstone also ends a node of protocol version 1, which has no key that a removal could name.
         self.forget(name, now);
     }
 
+    /// Creates the removal of the node with this key, spreads it and applies it. `slot` is the one that the node loses.
     pub(super) fn remove(&mut self, key: PublicKey, name: &str, slot: Option<u32>, now: Time) {
         if self.removals.contains(key) {
             return;
@@ -48,28 +53,35 @@ impl Machine {
     }
 
     /// Removes this node, which has no pods any more, so that no backup of it can return.
-    pub(super) fn announce_departure(&mut self) {
+    pub(super) fn send_own_removal(&mut self) {
         let own = self.records.own();
         let removal = self.removals.next(own.key, &own.node.name, None);
         self.send_to_members(removal);
         self.removals.merge(&[removal]);
     }
 
+    /// Sends a removal to all peers whose release knows removals.
     fn send_to_members(&mut self, removal: Removal) {
-        let peers = self.member_records().skip(1).filter(|it| it.is_since_0_3());
-        for address in peers.map(|record| record.address).collect::<Vec<_>>() {
-            self.send(address, &single(removal));
+        let peers = self.peer_records().filter(|record| record.is_since_0_3());
+        let addresses: Vec<SocketAddr> = peers.map(|record| record.address).collect();
+        for address in addresses {
+            self.send(address, &single_removal(removal));
         }
     }
 
+    /// Adds removals. If any is new, forgets the removed members and frees their grants; if this node is among them, it
+    /// falls silent.
     pub(super) fn merge_removals(&mut self, removals: &[Removal], now: Time) {
         let has_changed = self.removals.merge(removals);
         if !has_changed {
             return;
         }
-        let removed = self.member_records().filter(|it| self.is_removed(it.key));
+        let removed = self
+            .member_records()
+            .filter(|record| self.is_removed(record.key));
         let names: Vec<String> = removed.map(|record| record.node.name.clone()).collect();
-        // Afterwards, a seat without a holder would pass to the next host at its address.
+        // Once these members are forgotten, a seat that one holds only by its address would pass to the next host at
+        // that address.
         self.bind_seats_of(&names);
         for name in names {
             self.forget(&name, now);
@@ -108,6 +120,7 @@ impl Machine {
         self.send(self.address_of(sender), &request);
     }
 
+    /// Sends all removals to the sender, in as many datagrams as they need.
     pub(super) fn reply_with_removals(&mut self, sender: &Sender) {
         let all: Vec<Removal> = self.removals.iter().copied().collect();
         for part in all.chunks(REMOVALS_PER_MESSAGE) {
@@ -119,18 +132,23 @@ impl Machine {
         }
     }
 
-    /// Tells a removed node that it is. It may be at any address, also behind NAT.
+    /// Sends a removed node its removal. The node may be at any address, also behind NAT, so the datagram is sealed for
+    /// its transit address.
     pub(super) fn notify_removed(&mut self, to: SocketAddr, key: PublicKey, now: Time) {
         if let Some(removal) = self.removals.of(key).copied()
             && self.is_notice_due(now)
         {
             self.postpone_notices(now);
-            self.transmit(to, NodeId::of(key).address(Lane::ANY), &single(removal));
+            self.transmit(
+                to,
+                NodeId::of(key).address(Lane::ANY),
+                &single_removal(removal),
+            );
         }
     }
 }
 
-fn single(removal: Removal) -> Message {
+fn single_removal(removal: Removal) -> Message {
     Message::Removals {
         removals: vec![removal],
         wants_reply: false,

@@ -1,4 +1,5 @@
-//! A node that restarts with another name keeps its slot. Its peers recognize it by its key and its address, and forget the former name.
+//! A node that restarts with another name keeps its slot. Its peers recognize it by its key and its address, and forget
+//! the former name.
 
 use std::net::IpAddr;
 
@@ -9,14 +10,14 @@ use crate::signature::PublicKey;
 
 /// A process of a node that may have had another name before.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Successor<'a> {
+pub(super) struct RenamedProcess<'a> {
     pub name: &'a str,
     pub key: PublicKey,
     pub session: u64,
     pub endpoints: &'a [IpAddr],
 }
 
-impl<'a> Successor<'a> {
+impl<'a> RenamedProcess<'a> {
     pub fn of(record: &'a Record) -> Self {
         Self {
             name: &record.node.name,
@@ -26,7 +27,8 @@ impl<'a> Successor<'a> {
         }
     }
 
-    /// A clone with its own name has the same key, but another address.
+    /// Whether the record describes this process under an earlier name. A clone with its own name has the same key too,
+    /// but another address.
     fn replaces(&self, record: &Record) -> bool {
         record.key == self.key
             && !record.forgotten
@@ -38,19 +40,20 @@ impl<'a> Successor<'a> {
 
 impl Machine {
     /// Moves the grants of a node's former name to its current one, and removes the former name from the cluster.
-    pub(super) fn follow_rename(&mut self, successor: Successor<'_>, now: Time) {
-        let current = self.known_record(successor.name);
-        if current.is_some_and(|current| !current.forgotten && current.key == successor.key) {
+    pub(super) fn follow_rename(&mut self, process: RenamedProcess<'_>, now: Time) {
+        let current = self.known_record(process.name);
+        if current.is_some_and(|current| !current.forgotten && current.key == process.key) {
             return;
         }
         let former = self
             .records
             .others()
             .chain(self.restored.values())
-            .find(|record| successor.replaces(record))
+            .find(|record| process.replaces(record))
             .map(|record| record.node.name.clone());
         if let Some(former) = former {
-            if self.elector.rename(&former, successor.name, successor.key) {
+            let had_grant = self.elector.rename(&former, process.name, process.key);
+            if had_grant {
                 self.store(now);
             }
             self.forget(&former, now);
@@ -59,7 +62,7 @@ impl Machine {
 
     /// Whether the record describes this node under a former name.
     pub(super) fn is_former_self(&self, record: &Record) -> bool {
-        Successor::of(self.records.own()).replaces(record)
+        RenamedProcess::of(self.records.own()).replaces(record)
     }
 }
 

@@ -1,4 +1,5 @@
-//! An idle node gossips ten times less often. The overlay's probes, which are much smaller than a signed datagram, then watch the members.
+//! An idle node gossips ten times less often. The overlay's probes, which are much smaller than a signed datagram, then
+//! watch the members.
 //!
 //! ```text
 //! ┌──────┐  no change for ten seconds, and the probes confirm exactly the running members  ┌──────┐
@@ -44,15 +45,17 @@ impl Rest {
 }
 
 impl Machine {
+    /// Takes the names of the peers that the overlay's probes confirm, and ends the rest. If this node was resting,
+    /// SWIM at once probes a live peer that is missing among the names.
     pub(super) fn set_confirmed(&mut self, confirmed: BTreeSet<String>, now: Time) {
+        let was_resting = self.rest.is_resting();
         let doubted = self
             .peers()
             .find(|peer| peer.state == Liveness::Alive && !confirmed.contains(&peer.node.name))
-            .map(|peer| name_hash(&peer.node.name))
-            .filter(|_| self.rest.is_resting());
+            .map(|peer| name_hash(&peer.node.name));
         self.rest.confirmed = Some(confirmed);
         self.end_rest(now);
-        if let Some(id) = doubted {
+        if was_resting && let Some(id) = doubted {
             let messages = self.swim.probe(id, now.monotonic);
             self.send_swim(messages);
             // The round publishes the result.
@@ -60,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// Postpones the next round, if nothing needs it. It follows a round.
+    /// Postpones the next round, if nothing needs it. Called after each round.
     pub(super) fn begin_rest_if_idle(&mut self, now: Time) {
         if self.rest.busy_until <= now.monotonic && self.do_probes_agree() {
             self.rest.count += 1;
@@ -71,7 +74,7 @@ impl Machine {
         }
     }
 
-    /// It follows each input.
+    /// Ends the rest if anything has changed or is in progress. Called after each input.
     pub(super) fn end_rest_if_busy(&mut self, now: Time) {
         if self.changed || self.swim.is_busy() || self.has_updates() || !self.checked.is_empty() {
             self.end_rest(now);
@@ -83,6 +86,7 @@ impl Machine {
         self.records.has_updates() && !self.swim.active().is_empty()
     }
 
+    /// Stays busy for [`BUSY_TIME`]. If this node was resting, the next round and SWIM's probes are due at once.
     fn end_rest(&mut self, now: Time) {
         self.rest.busy_until = now.monotonic + BUSY_TIME;
         if self.rest.is_resting() {
@@ -92,7 +96,8 @@ impl Machine {
         }
     }
 
-    /// A node that has lost all its peers keeps looking for them.
+    /// Whether the overlay's probes confirm exactly the peers that SWIM considers alive. False for a node that has lost
+    /// all its peers, so that it keeps looking for them.
     fn do_probes_agree(&self) -> bool {
         let Some(confirmed) = &self.rest.confirmed else {
             return false;

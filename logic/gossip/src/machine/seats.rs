@@ -1,10 +1,14 @@
 //! Binds the seats of the electors to keys, and finds their holders at their current addresses.
+//!
+//! A *seat* is an address in the list of electors. It is *bound* once the key of its *holder* is known; from then on,
+//! the holder keeps it at any address. An unbound seat, as in list 0 of the configuration, belongs to whoever has the
+//! address. A seat is *vacant* if its holder is known not to return.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Machine;
-use super::name_owners::Sender;
+
 use crate::election::Holders;
 use crate::interface::{Arrival, PersistentState, Settings, Time};
 use crate::node::Reach;
@@ -12,15 +16,13 @@ use crate::record::{Record, name_hash};
 use crate::transit::NodeId;
 
 impl Machine {
-    /// The current gossip address of the elector in a seat.
+    /// The current gossip address of the elector in a seat; the seat itself if that is unbound or its holder is no
+    /// member.
     pub fn locate(&self, seat: SocketAddr) -> SocketAddr {
-        let holder = self
-            .election
-            .list
-            .holders
-            .of(seat)
-            .and_then(|_| self.holder(seat));
-        holder.map_or(seat, |record| record.address)
+        if self.election.list.holders.of(seat).is_none() {
+            return seat;
+        }
+        self.holder(seat).map_or(seat, |holder| holder.address)
     }
 
     /// The seats whose holders have never answered.
@@ -46,6 +48,7 @@ impl Machine {
             return false;
         };
         match self.holder(seat) {
+            // A holder that is only down may return, unless another node has taken its place.
             Some(holder) => !self.is_running(holder) && self.successor(seat).is_some(),
             None => self.former_name(id).is_some(),
         }
@@ -59,6 +62,7 @@ impl Machine {
                 record.id() != id && record.reach() != Reach::Hidden && self.is_running(record)
             })
         };
+        // A holder that is still a member has its name, so only its address can have changed hands.
         if let Some(holder) = self.holder(seat) {
             return candidates().find(|record| record.address == holder.address);
         }
@@ -77,20 +81,27 @@ impl Machine {
             return Some(removal.name);
         }
         let mut records = self.records.others();
-        let tombstone = records.find(|record| record.forgotten && record.id() == id);
+        if let Some(tombstone) = records.find(|record| record.forgotten && record.id() == id) {
+            return Some(name_hash(&tombstone.node.name));
+        }
+        // If another node has taken the name, only the grant still has it.
         let mut grants = self.elector.grants();
-        let grant = grants.find(|grant| NodeId::of(grant.key) == id && self.has_lost_name(grant));
-        let name = tombstone.map(|record| &record.node.name);
-        name.or(grant.map(|grant| &grant.owner))
-            .map(|name| name_hash(name))
+        let grant =
+            grants.find(|grant| NodeId::of(grant.key) == id && self.has_lost_name(grant))?;
+        Some(name_hash(&grant.owner))
     }
 
-    /// A running member may have the address of one that is gone.
+    /// The member that can be dialed at this address. A running member may have the address of one that is gone, so
+    /// running members come first, then those for which it is the gossip address.
     pub(super) fn member_at(&self, address: SocketAddr) -> Option<&Record> {
         let members = self
             .member_records()
             .filter(|record| record.is_at(address.ip()));
-        members.min_by_key(|record| (!self.is_running(record), record.address != address))
+        members.min_by_key(|record| {
+            let is_down = !self.is_running(record);
+            let has_other_gossip_address = record.address != address;
+            (is_down, has_other_gossip_address)
+        })
     }
 
     /// The holders for a new list with these addresses.
@@ -110,18 +121,17 @@ impl Machine {
             .any(|seat| list.holders.of(*seat) == Some(node))
     }
 
-    /// Whether the sender's answer counts for a seat. The first key that answers for a seat keeps it.
-    pub(super) fn answers_for(&mut self, seat: SocketAddr, sender: &Sender, now: Time) -> bool {
-        let (list, node) = (&mut self.election.list, NodeId::of(sender.key));
+    /// Binds an unbound seat to a node that has answered for it: the first key that does so keeps the seat.
+    pub(super) fn bind_seat_if_unbound(&mut self, seat: SocketAddr, node: NodeId, now: Time) {
+        let list = &mut self.election.list;
         if list.addresses.contains(&seat) && list.holders.of(seat).is_none() {
             list.holders.by_seat.insert(seat, node);
             self.store(now);
         }
-        self.election.list.holders.admits(seat, node)
     }
 
-    /// Takes the seats with this node's addresses that have no holder. Under list 0 no handover precedes the first grant, so a seat there
-    /// is only for a node that was configured for it from the start.
+    /// Takes the seats with this node's addresses that have no holder. Under list 0 no handover precedes the first
+    /// grant, so a seat there is only for a node that was configured for it from the start.
     pub(super) fn take_own_seats(&mut self) {
         let id = if self.election.list.number > 0 || self.arrival.is_configured() {
             self.records.own().id()
@@ -135,10 +145,12 @@ impl Machine {
         }
     }
 
-    /// Gives each seat without a holder to the peer that has its address. It is called before an address changes hands.
+    /// Binds each unbound seat to the peer that has its address; of several, to the one that has started last. Called
+    /// before an address changes hands.
     pub(super) fn bind_seats(&mut self) {
         let own = self.records.own().id();
         for seat in self.election.list.addresses.clone() {
+            // A record from the state file of an earlier version has no key, and so the default id.
             let peers = self
                 .member_records()
                 .filter(|record| record.id() != own && record.id() != NodeId::default());
@@ -162,7 +174,8 @@ impl Machine {
         }
     }
 
-    /// Prepares the seats for a new version of a peer's record.
+    /// Prepares for a new version of a peer's record: binds the seats before its key or address changes, and asks an
+    /// upgraded elector to promise that this node's grant does not expire.
     pub(super) fn follow_holder(&mut self, record: &Record) {
         let Some(known) = self.known_record(&record.node.name) else {
             return;
@@ -178,42 +191,53 @@ impl Machine {
 }
 
 impl PersistentState {
-    /// Applies the configured electors. The current address of an elector stands for its seat.
+    /// Applies the configured electors to the stored list, at a start.
     pub(super) fn configure_electors(&mut self, settings: &Settings) {
-        // An edit that names this node as an elector is a step of the manual procedure.
+        // An edit that names this node as an elector is a step of a change by hand, after which it may take that seat.
         if self.election.written != settings.written_electors {
             self.arrival = Arrival::Configured;
         }
-        let own = self
+        let own_id = self
             .private_key
             .as_ref()
             .map(|key| NodeId::of(key.public()));
+        // The file of an earlier release has no holders. Its grants show that this node held the seat at its stored
+        // address.
         let list = &mut self.election.list;
-        // The file of an earlier release has no holders.
-        if let Some((address, own)) = self.address.zip(own)
+        if let Some(address) = self.address
+            && let Some(own_id) = own_id
             && list.addresses.contains(&address)
             && !self.grants.is_empty()
         {
-            list.holders.by_seat.entry(address).or_insert(own);
+            list.holders.by_seat.entry(address).or_insert(own_id);
         }
-        let seat_of = |address: &SocketAddr| {
-            let is_there = |holder: NodeId| {
-                Some(holder) == own && settings.endpoints.contains(&address.ip())
-                    || self
-                        .known
-                        .iter()
-                        .any(|record| record.id() == holder && record.address == *address)
-            };
-            let mut unnamed = list
-                .addresses
-                .iter()
-                .filter(|seat| !settings.electors.contains(seat));
-            let seat = unnamed.find(|seat| list.holders.of(**seat).is_some_and(is_there));
-            *seat
-                .filter(|_| !list.addresses.contains(address))
-                .unwrap_or(address)
-        };
-        let seats: Vec<SocketAddr> = settings.electors.iter().map(seat_of).collect();
+        let configured = settings.electors.iter();
+        let seats: Vec<SocketAddr> = configured
+            .map(|address| self.seat_for(*address, own_id, settings))
+            .collect();
         self.election.configure(&settings.written_electors, &seats);
+    }
+
+    /// The seat that a configured address means. The current address of an elector that has moved stands for its seat,
+    /// unless the configuration names that seat too.
+    fn seat_for(
+        &self,
+        address: SocketAddr,
+        own_id: Option<NodeId>,
+        settings: &Settings,
+    ) -> SocketAddr {
+        let list = &self.election.list;
+        if list.addresses.contains(&address) {
+            return address;
+        }
+        let has_address = |holder: NodeId| {
+            let is_this_node = Some(holder) == own_id && settings.endpoints.contains(&address.ip());
+            let mut peers = self.known.iter();
+            is_this_node || peers.any(|peer| peer.id() == holder && peer.address == address)
+        };
+        let seats = list.addresses.iter().copied();
+        let mut unconfigured = seats.filter(|seat| !settings.electors.contains(seat));
+        let moved = unconfigured.find(|seat| list.holders.of(*seat).is_some_and(has_address));
+        moved.unwrap_or(address)
     }
 }

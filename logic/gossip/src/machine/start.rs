@@ -1,4 +1,7 @@
-//! The start of a session, from the state that the previous one has stored.
+//! The start of a session, the lifetime of one process, from the state that the previous one has stored.
+//!
+//! [`Machine::new`] decides which part of that state still applies, builds this node's record, its claim and its grants
+//! from it, and stores the new session number before the first datagram.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -6,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::{SmallRng, StdRng};
 use rand::{Rng, RngExt, SeedableRng};
 
-use super::elector_change::Change;
+use super::elector_change::ElectorChange;
 use super::name_conflicts::Probation;
 use super::name_owners::is_plausible;
 use super::nat::Nat;
@@ -21,9 +24,12 @@ use crate::owner::{Owner, OwnerSettings, StoredClaim};
 use crate::record::{Identity, Record, name_hash};
 use crate::record_store::RecordStore;
 use crate::removals::Removals;
-use crate::signature::{PrivateKey, Signature};
+use crate::signature::{PrivateKey, PublicKey, Signature};
 use crate::swim::Swim;
 use crate::transit::NodeId;
+
+/// The minimum distance between two session numbers, in µs: a session may add SWIM generations to its number.
+const SESSION_DISTANCE: u64 = 1_000_000;
 
 impl Machine {
     /// Starts a session with the state of the previous one.
@@ -34,75 +40,28 @@ impl Machine {
     ) -> (Self, Vec<Output>) {
         let mut rng = StdRng::from_seed(settings.seed);
         let is_first_start = state.is_none();
-        let mut state = match state {
-            // Another name at another address is another node, which has a copy of the disk. An elector never drops its grants.
-            Some(copy) if copy.former_name(&settings).is_some() && copy.has_moved(&settings) => {
-                PersistentState {
-                    instance: rng.next_u64(),
-                    grants: copy.grants,
-                    known: copy.known,
-                    election: copy.election,
-                    rotation: copy.rotation,
-                    removals: copy.removals,
-                    ..PersistentState::default()
-                }
-            }
-            Some(state) => state,
-            None => PersistentState {
-                instance: rng.next_u64(),
-                ..PersistentState::default()
-            },
-        };
-        let is_edited = state.election.written != settings.written_electors;
+        let mut state = initial_state(state, &settings, &mut rng);
+        let are_electors_edited = state.election.written != settings.written_electors;
         state.configure_electors(&settings);
-        if let Some(address) = state
-            .discovered_address
-            .filter(|_| settings.discovers_address)
+        if settings.discovers_address
+            && let Some(address) = state.discovered_address
         {
             settings.reach = Reach::Public(address);
         }
-        let previous_address = state.address.filter(|_| state.has_moved(&settings));
-        let private_key = state
-            .private_key
-            .take()
-            .unwrap_or_else(|| PrivateKey::new(rng.random()));
-        // Only a damaged file has such a session. Peers would reject it.
-        if !is_plausible_session(state.session, now.wall) {
-            state.session = 0;
-        }
-        // A session may add generations to its number: leave a distance of one second.
-        let session = (now.wall.as_micros() as u64).max(state.session.saturating_add(1_000_000));
-        let address = discovery::gossip_address(&settings, NodeId::of(private_key.public()));
-        let own = Record {
-            node: Node {
-                name: settings.name.clone(),
-                endpoints: settings.endpoints.clone(),
-                vtep_mac: settings.vtep_mac,
-                pod_cidrs: settings.pod_cidrs.clone(),
-                tunnel_keys: settings.tunnel_keys,
-            },
-            address,
-            instance: state.instance,
-            session,
-            version: settings.first_version,
-            generation: session,
-            slot: state.claim.map(|claim| claim.slot),
-            forgotten: false,
-            key: private_key.public(),
-            signature: Signature::default(),
+        // A node that has moved may be a clone, and begins on probation.
+        let previous_address = if state.has_moved(&settings) {
+            state.address
+        } else {
+            None
         };
-        let age = confirmation_age(&state, &settings, now);
-        let is_promise_valid = match age {
-            Err(FenceReason::Renamed) => false,
-            // Otherwise, the name of an elector resolves to another address.
-            Err(FenceReason::ElectorsChanged) => !is_edited,
-            _ => true,
+        let private_key = match state.private_key.take() {
+            Some(stored) => stored,
+            None => PrivateKey::new(rng.random()),
         };
-        let stored_claim = state.claim.map(|claim| StoredClaim {
-            claim,
-            age,
-            is_kept: state.is_claim_kept && is_promise_valid,
-        });
+        let session = next_session(state.session, now);
+        let own = first_record(&settings, &state, private_key.public(), session);
+
+        let stored_claim = stored_claim(&state, &settings, are_electors_edited, now);
         let owner_settings = OwnerSettings {
             name: settings.name.clone(),
             instance: state.instance,
@@ -131,7 +90,7 @@ impl Machine {
         let identity = Identity {
             generation: session,
             id: name_hash(&settings.name),
-            addr: address,
+            addr: own.address,
         };
         let restored: BTreeMap<String, Record> = state
             .known
@@ -139,7 +98,8 @@ impl Machine {
             .filter(|record| is_plausible(record, now) && record.node.name != settings.name)
             .map(|record| (record.node.name.clone(), record))
             .collect();
-        let outdated: BTreeSet<String> = BTreeMap::keys(&restored)
+        let outdated: BTreeSet<String> = restored
+            .keys()
             .cloned()
             .chain([settings.name.clone()])
             .collect();
@@ -162,7 +122,7 @@ impl Machine {
             recovery: None,
             elector,
             election: state.election,
-            change: Change::default(),
+            change: ElectorChange::default(),
             resigned_until: Duration::ZERO,
             nat: Nat::new(state.site, now.monotonic),
             keyring: Keyring::new(&settings.keys, state.rotation),
@@ -179,7 +139,7 @@ impl Machine {
             next_updates: now.monotonic,
             next_discovery: now.monotonic,
             checked: BTreeMap::new(),
-            next_duplicate_notice: now.monotonic,
+            next_notice: now.monotonic,
             discovery_attempts: 0,
             records_store_due: None,
             has_left: is_removed,
@@ -200,14 +160,106 @@ impl Machine {
         machine.is_founder = is_first_start && machine.is_elector();
         // The session number must be on disk before a datagram contains it.
         machine.store(now);
-        machine.announce_tunnel_keys();
+        machine.send_tunnel_keys();
         machine.advance(now);
         let outputs = machine.finish(now);
         (machine, outputs)
     }
 }
 
-/// Time since a majority of the current electors confirmed the stored claim, by the wall clock.
+/// The part of the stored state that applies to this node. A new installation gets a random instance number.
+fn initial_state(
+    stored: Option<PersistentState>,
+    settings: &Settings,
+    rng: &mut StdRng,
+) -> PersistentState {
+    match stored {
+        // Another name at another address is another node, which has a copy of the disk. It takes neither key nor
+        // claim, but an elector never drops its grants.
+        Some(copy) if copy.former_name(settings).is_some() && copy.has_moved(settings) => {
+            PersistentState {
+                instance: rng.next_u64(),
+                grants: copy.grants,
+                known: copy.known,
+                election: copy.election,
+                rotation: copy.rotation,
+                removals: copy.removals,
+                ..PersistentState::default()
+            }
+        }
+        Some(state) => state,
+        None => PersistentState {
+            instance: rng.next_u64(),
+            ..PersistentState::default()
+        },
+    }
+}
+
+/// The number of the new session: the time in µs since the epoch, but higher than the previous number.
+fn next_session(previous: u64, now: Time) -> u64 {
+    // Only a damaged file has an implausible session. Peers would reject any higher one.
+    let previous = if is_plausible_session(previous, now.wall) {
+        previous
+    } else {
+        0
+    };
+    let start = now.wall.as_micros() as u64;
+    start.max(previous.saturating_add(SESSION_DISTANCE))
+}
+
+/// The first version of this node's record in a session, not signed yet.
+fn first_record(
+    settings: &Settings,
+    state: &PersistentState,
+    key: PublicKey,
+    session: u64,
+) -> Record {
+    Record {
+        node: Node {
+            name: settings.name.clone(),
+            endpoints: settings.endpoints.clone(),
+            vtep_mac: settings.vtep_mac,
+            pod_cidrs: settings.pod_cidrs.clone(),
+            tunnel_keys: settings.tunnel_keys,
+        },
+        address: discovery::gossip_address(settings, NodeId::of(key)),
+        instance: state.instance,
+        session,
+        version: settings.first_version,
+        generation: session,
+        slot: state.claim.map(|claim| claim.slot),
+        forgotten: false,
+        key,
+        signature: Signature::default(),
+    }
+}
+
+/// The claim of the previous process, with the age of its confirmation, and whether the electors' promise to keep it
+/// still applies.
+fn stored_claim(
+    state: &PersistentState,
+    settings: &Settings,
+    are_electors_edited: bool,
+    now: Time,
+) -> Option<StoredClaim> {
+    let claim = state.claim?;
+    let age = confirmation_age(state, settings, now);
+    let is_promise_valid = match age {
+        Err(FenceReason::Renamed) => false,
+        // Without an edit, the electors are the same nodes, and only the name of one resolves to another address.
+        Err(FenceReason::ElectorsChanged) => !are_electors_edited,
+        // A promise does not depend on the age.
+        _ => true,
+    };
+    Some(StoredClaim {
+        claim,
+        age,
+        is_kept: state.is_claim_kept && is_promise_valid,
+    })
+}
+
+/// Time since a majority of the current electors confirmed the stored claim, by the wall clock; or why no such
+/// confirmation is known.
 fn confirmation_age(
     state: &PersistentState,
     settings: &Settings,
@@ -216,20 +268,17 @@ fn confirmation_age(
     if state.former_name(settings).is_some() {
         return Err(FenceReason::Renamed);
     }
-    let (mut before, mut current) = (
-        state.electors.clone(),
-        state.election.list.addresses.clone(),
-    );
-    before.sort_unstable();
+    let mut confirming = state.electors.clone();
+    confirming.sort_unstable();
+    let mut current = state.election.list.addresses.clone();
     current.sort_unstable();
-    if before != current {
+    if confirming != current {
         return Err(FenceReason::ElectorsChanged);
     }
-    let confirmed = state
-        .last_majority_wall
-        .map(Duration::from_millis)
-        .ok_or(FenceReason::Restarted)?;
-    now.wall
-        .checked_sub(confirmed)
-        .ok_or(FenceReason::Restarted)
+    let confirmed_millis = state.last_majority_wall.ok_or(FenceReason::Restarted)?;
+    // A confirmation in the future means that the clock was set back.
+    let age = now
+        .wall
+        .checked_sub(Duration::from_millis(confirmed_millis));
+    age.ok_or(FenceReason::Restarted)
 }

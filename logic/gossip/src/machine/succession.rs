@@ -1,5 +1,5 @@
-//! A new installation replaces a member, its *predecessor*. It has another key and none of the predecessor's grants, so it gets a seat only
-//! by a change of the list.
+//! A new installation replaces a member, its *predecessor*. It has another key and none of the predecessor's grants, so
+//! it gets a seat only by a change of the list.
 //!
 //! | the new installation has | the predecessor |
 //! |---|---|
@@ -22,7 +22,8 @@ impl Machine {
         self.arrival
     }
 
-    /// The result of [`crate::Input::Examine`]; `None` while an answer is awaited.
+    /// The state of the member with the newcomer's name, as the result of [`crate::Input::Examine`]. `None` while any
+    /// examined member can still answer in time.
     pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
         let mut predecessor = Predecessor::None;
         for record in self.replaceable_by(newcomer) {
@@ -38,6 +39,7 @@ impl Machine {
         Some(predecessor)
     }
 
+    /// Begins to test whether the members that the newcomer would replace still answer.
     pub(super) fn examine(&mut self, newcomer: &Newcomer, now: Time) {
         let records = self.replaceable_by(newcomer);
         let names: Vec<String> = records.map(|record| record.node.name.clone()).collect();
@@ -46,6 +48,8 @@ impl Machine {
         }
     }
 
+    /// Makes room for a newcomer among the examined members that are silent: the one with its name is removed, and an
+    /// elector at its address counts as lost.
     pub(super) fn admit(&mut self, newcomer: &Newcomer, now: Time) {
         let records = self.replaceable_by(newcomer);
         let silent = records.filter(|record| self.is_silent(record, now) == Some(true));
@@ -60,16 +64,18 @@ impl Machine {
 
     /// The member with the newcomer's name, and an elector at its address.
     fn replaceable_by(&self, newcomer: &Newcomer) -> impl Iterator<Item = &Record> {
-        self.member_records().skip(1).filter(move |record| {
-            record.node.name == newcomer.name
-                || self.has_seat(record.id()) && newcomer.address.is_some_and(|ip| record.is_at(ip))
+        self.peer_records().filter(move |record| {
+            let has_address = newcomer.address.is_some_and(|ip| record.is_at(ip));
+            record.node.name == newcomer.name || (has_address && self.has_seat(record.id()))
         })
     }
 
     /// Removes the predecessor of a sender that has just taken over its name at its address.
     pub(super) fn follow_reinstallation(&mut self, sender: &Sender, now: Time) {
         let is_replaced = self.known_record(&sender.name).is_some_and(|known| {
-            ![sender.key, PublicKey::default()].contains(&known.key)
+            // A record from the state file of an earlier version has the default key.
+            let has_other_key = known.key != sender.key && known.key != PublicKey::default();
+            has_other_key
                 && !known.forgotten
                 && known.session < sender.session
                 && known.is_at(sender.address.ip())
@@ -79,7 +85,8 @@ impl Machine {
         }
     }
 
-    /// Removes the silent owners whose names belong to other nodes. No list shows them, so the operator could not forget them.
+    /// Removes the silent owners whose names belong to other nodes. No list shows them, so the operator could not
+    /// forget them.
     pub(super) fn remove_nameless_owners(&mut self, now: Time) {
         let silent = self.elector.silent(now.monotonic);
         let nameless = silent.filter(|grant| grant.is_kept && self.has_lost_name(grant));
@@ -88,12 +95,15 @@ impl Machine {
         }
     }
 
+    /// Whether another installation has taken the name of the grant's owner.
     pub(super) fn has_lost_name(&self, grant: &Grant) -> bool {
         self.known_record(&grant.owner)
             .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
     }
 
-    /// Gives up the seat and the claim of a founder if the record shows that its cluster is not new: it is older, and has its address.
+    /// Gives up the seat and the claim of a *founder*, a node that has taken a configured seat without any state, if
+    /// the record shows that its cluster is not new: the record is of an older installation that had a slot at this
+    /// node's address.
     pub(super) fn notice_predecessor(&mut self, record: &Record, now: Time) {
         let own = self.records.own();
         let is_predecessor = self.is_founder
@@ -107,12 +117,12 @@ impl Machine {
             return;
         }
         tracing::warn!("this host was a node of the cluster before, and has lost that state");
-        let own = own.id();
+        let own_id = own.id();
         self.is_founder = false;
         self.arrival = Arrival::Lost;
         if self.election.list.number == 0 {
             let holders = self.election.list.holders.by_seat.values_mut();
-            for holder in holders.filter(|holder| **holder == own) {
+            for holder in holders.filter(|holder| **holder == own_id) {
                 *holder = Holders::PREDECESSOR;
             }
         }

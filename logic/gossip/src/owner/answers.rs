@@ -1,4 +1,5 @@
-//! The electors' answers to the current attempt.
+//! The electors' answers to this node's current attempt to claim a slot. From them, the owner learns whether and since
+//! when a majority reserves the slot.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -31,21 +32,17 @@ impl Answers {
 
     /// Stores the answer to the claim sent at `sent`, unless a newer one is known.
     pub fn insert(&mut self, address: SocketAddr, elector: &str, sent: Duration, granted: bool) {
-        if self
-            .0
-            .get(&address)
-            .is_none_or(|answer| answer.sent <= sent)
-        {
-            self.0.insert(
-                address,
-                Answer {
-                    elector: elector.to_owned(),
-                    sent,
-                    granted,
-                    is_promise: false,
-                },
-            );
+        let known = self.0.get(&address);
+        if known.is_some_and(|known| known.sent > sent) {
+            return;
         }
+        let answer = Answer {
+            elector: elector.to_owned(),
+            sent,
+            granted,
+            is_promise: false,
+        };
+        self.0.insert(address, answer);
     }
 
     /// Marks the stored answer to the claim sent at `sent` as a promise.
@@ -62,10 +59,13 @@ impl Answers {
         electors.len()
     }
 
-    /// Whether an elector has granted a claim from after this time without a promise.
+    /// Whether an elector has granted a claim without a promise. With `after`, only the claims that were sent after
+    /// that time count.
     pub fn lacks_promise(&self, after: Option<Duration>) -> bool {
-        let mut answers = self.0.values();
-        answers.any(|answer| answer.granted && !answer.is_promise && Some(answer.sent) > after)
+        self.0.values().any(|answer| {
+            let counts = after.is_none_or(|after| answer.sent > after);
+            counts && answer.granted && !answer.is_promise
+        })
     }
 
     /// Number of electors that denied the slot.

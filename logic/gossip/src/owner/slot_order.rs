@@ -14,8 +14,10 @@ impl SlotOrder {
     /// `None` if there are no slots.
     pub fn new(name: &str, slots: u64) -> Option<Self> {
         let hash = name_hash(name);
+        // The upper half of the hash selects the start, and the lower half the step.
         let first = (hash >> 32).checked_rem(slots)?;
         let mut step = 1 + (hash & 0xffff_ffff) % slots;
+        // Only a step that is coprime to the number of slots visits all of them.
         while gcd(step, slots) != 1 {
             step += 1;
         }
@@ -29,6 +31,7 @@ impl SlotOrder {
     }
 }
 
+/// The greatest common divisor, by Euclid's algorithm.
 fn gcd(a: u64, b: u64) -> u64 {
     if b == 0 { a } else { gcd(b, a % b) }
 }

@@ -48,7 +48,7 @@ fn answer(
         elector: electors()[elector],
         ..of.clone()
     };
-    owner.answered(&format!("elector-{elector}"), &of, granted, now)
+    owner.handle_answer(&format!("elector-{elector}"), &of, granted, now)
 }
 
 /// An owner that two electors have granted a slot.
@@ -133,7 +133,7 @@ fn answers_to_other_claims_are_ignored() {
         elector: ([10, 0, 0, 9], 1).into(),
         ..claim.clone()
     };
-    owner.answered("x", &stranger, true, now);
+    owner.handle_answer("x", &stranger, true, now);
     answer(&mut owner, 0, &claim, true, now);
     assert!(!owner.may_assign_addresses(now));
 }
@@ -196,7 +196,7 @@ fn slots_that_were_taken_away_are_requested_last_and_those_of_live_nodes_never()
         (2, SlotUse::TakenAway(1)),
         (3, SlotUse::Silent),
     ]);
-    let order: Vec<u32> = std::iter::from_fn(|| owner.next_slot(&owned)).collect();
+    let order: Vec<u32> = std::iter::from_fn(|| owner.take_next_slot(&owned)).collect();
     assert_eq!(order, [4, 3, 2, 0]);
 }
 

@@ -34,6 +34,7 @@ impl Codec {
 
     /// Sets the time to which the next messages are compared.
     pub(super) fn set_time(&self, wall: Duration) {
+        // Saturates after 584,000 years.
         let now = u64::try_from(wall.as_micros()).unwrap_or(u64::MAX);
         self.now.store(now, Ordering::Relaxed);
     }
@@ -43,7 +44,9 @@ impl Codec {
         self.reported.load(Ordering::Relaxed)
     }
 
-    fn check(&self, identity: &Identity) -> Result<()> {
+    /// Rejects an identity whose generation is too far in the future, and notes the generation if the identity is this
+    /// node's.
+    fn inspect(&self, identity: &Identity) -> Result<()> {
         let now = Duration::from_micros(self.now.load(Ordering::Relaxed));
         if !is_plausible_session(identity.generation, now) {
             return Err(postcard::Error::SerdeDeCustom);
@@ -65,8 +68,8 @@ impl foca::Codec<Identity> for Codec {
 
     fn decode_header(&mut self, buffer: impl Buf) -> Result<Header<Identity>> {
         let header = PostcardCodec.decode_header(buffer)?;
-        self.check(&header.src)?;
-        self.check(&header.dst)?;
+        self.inspect(&header.src)?;
+        self.inspect(&header.dst)?;
         Ok(header)
     }
 
@@ -76,7 +79,7 @@ impl foca::Codec<Identity> for Codec {
 
     fn decode_member(&mut self, buffer: impl Buf) -> Result<Member<Identity>> {
         let member = PostcardCodec.decode_member(buffer)?;
-        self.check(member.id())?;
+        self.inspect(member.id())?;
         Ok(member)
     }
 }

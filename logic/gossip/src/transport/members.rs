@@ -28,36 +28,44 @@ impl Gossip {
         self.machine.predecessor(newcomer, now)
     }
 
-    /// The encrypted answer to a datagram with a [former key](crate::keyring::Rotation::former), which has no other effect. `None` for
-    /// other datagrams.
+    /// Answers a datagram with a [former key](crate::keyring::Rotation::former), which has no other effect. The answer
+    /// is encrypted with that key, because the sender has no other. `None` for other datagrams.
     pub(super) fn answer_former_key(
         &mut self,
         from: SocketAddr,
         bytes: &[u8],
         now: Time,
     ) -> Option<Vec<Output>> {
-        let former = self.keyring().former().to_vec();
-        if former.is_empty() {
+        let former_keys = self.keyring().former().to_vec();
+        if former_keys.is_empty() {
             return None;
         }
-        let answer = former.chunks(1).find_map(|key| {
-            self.seal.set_keys(key);
-            let datagram = self.open_from_member(bytes, now)?;
-            let outputs = self.machine.answer_former_key(from, &datagram, now);
-            Some(self.encrypt(outputs))
-        });
+        let mut answer = None;
+        for key in former_keys {
+            self.seal.set_keys(&[key]);
+            let opened = self.open_from_member(bytes, now);
+            if let Some(datagram) = opened {
+                let outputs = self.machine.answer_former_key(from, &datagram, now);
+                answer = Some(self.encrypt(outputs));
+                break;
+            }
+        }
         self.seal.set_keys(self.machine.keyring().keys());
         answer
     }
 
-    /// Decrypts a datagram whose sender is or was a member.
+    /// Decrypts a datagram whose sender is or was a member, for any address of this node.
     fn open_from_member(&mut self, bytes: &[u8], now: Time) -> Option<Opened> {
         let machine = &self.machine;
-        machine.receivers().find_map(|receiver| {
-            let opened = self.seal.open(bytes, receiver, now.wall, |header| {
+        for receiver in machine.receivers() {
+            let result = self.seal.open(bytes, receiver, now.wall, |header| {
                 machine.is_present_or_former_member(header)
             });
-            opened.ok()
-        })
+            // A rejection is not counted here: the datagram is then tried with the keys in force, which counts it.
+            if let Ok(opened) = result {
+                return Some(opened);
+            }
+        }
+        None
     }
 }
