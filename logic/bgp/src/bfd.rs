@@ -1,5 +1,5 @@
-//! Bidirectional forwarding detection (RFC 5880): both speakers send packets in short intervals, so that each detects a lost path long before
-//! the hold time of BGP has passed. Asynchronous mode, without echo packets and authentication.
+//! Bidirectional forwarding detection (RFC 5880): both speakers send packets in short intervals, so that each detects a
+//! lost path long before the hold time of BGP has passed. Asynchronous mode, without echo packets and authentication.
 //!
 //! ```text
 //!                        ┌──────┐
@@ -16,12 +16,14 @@
 //!          └──────┘                     └──────┘
 //! ```
 //!
-//! The names at the arrows are the states in received packets. TIMER means that the detection time has passed without a packet.
+//! The names at the arrows are the states in received packets. TIMER means that the detection time has passed without a
+//! packet.
 //!
-//! A session outlives a restart of the process, because a peer does not distinguish a session that ends from a lost path: BIRD 2.0 and FRR 8.4
-//! then remove the routes that they keep for a graceful restart. [`BfdSession::suspend`] announces a long interval, and the next process
-//! continues the session with the discriminator in the peer's packets, also after a reboot. For the same reason, a session that is no longer
-//! wanted is [retained](BfdSession::retained) until the peer ends it.
+//! A session outlives a restart of the process, because a peer does not distinguish a session that ends from a lost
+//! path: BIRD 2.0 and FRR 8.4 then remove the routes that they keep for a graceful restart. [`BfdSession::suspend`]
+//! tells the peer a long interval, and the next process continues the session with the discriminator in the peer's
+//! packets, also after a reboot. For the same reason, a session that is no longer wanted is
+//! [retained](BfdSession::retained) until the peer ends it.
 
 mod packet;
 
@@ -36,14 +38,16 @@ pub use self::packet::LENGTH;
 
 /// After this number of lost packets the path is lost.
 pub const MULTIPLIER: u8 = 3;
-/// How much longer than its interval a new process waits for packets of a peer that still has the session of the previous one.
+/// How much longer than its interval a new process waits for packets of a peer that still has the session of the
+/// previous one.
 const RESUME_DELAY: Duration = Duration::from_secs(5);
 /// The detection time of a retained session, in both directions: the largest multiplier at the idle interval.
 const RETAINED_DETECTION_TIME: Duration = Duration::from_secs(u8::MAX as u64);
 /// The minimum interval between packets until the session is up (section 6.8.3).
 const MIN_IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reasons for the state `Down` (section 4.1).
+/// Diagnostic codes: the reasons for the state `Down` (section 4.1).
+const NO_DIAGNOSTIC: u8 = 0;
 const DETECTION_TIME_EXPIRED: u8 = 1;
 const PEER_SIGNALED_DOWN: u8 = 3;
 const ADMINISTRATIVELY_DOWN: u8 = 7;
@@ -64,20 +68,23 @@ pub struct BfdSession {
     is_retained: bool,
     /// Whether the peer has to confirm a changed interval.
     is_polling: bool,
+    /// When the next periodic packet is due.
     send_at: Option<Instant>,
+    /// When the detection time ends, unless a packet arrives.
     lost_at: Option<Instant>,
     /// The state of the random number generator for the intervals.
     random: u32,
 }
 
 impl BfdSession {
-    /// `discriminator` identifies the session unless the peer knows another one. Other hosts must not be able to guess it.
+    /// `discriminator` identifies the session unless the peer knows another one. Other hosts must not be able to guess
+    /// it.
     pub fn new(interval: Duration, discriminator: NonZeroU32, now: Instant) -> Self {
         Self {
             interval,
             discriminator,
             state: BfdState::Down,
-            diagnostic: 0,
+            diagnostic: NO_DIAGNOSTIC,
             peer: None,
             is_new: true,
             is_retained: false,
@@ -100,7 +107,8 @@ impl BfdSession {
 
     /// Whether this is a retained session that the peer no longer has.
     pub fn has_ended(&self) -> bool {
-        self.is_retained && self.state != BfdState::Up && !(self.is_new && self.lost_at.is_some())
+        let awaits_first_packet = self.is_new && self.lost_at.is_some();
+        self.is_retained && self.state != BfdState::Up && !awaits_first_packet
     }
 
     /// The state, with `AdminDown` if the peer has ended the session.
@@ -120,96 +128,124 @@ impl BfdSession {
     pub fn advance(&mut self, now: Instant) -> Option<[u8; LENGTH]> {
         let is_due = |timer: Option<Instant>| timer.is_some_and(|timer| timer <= now);
         if is_due(self.lost_at) {
-            (self.lost_at, self.peer) = (None, None);
+            self.lost_at = None;
+            self.peer = None;
             if self.state > BfdState::Down {
-                self.change(BfdState::Down, DETECTION_TIME_EXPIRED, now);
+                self.change_state(BfdState::Down, DETECTION_TIME_EXPIRED, now);
             }
         }
         if !is_due(self.send_at) {
             return None;
         }
-        let interval = self.send_interval();
-        self.send_at = interval.map(|interval| now + interval.mul_f32(self.next_jitter()));
-        Some(self.packet(false).encode())
+        self.send_at = None;
+        if let Some(interval) = self.send_interval() {
+            let jitter = self.draw_jitter();
+            self.send_at = Some(now + interval.mul_f32(jitter));
+        }
+        Some(self.packet().encode())
     }
 
-    /// Processes a packet of the peer (section 6.8.6). Returns the reply that it requests.
+    /// Processes a packet of the peer (section 6.8.6). Returns the reply that it requests. An invalid packet, or one of
+    /// another session, is discarded.
     pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Option<[u8; LENGTH]> {
         let packet = Packet::parse(bytes)?;
-        let is_new = std::mem::take(&mut self.is_new);
+        let is_first = self.is_new;
+        self.is_new = false;
         match NonZeroU32::new(packet.peer_discriminator) {
-            Some(known) if is_new && known != self.first_discriminator() => {
+            // The peer still has the session of a previous process, which this one continues.
+            Some(known) if is_first && known != self.first_discriminator() => {
                 self.discriminator = known;
             }
-            Some(known) if !is_new && known != self.discriminator => return None,
+            Some(known) if !is_first && known != self.discriminator => return None,
             _ => {}
         }
-        let previous = self.send_interval();
-        self.is_polling &= !packet.is_final;
+        let previous_interval = self.send_interval();
+        if packet.is_final {
+            self.is_polling = false;
+        }
         self.peer = Some(packet);
         use BfdState::{AdminDown, Down, Init, Up};
         match (self.state, packet.state) {
-            (Down, Down) => self.change(Init, 0, now),
-            (Down, Init) | (Init, Init | Up) => self.change(Up, 0, now),
-            (Down, Up) if is_new => {
-                self.change(Up, 0, now);
+            (Down, Down) => self.change_state(Init, NO_DIAGNOSTIC, now),
+            (Down, Init) | (Init, Init | Up) => self.change_state(Up, NO_DIAGNOSTIC, now),
+            (Down, Up) if is_first => {
+                self.change_state(Up, NO_DIAGNOSTIC, now);
                 // The peer has the intervals of the previous process.
                 self.is_polling = true;
             }
-            (Init | Up, AdminDown) | (Up, Down) => self.change(Down, PEER_SIGNALED_DOWN, now),
+            (Init | Up, AdminDown) | (Up, Down) => self.change_state(Down, PEER_SIGNALED_DOWN, now),
             _ => {}
         }
-        let mut detection_time =
-            self.interval.max(packet.min_send_interval) * packet.multiplier.into();
-        if self.is_retained {
-            detection_time = detection_time.max(RETAINED_DETECTION_TIME);
+        self.lost_at = Some(now + self.detection_time(&packet));
+        if self.send_interval() != previous_interval {
+            self.apply_send_interval(now);
         }
-        self.lost_at = Some(now + detection_time);
-        let interval = self.send_interval();
-        // A changed state is sent at once, whatever the interval.
-        let is_due = self.send_at.is_some_and(|planned| planned <= now);
-        if interval != previous && !is_due {
-            let next = interval.map(|interval| now + interval);
-            self.send_at = next.map(|next| self.send_at.map_or(next, |planned| planned.min(next)));
-        }
-        packet.is_poll.then(|| self.packet(true).encode())
+        packet.is_poll.then(|| self.reply_to_poll().encode())
     }
 
-    /// The process ends. The returned packet lets the peer keep the session for this time, and until the next process has received one of
-    /// its packets. `None` if the peer cannot consider the session up.
+    /// How long after this packet of the peer the path counts as lost (section 6.8.4).
+    fn detection_time(&self, packet: &Packet) -> Duration {
+        let agreed_interval = self.interval.max(packet.min_send_interval);
+        let time = agreed_interval * u32::from(packet.multiplier);
+        if self.is_retained {
+            time.max(RETAINED_DETECTION_TIME)
+        } else {
+            time
+        }
+    }
+
+    /// Plans the next periodic packet after the interval has changed. A planned packet is never postponed.
+    fn apply_send_interval(&mut self, now: Instant) {
+        // A changed state is sent at once, whatever the interval.
+        if self.send_at.is_some_and(|planned| planned <= now) {
+            return;
+        }
+        self.send_at = match (self.send_interval(), self.send_at) {
+            (None, _) => None,
+            (Some(interval), None) => Some(now + interval),
+            (Some(interval), Some(planned)) => Some(planned.min(now + interval)),
+        };
+    }
+
+    /// The last packet of a process that ends. It lets the peer keep the session for `period`, and until the next
+    /// process has received one of its packets. `None` if the peer cannot consider the session up.
     pub fn suspend(&self, period: Duration) -> Option<[u8; LENGTH]> {
         let packet = Packet {
             is_poll: true,
             multiplier: MULTIPLIER,
             min_send_interval: self.interval + period / MULTIPLIER.into(),
             min_receive_interval: self.interval.min(MIN_IDLE_INTERVAL),
-            ..self.packet(false)
+            ..self.packet()
         };
         (self.state >= BfdState::Init).then(|| packet.encode())
     }
 
-    /// The host is shutting down. The returned packet ends the session (section 6.8.16).
+    /// The packet that ends the session when the host is shutting down (section 6.8.16).
     pub fn shut_down(&self) -> [u8; LENGTH] {
         let packet = Packet {
             diagnostic: ADMINISTRATIVELY_DOWN,
             state: BfdState::AdminDown,
-            ..self.packet(false)
+            ..self.packet()
         };
         packet.encode()
     }
 
-    /// The discriminator until the peer has been heard. BIRD ignores a packet with an unknown one instead of ending the session that it has.
+    /// The discriminator until the peer has been heard: the real one with its bits inverted. BIRD ignores a packet with
+    /// an unknown one instead of ending the session that it has.
     fn first_discriminator(&self) -> NonZeroU32 {
         NonZeroU32::new(!self.discriminator.get()).unwrap_or(NonZeroU32::MIN)
     }
 
-    fn change(&mut self, state: BfdState, diagnostic: u8, now: Instant) {
-        let previous = self.min_send_interval();
-        (self.state, self.diagnostic) = (state, diagnostic);
-        self.is_polling |= self.min_send_interval() != previous;
+    /// Enters a state, which is sent at once. If the state has another interval, the peer is polled to confirm it.
+    fn change_state(&mut self, state: BfdState, diagnostic: u8, now: Instant) {
+        let previous_interval = self.min_send_interval();
+        self.state = state;
+        self.diagnostic = diagnostic;
+        self.is_polling |= self.min_send_interval() != previous_interval;
         self.send_at = Some(now);
     }
 
+    /// The shortest interval at which this speaker wants to send in the current state.
     fn min_send_interval(&self) -> Duration {
         match self.state {
             BfdState::Up => self.interval,
@@ -229,21 +265,33 @@ impl BfdSession {
         Some(self.min_send_interval().max(peer.min_receive_interval))
     }
 
-    /// A factor from 0.75 to 1, so that the sessions of a network do not send at the same time.
-    fn next_jitter(&mut self) -> f32 {
+    /// Draws a factor from 0.75 to 1, so that the sessions of a network do not send at the same time.
+    fn draw_jitter(&mut self) -> f32 {
         // Xorshift (Marsaglia, 2003).
         self.random ^= self.random << 13;
         self.random ^= self.random >> 17;
         self.random ^= self.random << 5;
-        0.75 + (self.random >> 8) as f32 / (1 << 26) as f32
+        // An `f32` holds the upper 24 bits exactly.
+        let fraction = (self.random >> 8) as f32 / (1 << 24) as f32;
+        0.75 + fraction / 4.0
     }
 
-    fn packet(&self, is_final: bool) -> Packet {
+    /// The reply to a poll of the peer. A reply is never a poll itself (section 6.5).
+    fn reply_to_poll(&self) -> Packet {
+        Packet {
+            is_poll: false,
+            is_final: true,
+            ..self.packet()
+        }
+    }
+
+    /// The periodic packet for the current state.
+    fn packet(&self) -> Packet {
         Packet {
             diagnostic: self.diagnostic,
             state: self.state,
-            is_poll: self.is_polling && !is_final,
-            is_final,
+            is_poll: self.is_polling,
+            is_final: false,
             has_demand_mode: false,
             multiplier: if self.is_retained {
                 u8::MAX

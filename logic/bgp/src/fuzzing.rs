@@ -57,7 +57,9 @@ pub fn path(bytes: &[u8]) {
     for datagram in bytes.chunks(bfd::LENGTH) {
         // A reply is never a request: otherwise two speakers could answer each other for ever.
         let reply = session.receive(datagram, now);
-        assert!(reply.is_none_or(|reply| reply[1] & 0x30 == 0x10));
+        const POLL: u8 = 0x20;
+        const FINAL: u8 = 0x10;
+        assert!(reply.is_none_or(|reply| reply[1] & (POLL | FINAL) == FINAL));
         now = session.next_timer().map_or(now, |timer| timer.max(now));
         session.advance(now);
         assert!(session.next_timer().is_none_or(|timer| timer > now));
@@ -72,8 +74,10 @@ fn receive(state: State, bytes: &[u8], now: Instant) {
     session.receive(bytes, now);
     let mut output = session.output();
     let mut last = None;
+    // An invalid message ends the loop early, and so fails the assertion.
     while let Ok(Some(message)) = message::first(output) {
-        (last, output) = (Some(message.kind), &output[message.length..]);
+        last = Some(message.kind);
+        output = &output[message.length..];
     }
     assert!(output.is_empty(), "an invalid message was sent");
     if !session.state().is_connected() {
@@ -86,15 +90,20 @@ fn receive(state: State, bytes: &[u8], now: Instant) {
     }
 }
 
+/// A session that has exchanged messages with a correct peer until it has reached this state.
 fn in_state(state: State, now: Instant) -> Session {
-    let mut session = Session::new(settings(), false, now);
-    let mut peer = Session::new(peer_settings(), false, now);
+    let has_restarted = false;
+    let mut session = Session::new(settings(), has_restarted, now);
+    let mut peer = Session::new(peer_settings(), has_restarted, now);
     session.connected(now);
     peer.connected(now);
     while session.state() != state {
         // One message at a time, to stop in the requested state.
-        let first = message::first(peer.output()).ok().flatten();
-        let length = first.map_or(0, |message| message.length);
+        let length = match message::first(peer.output()) {
+            Ok(Some(message)) => message.length,
+            Ok(None) => 0,
+            Err(error) => unreachable!("the peer has sent an invalid message: {error}"),
+        };
         session.receive(&peer.output()[..length], now);
         peer.record_sent(length);
         peer.receive(session.output(), now);

@@ -11,6 +11,8 @@ const HEADER_LENGTH: u16 = 19;
 /// The maximum length of a message in bytes. The speaker does not offer extended messages (RFC 8654).
 const MAX_LENGTH: u16 = 4096;
 const MARKER: [u8; 16] = [0xff; 16];
+/// The subtype of a ROUTE-REFRESH message that requests routes (RFC 7313, section 3.2).
+const REFRESH_REQUEST: u8 = 0;
 
 /// The type of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The lengths that a message of this type can have, with its header.
+    /// The lengths that a message of this type can have, with its header (RFC 4271, section 6.1, and RFC 2918).
     fn lengths(self) -> std::ops::RangeInclusive<u16> {
         match self {
             Self::Open => 29..=MAX_LENGTH,
@@ -49,7 +51,7 @@ impl Kind {
 /// A received message.
 #[derive(Clone, Copy, Debug)]
 pub struct Message<'a> {
-    /// Its type.
+    /// The type of the message.
     pub kind: Kind,
     /// The bytes after the header.
     pub content: &'a [u8],
@@ -62,19 +64,23 @@ pub struct Message<'a> {
 /// # Errors
 /// If the header is invalid. The session has to end, because the start of the next message is unknown.
 pub fn first(bytes: &[u8]) -> Result<Option<Message<'_>>, Notification> {
-    let present = bytes.len().min(MARKER.len());
-    if bytes[..present] != MARKER[..present] {
+    // A wrong marker is rejected even before it is complete.
+    let marker_length = bytes.len().min(MARKER.len());
+    if bytes[..marker_length] != MARKER[..marker_length] {
         return Err(Notification::CONNECTION_NOT_SYNCHRONIZED);
     }
-    let mut header = Reader(&bytes[present..]);
-    let (Some(length), Some(number)) = (header.u16(), header.u8()) else {
+    let mut reader = Reader(&bytes[marker_length..]);
+    let Some(length) = reader.u16() else {
+        return Ok(None);
+    };
+    let Some(number) = reader.u8() else {
         return Ok(None);
     };
     let kind = Kind::from_number(number).ok_or_else(|| Notification::bad_type(number))?;
     if !kind.lengths().contains(&length) {
         return Err(Notification::bad_length(length));
     }
-    let content = header.take((length - HEADER_LENGTH).into());
+    let content = reader.take((length - HEADER_LENGTH).into());
     Ok(content.map(|content| Message {
         kind,
         content,
@@ -102,16 +108,22 @@ pub(crate) fn put_notification(out: &mut Vec<u8>, notification: &Notification) {
 pub(crate) fn parse_notification(content: &[u8]) -> Notification {
     let mut reader = Reader(content);
     Notification {
+        // `first` has checked the length, so both bytes are present.
         code: reader.u8().unwrap_or_default(),
         subcode: reader.u8().unwrap_or_default(),
         data: reader.0.to_vec(),
     }
 }
 
-/// The family whose routes a ROUTE-REFRESH message requests. `None` if the speaker has no routes of this family, or if the message is
-/// not a request (RFC 7313).
+/// The family whose routes a ROUTE-REFRESH message requests. `None` if the speaker has no routes of this family, or if
+/// the message is not a request (RFC 7313).
 pub(crate) fn parse_route_refresh(content: &[u8]) -> Option<IpFamily> {
     let mut reader = Reader(content);
-    let (afi, subtype, safi) = (reader.u16()?, reader.u8()?, reader.u8()?);
-    family_with_ids(afi, safi).filter(|_| subtype == 0)
+    let afi = reader.u16()?;
+    let subtype = reader.u8()?;
+    let safi = reader.u8()?;
+    if subtype != REFRESH_REQUEST {
+        return None;
+    }
+    family_with_ids(afi, safi)
 }

@@ -5,6 +5,17 @@ use std::fmt;
 /// The maximum length of a received text in messages to the operator.
 const MAX_SHOWN_LENGTH: usize = 255;
 
+// The error codes (RFC 4271, section 4.5).
+const HEADER_ERROR: u8 = 1;
+const OPEN_ERROR: u8 = 2;
+const UPDATE_ERROR: u8 = 3;
+const HOLD_TIMER_ERROR: u8 = 4;
+const STATE_MACHINE_ERROR: u8 = 5;
+const CEASE: u8 = 6;
+// The subcodes of `CEASE` that can have a text (RFC 9003).
+const ADMINISTRATIVE_SHUTDOWN: u8 = 2;
+const ADMINISTRATIVE_RESET: u8 = 4;
+
 /// The content of a NOTIFICATION message (RFC 4271, section 4.5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
@@ -17,23 +28,23 @@ pub struct Notification {
 }
 
 impl Notification {
-    pub(crate) const CONNECTION_NOT_SYNCHRONIZED: Self = Self::new(1, 1);
-    pub(crate) const MALFORMED_OPEN: Self = Self::new(2, 0);
-    pub(crate) const BAD_PEER_AS: Self = Self::new(2, 2);
-    pub(crate) const BAD_IDENTIFIER: Self = Self::new(2, 3);
-    pub(crate) const UNSUPPORTED_PARAMETER: Self = Self::new(2, 4);
-    pub(crate) const UNACCEPTABLE_HOLD_TIME: Self = Self::new(2, 6);
-    pub(crate) const MALFORMED_ATTRIBUTES: Self = Self::new(3, 1);
-    pub(crate) const OPTIONAL_ATTRIBUTE: Self = Self::new(3, 9);
-    pub(crate) const INVALID_NETWORK: Self = Self::new(3, 10);
-    pub(crate) const HOLD_TIMER_EXPIRED: Self = Self::new(4, 0);
+    pub(crate) const CONNECTION_NOT_SYNCHRONIZED: Self = Self::new(HEADER_ERROR, 1);
+    pub(crate) const MALFORMED_OPEN: Self = Self::new(OPEN_ERROR, 0);
+    pub(crate) const BAD_PEER_AS: Self = Self::new(OPEN_ERROR, 2);
+    pub(crate) const BAD_IDENTIFIER: Self = Self::new(OPEN_ERROR, 3);
+    pub(crate) const UNSUPPORTED_PARAMETER: Self = Self::new(OPEN_ERROR, 4);
+    pub(crate) const UNACCEPTABLE_HOLD_TIME: Self = Self::new(OPEN_ERROR, 6);
+    pub(crate) const MALFORMED_ATTRIBUTES: Self = Self::new(UPDATE_ERROR, 1);
+    pub(crate) const OPTIONAL_ATTRIBUTE: Self = Self::new(UPDATE_ERROR, 9);
+    pub(crate) const INVALID_NETWORK: Self = Self::new(UPDATE_ERROR, 10);
+    pub(crate) const HOLD_TIMER_EXPIRED: Self = Self::new(HOLD_TIMER_ERROR, 0);
     /// This host is shutting down (RFC 4486).
-    pub const SHUTDOWN: Self = Self::new(6, 2);
+    pub const SHUTDOWN: Self = Self::new(CEASE, ADMINISTRATIVE_SHUTDOWN);
     /// The peer was removed from the configuration.
-    pub const DECONFIGURED: Self = Self::new(6, 3);
+    pub const DECONFIGURED: Self = Self::new(CEASE, 3);
     /// The path to the peer is lost, according to BFD (RFC 9384).
-    pub const PATH_DOWN: Self = Self::new(6, 10);
-    pub(crate) const CONFIGURATION_CHANGED: Self = Self::new(6, 6);
+    pub const PATH_DOWN: Self = Self::new(CEASE, 10);
+    pub(crate) const CONFIGURATION_CHANGED: Self = Self::new(CEASE, 6);
 
     /// An error without details.
     pub(crate) const fn new(code: u8, subcode: u8) -> Self {
@@ -44,25 +55,27 @@ impl Notification {
         }
     }
 
+    /// The error "bad message length", with the length that was received.
     pub(crate) fn bad_length(length: u16) -> Self {
-        Self::new(1, 2).with(&length.to_be_bytes())
+        Self::new(HEADER_ERROR, 2).with_data(&length.to_be_bytes())
     }
 
+    /// The error "bad message type", with the type that was received.
     pub(crate) fn bad_type(kind: u8) -> Self {
-        Self::new(1, 3).with(&[kind])
+        Self::new(HEADER_ERROR, 3).with_data(&[kind])
     }
 
-    /// BGP version 4 is the only supported one.
+    /// The error "unsupported version", with the only supported one, 4, as a number of two bytes.
     pub(crate) fn unsupported_version() -> Self {
-        Self::new(2, 1).with(&[0, 4])
+        Self::new(OPEN_ERROR, 1).with_data(&[0, 4])
     }
 
     /// A message that is not allowed in the current state (RFC 6608).
     pub(crate) fn unexpected_message(subcode: u8, kind: u8) -> Self {
-        Self::new(5, subcode).with(&[kind])
+        Self::new(STATE_MACHINE_ERROR, subcode).with_data(&[kind])
     }
 
-    fn with(self, data: &[u8]) -> Self {
+    fn with_data(self, data: &[u8]) -> Self {
         Self {
             data: data.to_vec(),
             ..self
@@ -71,14 +84,20 @@ impl Notification {
 
     /// The text in which the operator of the peer explains a shutdown (RFC 9003), without control characters.
     fn shutdown_communication(&self) -> Option<String> {
-        let is_shutdown = self.code == 6 && [2, 4].contains(&self.subcode);
-        let (length, text) = self.data.split_first().filter(|_| is_shutdown)?;
-        let text = String::from_utf8_lossy(text.get(..usize::from(*length))?);
-        let shown = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-        let shown: String = shown.take(MAX_SHOWN_LENGTH).collect();
-        Some(shown.trim().to_owned()).filter(|text| !text.is_empty())
+        let can_have_text = self.code == CEASE
+            && matches!(self.subcode, ADMINISTRATIVE_SHUTDOWN | ADMINISTRATIVE_RESET);
+        if !can_have_text {
+            return None;
+        }
+        let (length, rest) = self.data.split_first()?;
+        let text = String::from_utf8_lossy(rest.get(..usize::from(*length))?);
+        let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+        let shown: String = printable.take(MAX_SHOWN_LENGTH).collect();
+        let shown = shown.trim();
+        (!shown.is_empty()).then(|| shown.to_owned())
     }
 
+    /// The description of a known pair of code and subcode, for the operator.
     fn name(&self) -> Option<&'static str> {
         Some(match (self.code, self.subcode) {
             (1, 1) => "message header error: connection not synchronized",

@@ -1,4 +1,10 @@
 //! The OPEN message and the capabilities in it (RFC 4271, section 4.2, and RFC 5492).
+//!
+//! ```text
+//! | version | AS number (16 bits) | hold time | router id | length | optional parameters |
+//! ```
+//! An optional parameter has a type, a length and a value. The value of the only known type is a list of capabilities,
+//! each with a code, a length and a value.
 
 use std::net::Ipv4Addr;
 
@@ -7,7 +13,7 @@ use base::IpFamily;
 use crate::notification::Notification;
 use crate::wire::afi_of;
 use crate::wire::family_with_ids;
-use crate::wire::{Reader, SAFI_UNICAST};
+use crate::wire::{RESERVED, Reader, SAFI_UNICAST};
 
 const VERSION: u8 = 4;
 /// Represents an AS number that does not fit into 16 bits (RFC 6793, section 9).
@@ -25,8 +31,8 @@ const EXTENDED_PARAMETERS: u8 = 255;
 const IPV4_VIA_IPV6: [u8; 6] = [0, 1, 0, SAFI_UNICAST, 0, 2];
 /// "Restart State" among the flags of graceful restart (RFC 4724, section 3).
 const HAS_RESTARTED: u16 = 0x8000;
-/// "Forwarding State" of an address family. It is always set, because a session starts only when the kernel forwards packets. Without it,
-/// the peer would remove the routes that it has kept before it gets them again.
+/// "Forwarding State" of an address family. It is always set, because a session starts only when the kernel forwards
+/// packets. Without it, the peer would remove the routes that it has kept before it gets them again.
 const PRESERVES_FORWARDING: u8 = 0x80;
 /// The restart time has 12 bits.
 pub(crate) const MAX_RESTART_TIME: u16 = 0x0fff;
@@ -53,71 +59,90 @@ pub(crate) struct PeerOpen {
     pub asn: u32,
     pub hold_time: u16,
     pub router_id: Ipv4Addr,
-    /// The families whose routes it accepts.
+    /// The families whose routes the peer accepts.
     pub families: Vec<IpFamily>,
-    /// Whether it knows AS numbers of 32 bits.
+    /// Whether the peer knows AS numbers of 32 bits.
     pub has_four_octet_asn: bool,
     /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
     pub has_extended_parameters: bool,
-    /// Whether it accepts IPv4 routes with IPv6 next hops.
+    /// Whether the peer accepts IPv4 routes with IPv6 next hops.
     pub has_extended_next_hop: bool,
 }
 
 impl OwnOpen {
+    /// The bytes after the header. All capabilities are in one optional parameter.
     pub(crate) fn content(&self) -> Vec<u8> {
-        let mut capabilities = vec![ROUTE_REFRESH, 0, FOUR_OCTET_ASN, 4];
-        capabilities.extend(self.asn.to_be_bytes());
-        for family in IpFamily::ALL {
-            capabilities.extend([MULTIPROTOCOL, 4]);
-            capabilities.extend(afi_of(family).to_be_bytes());
-            capabilities.extend([0, SAFI_UNICAST]);
-        }
-        if self.has_extended_next_hop {
-            capabilities.extend([EXTENDED_NEXT_HOP, IPV4_VIA_IPV6.len() as u8]);
-            capabilities.extend(IPV4_VIA_IPV6);
-        }
-        let flags = if self.has_restarted { HAS_RESTARTED } else { 0 };
-        let restart_time = self.restart_time.min(MAX_RESTART_TIME);
-        capabilities.extend([GRACEFUL_RESTART, 2 + 4 * IpFamily::ALL.len() as u8]);
-        capabilities.extend((flags | restart_time).to_be_bytes());
-        for family in IpFamily::ALL {
-            capabilities.extend(afi_of(family).to_be_bytes());
-            capabilities.extend([SAFI_UNICAST, PRESERVES_FORWARDING]);
-        }
-
         let mut content = vec![VERSION];
+        // A larger AS number is only in its capability.
         let asn = u16::try_from(self.asn).unwrap_or(AS_TRANS);
         content.extend(asn.to_be_bytes());
         content.extend(self.hold_time.to_be_bytes());
         content.extend(self.router_id.octets());
+
+        let capabilities = self.capabilities();
         let length = capabilities.len() as u8;
+        // The length of all parameters includes the type and the length of this one.
         if self.has_extended_parameters {
-            content.extend([
-                u8::MAX,
-                EXTENDED_PARAMETERS,
-                0,
-                length + 3,
-                CAPABILITIES,
-                0,
-                length,
-            ]);
+            // Two bytes mark the format, and both lengths have two bytes (RFC 9072, section 2).
+            content.extend([u8::MAX, EXTENDED_PARAMETERS]);
+            content.extend((u16::from(length) + 3).to_be_bytes());
+            content.push(CAPABILITIES);
+            content.extend(u16::from(length).to_be_bytes());
         } else {
             content.extend([length + 2, CAPABILITIES, length]);
         }
         content.extend(capabilities);
         content
     }
+
+    /// The encoded capabilities of this speaker, far less than 255 bytes.
+    fn capabilities(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_capability(&mut out, ROUTE_REFRESH, &[]);
+        put_capability(&mut out, FOUR_OCTET_ASN, &self.asn.to_be_bytes());
+        for family in IpFamily::ALL {
+            let mut value = afi_of(family).to_be_bytes().to_vec();
+            value.extend([RESERVED, SAFI_UNICAST]);
+            put_capability(&mut out, MULTIPROTOCOL, &value);
+        }
+        if self.has_extended_next_hop {
+            put_capability(&mut out, EXTENDED_NEXT_HOP, &IPV4_VIA_IPV6);
+        }
+        put_capability(&mut out, GRACEFUL_RESTART, &self.graceful_restart());
+        out
+    }
+
+    /// The value of the capability for graceful restart: flags and restart time, then an entry for each family (RFC
+    /// 4724, section 3).
+    fn graceful_restart(&self) -> Vec<u8> {
+        let flags = if self.has_restarted { HAS_RESTARTED } else { 0 };
+        let restart_time = self.restart_time.min(MAX_RESTART_TIME);
+        let mut value = (flags | restart_time).to_be_bytes().to_vec();
+        for family in IpFamily::ALL {
+            value.extend(afi_of(family).to_be_bytes());
+            value.extend([SAFI_UNICAST, PRESERVES_FORWARDING]);
+        }
+        value
+    }
+}
+
+/// Appends a capability: code, length and value.
+fn put_capability(out: &mut Vec<u8>, code: u8, value: &[u8]) {
+    out.extend([code, value.len() as u8]);
+    out.extend(value);
 }
 
 impl PeerOpen {
     /// Parses a message and checks it as far as this is possible without knowledge of the session.
     pub(crate) fn parse(content: &[u8]) -> Result<Self, Notification> {
         let mut reader = Reader(content);
-        if reader.u8() != Some(VERSION) {
+        let version = reader.u8();
+        if version != Some(VERSION) {
             return Err(Notification::unsupported_version());
         }
-        let mut fixed = || Some((reader.u16()?, reader.u16()?, reader.u32()?));
-        let (asn, hold_time, router_id) = fixed().ok_or(Notification::MALFORMED_OPEN)?;
+        let asn = reader.u16().ok_or(Notification::MALFORMED_OPEN)?;
+        let hold_time = reader.u16().ok_or(Notification::MALFORMED_OPEN)?;
+        let router_id = reader.u32().ok_or(Notification::MALFORMED_OPEN)?;
         let mut open = Self {
             asn: asn.into(),
             hold_time,
@@ -127,43 +152,66 @@ impl PeerOpen {
             has_extended_parameters: false,
             has_extended_next_hop: false,
         };
-        let take = if let [1..=u8::MAX, EXTENDED_PARAMETERS, rest @ ..] = reader.0 {
+        // The extended format begins with a length other than zero, and its mark in place of a type.
+        if let [1..=u8::MAX, EXTENDED_PARAMETERS, rest @ ..] = reader.0 {
             reader = Reader(rest);
             open.has_extended_parameters = true;
-            Reader::take_with_long_length
+        }
+        let parameters = open.take_parameter_bytes(&mut reader)?;
+        if !reader.is_empty() {
+            return Err(Notification::MALFORMED_OPEN);
+        }
+        open.add_parameters(parameters)?;
+        Ok(open)
+    }
+
+    /// Takes all optional parameters, or the value of one, after a length in the format of this message.
+    fn take_parameter_bytes<'a>(
+        &self,
+        reader: &mut Reader<'a>,
+    ) -> Result<Reader<'a>, Notification> {
+        let bytes = if self.has_extended_parameters {
+            reader.take_with_long_length()
         } else {
-            Reader::take_with_length
+            reader.take_with_length()
         };
-        let parameters = take(&mut reader).filter(|_| reader.is_empty());
-        let mut parameters = Reader(parameters.ok_or(Notification::MALFORMED_OPEN)?);
+        bytes.map(Reader).ok_or(Notification::MALFORMED_OPEN)
+    }
+
+    /// Adds the capabilities in all optional parameters.
+    fn add_parameters(&mut self, mut parameters: Reader) -> Result<(), Notification> {
         let mut has_multiprotocol = false;
         while let Some(kind) = parameters.u8() {
-            let value = take(&mut parameters);
-            let mut capabilities = Reader(value.ok_or(Notification::MALFORMED_OPEN)?);
+            let mut capabilities = self.take_parameter_bytes(&mut parameters)?;
             if kind != CAPABILITIES {
                 return Err(Notification::UNSUPPORTED_PARAMETER);
             }
             while let Some(code) = capabilities.u8() {
-                let value = capabilities.take_with_length();
-                let value = value.ok_or(Notification::MALFORMED_OPEN)?;
+                let value = capabilities
+                    .take_with_length()
+                    .ok_or(Notification::MALFORMED_OPEN)?;
                 has_multiprotocol |= code == MULTIPROTOCOL;
-                open.add(code, Reader(value))
+                self.add_capability(code, Reader(value))
                     .ok_or(Notification::MALFORMED_OPEN)?;
             }
         }
         // A speaker without multiprotocol extensions (RFC 4760) has routes of IPv4.
         if !has_multiprotocol {
-            open.families.push(IpFamily::Ipv4);
+            self.families.push(IpFamily::Ipv4);
         }
-        Ok(open)
+        Ok(())
     }
 
     /// Adds a capability. `None` if it is too short. Unknown ones are ignored (RFC 5492, section 3).
-    fn add(&mut self, code: u8, mut value: Reader) -> Option<()> {
+    fn add_capability(&mut self, code: u8, mut value: Reader) -> Option<()> {
         match code {
             MULTIPROTOCOL => {
-                let (afi, _, safi) = (value.u16()?, value.u8()?, value.u8()?);
-                self.families.extend(family_with_ids(afi, safi));
+                let afi = value.u16()?;
+                let _reserved = value.u8()?;
+                let safi = value.u8()?;
+                if let Some(family) = family_with_ids(afi, safi) {
+                    self.families.push(family);
+                }
             }
             EXTENDED_NEXT_HOP => {
                 let mut entries = value.0.chunks(IPV4_VIA_IPV6.len());

@@ -21,10 +21,12 @@
 //!                                                    └─────────────┘
 //! ```
 //!
-//! In contrast to the RFC, there is only one connection at a time, so that connections cannot collide: a speaker either connects, or waits
-//! for the peer to do so. A new connection of the peer replaces the current one, because the peer has restarted (RFC 4724, section 5).
+//! In contrast to the RFC, there is only one connection at a time, so that connections cannot collide: a speaker either
+//! connects, or waits for the peer to do so. A new connection of the peer replaces the current one, because the peer
+//! has restarted (RFC 4724, section 5).
 //!
-//! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during that time.
+//! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during
+//! that time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -62,11 +64,12 @@ pub type Routes = BTreeMap<IpNetwork, IpAddr>;
 pub struct Settings {
     /// The AS number of this speaker.
     pub asn: u32,
-    /// That of the peer. If it is the same, the session is internal (iBGP).
+    /// The AS number of the peer. If it is the same, the session is internal (iBGP).
     pub peer_asn: u32,
     /// The identifier of this speaker, unique in its AS.
     pub router_id: Ipv4Addr,
-    /// The time in seconds without a message after which the connection is lost; 0, or 3 and more. The shorter one of both speakers applies.
+    /// The time in seconds without a message after which the connection is lost; 0, or 3 and more. The shorter one of
+    /// both speakers applies.
     pub hold_time: u16,
     /// For how many seconds the peer keeps the routes when the connection is lost, up to 4095.
     pub restart_time: u16,
@@ -74,8 +77,8 @@ pub struct Settings {
     pub is_passive: bool,
     /// Whether to offer IPv6 next hops for IPv4 routes (RFC 8950).
     pub has_extended_next_hop: bool,
-    /// Whether the first OPEN message has the extended format (RFC 9072). Later ones have that of the peer: FRR 8.4 accepts no other if it
-    /// is configured to use this one.
+    /// Whether the first OPEN message has the extended format (RFC 9072). Later ones have that of the peer: FRR 8.4
+    /// accepts no other if it is configured to use this one.
     pub has_extended_parameters: bool,
     /// LOCAL_PREF of routes to a peer in the same AS.
     pub local_preference: u32,
@@ -114,12 +117,12 @@ pub enum Failure {
     Sent(Notification),
 }
 
-/// A session.
+/// The session with one peer, across all its connections.
 #[derive(Debug)]
 pub struct Session {
     settings: Settings,
     state: State,
-    /// Of the current connection.
+    /// The state of the current connection.
     connection: Connection,
     routes: Routes,
     /// Whether this speaker has restarted and the peer does not know it yet.
@@ -131,8 +134,10 @@ pub struct Session {
     failure: Option<Failure>,
 }
 
+/// What a session forgets when its connection ends.
 #[derive(Debug, Default)]
 struct Connection {
+    /// The received bytes of an incomplete message.
     input: Vec<u8>,
     output: Vec<u8>,
     /// The peer's OPEN message.
@@ -144,7 +149,7 @@ struct Connection {
     keepalive_at: Option<Instant>,
     /// When the first routes are sent.
     routes_at: Option<Instant>,
-    /// When the peer has processed them.
+    /// When the peer has had time to process the first routes.
     settles_at: Option<Instant>,
     /// The routes that the peer has.
     announced: Routes,
@@ -188,8 +193,8 @@ impl Session {
         self.state == State::Established && self.connection.routes_at.is_none()
     }
 
-    /// Whether the end of the connection would remove routes that the peer has kept from the previous one: it keeps them only once unless they
-    /// are announced again (RFC 4724, section 4.2).
+    /// Whether the end of the connection would remove routes that the peer has kept from the previous one: it keeps
+    /// them only once unless they are announced again (RFC 4724, section 4.2).
     pub fn is_settling(&self) -> bool {
         self.state.is_connected() && (!self.has_announced() || self.connection.settles_at.is_some())
     }
@@ -227,7 +232,7 @@ impl Session {
         &self.connection.output
     }
 
-    /// The first bytes of [`Self::output`] were sent.
+    /// Removes the first `count` bytes of [`Self::output`], which the driver has sent.
     pub fn record_sent(&mut self, count: usize) {
         self.connection.output.drain(..count);
     }
@@ -250,8 +255,9 @@ impl Session {
         let is_due = |timer: Option<Instant>| timer.is_some_and(|timer| timer <= now);
         if is_due(self.retry_at) {
             self.retry_at = None;
-            let is_awaited = self.stale_until.is_some_and(|end| now < end);
-            self.state = if self.settings.is_passive && !is_awaited {
+            // A peer that keeps the routes of a lost connection may not connect, so a passive speaker does.
+            let peer_keeps_routes = self.stale_until.is_some_and(|end| now < end);
+            self.state = if self.settings.is_passive && !peer_keeps_routes {
                 State::Active
             } else {
                 State::Connect
@@ -271,12 +277,12 @@ impl Session {
             self.connection.settles_at = Some(now + SETTLING_TIME);
             self.put_routes();
             for family in self.families() {
-                update::put_withdrawals(&mut self.connection.output, family, &[]);
+                update::put_end_of_rib(&mut self.connection.output, family);
             }
         }
     }
 
-    /// There is a new connection, which replaces the current one.
+    /// Starts over with a new connection, which replaces the current one, and queues the OPEN message.
     pub fn connected(&mut self, now: Instant) {
         self.connection = Connection {
             hold_until: Some(now + OPEN_TIMEOUT),
@@ -296,7 +302,7 @@ impl Session {
         self.state = State::OpenSent;
     }
 
-    /// The connection could not be opened, or was lost.
+    /// Records that the connection could not be opened or was lost, and plans the next attempt.
     pub fn disconnected(&mut self, failure: Failure, now: Instant) {
         self.connection = Connection::default();
         self.fail(failure, now);
@@ -330,7 +336,8 @@ impl Session {
         while self.state.is_connected() {
             match message::first(rest) {
                 Ok(Some(message)) => {
-                    if let Err(notification) = self.handle(message.kind, message.content, now) {
+                    let result = self.handle(message.kind, message.content, now);
+                    if let Err(notification) = result {
                         self.end(notification, now);
                     }
                     rest = &rest[message.length..];
@@ -352,22 +359,16 @@ impl Session {
         }
     }
 
+    /// Processes one message. An error is the reason with which the session has to end.
     fn handle(&mut self, kind: Kind, content: &[u8], now: Instant) -> Result<(), Notification> {
         match (self.state, kind) {
             (_, Kind::Notification) => {
-                let notification = message::parse_notification(content);
-                // The peer has rejected the format without showing its own.
-                let errors = [
-                    Notification::MALFORMED_OPEN,
-                    Notification::UNSUPPORTED_PARAMETER,
-                ];
-                self.settings.has_extended_parameters ^=
-                    self.state == State::OpenSent && errors.contains(&notification);
-                self.disconnected(Failure::Received(notification), now);
+                self.handle_notification(message::parse_notification(content), now);
                 return Ok(());
             }
             (State::OpenSent, Kind::Open) => {
-                self.accept(PeerOpen::parse(content)?)?;
+                let open = PeerOpen::parse(content)?;
+                self.accept(open)?;
                 self.put_keepalive(now);
                 self.state = State::OpenConfirm;
             }
@@ -380,17 +381,21 @@ impl Session {
             (State::Established, Kind::Keepalive) => {}
             (State::Established, Kind::Update) => {
                 self.connection.received += update::count_routes(content)?;
-                // The peer has evidently established the session.
-                self.connection.routes_at = self.connection.routes_at.map(|_| now);
+                // The peer has evidently established the session, so the first routes need not wait.
+                if self.connection.routes_at.is_some() {
+                    self.connection.routes_at = Some(now);
+                }
             }
             (State::Established, Kind::RouteRefresh) => {
                 if let Some(requested) = message::parse_route_refresh(content) {
+                    // Routes that do not count as announced are sent again.
                     let announced = &mut self.connection.announced;
                     announced.retain(|prefix, _| IpFamily::of(prefix.ip()) != requested);
                     self.put_routes();
                 }
             }
             (state, kind) => {
+                // The subcode names the state (RFC 6608, section 3).
                 let subcode = match state {
                     State::OpenSent => 1,
                     State::OpenConfirm => 2,
@@ -399,15 +404,39 @@ impl Session {
                 return Err(Notification::unexpected_message(subcode, kind as u8));
             }
         }
-        let hold_time = match self.connection.hold_time {
-            Duration::ZERO if self.state != State::Established => OPEN_TIMEOUT,
-            hold_time => hold_time,
-        };
-        self.connection.hold_until = (!hold_time.is_zero()).then(|| now + hold_time);
+        self.restart_hold_timer(now);
         Ok(())
     }
 
-    /// Checks the peer's OPEN message against the settings.
+    /// Ends the session for the reason that the peer has sent.
+    fn handle_notification(&mut self, notification: Notification, now: Instant) {
+        // The peer has rejected the format of the OPEN message without showing its own, so the next attempt has the
+        // other one.
+        let format_errors = [
+            Notification::MALFORMED_OPEN,
+            Notification::UNSUPPORTED_PARAMETER,
+        ];
+        if self.state == State::OpenSent && format_errors.contains(&notification) {
+            self.settings.has_extended_parameters = !self.settings.has_extended_parameters;
+        }
+        self.disconnected(Failure::Received(notification), now);
+    }
+
+    /// Sets the time limit for the peer's next message. A hold time of zero means none, but only once the session is
+    /// established.
+    fn restart_hold_timer(&mut self, now: Instant) {
+        let hold_time = self.connection.hold_time;
+        self.connection.hold_until = if !hold_time.is_zero() {
+            Some(now + hold_time)
+        } else if self.state == State::Established {
+            None
+        } else {
+            Some(now + OPEN_TIMEOUT)
+        };
+    }
+
+    /// Checks the peer's OPEN message against the settings (RFC 4271, section 6.2), and adopts the shorter hold time
+    /// and the peer's format.
     fn accept(&mut self, peer: PeerOpen) -> Result<(), Notification> {
         let settings = &self.settings;
         if peer.asn != settings.peer_asn {
@@ -417,6 +446,7 @@ impl Session {
         if peer.router_id.is_unspecified() || is_own_id {
             return Err(Notification::BAD_IDENTIFIER);
         }
+        // A hold time is zero, or at least three seconds.
         if matches!(peer.hold_time, 1 | 2) {
             return Err(Notification::UNACCEPTABLE_HOLD_TIME);
         }
@@ -427,44 +457,61 @@ impl Session {
         Ok(())
     }
 
+    /// Queues a KEEPALIVE message, and plans the next one after a third of the hold time.
     fn put_keepalive(&mut self, now: Instant) {
         message::put(&mut self.connection.output, Kind::Keepalive, &[]);
         let hold_time = self.connection.hold_time;
         self.connection.keepalive_at = (!hold_time.is_zero()).then(|| now + hold_time / 3);
     }
 
-    /// Announces and withdraws routes, so that the peer has those that it can process.
+    /// Announces and withdraws routes, so that the peer has those that it can process. Does nothing until the first
+    /// routes are due.
     fn put_routes(&mut self) {
         if self.connection.routes_at.is_some() {
             return;
         }
+        let routes = self.routes_for_peer();
+        self.put_withdrawals(&routes);
+        self.put_announcements(&routes);
+        self.connection.announced = routes;
+    }
+
+    /// The routes whose family and next hop the peer accepts.
+    fn routes_for_peer(&self) -> Routes {
         let families = self.families();
-        let routes = self.routes.iter().filter(|(prefix, next_hop)| {
-            let is_extended = prefix.is_ipv4() && self.has_extended_next_hop();
-            (prefix.is_ipv4() == next_hop.is_ipv4() || is_extended)
-                && families.contains(&IpFamily::of(prefix.ip()))
+        let accepted = self.routes.iter().filter(|(prefix, next_hop)| {
+            let has_same_family = prefix.is_ipv4() == next_hop.is_ipv4();
+            let may_have_ipv6_next_hop = prefix.is_ipv4() && self.has_extended_next_hop();
+            families.contains(&IpFamily::of(prefix.ip()))
+                && (has_same_family || may_have_ipv6_next_hop)
         });
-        let routes: Routes = routes
+        accepted
             .map(|(prefix, next_hop)| (*prefix, *next_hop))
-            .collect();
-        let connection = &mut self.connection;
-        for family in families {
-            let announced = connection.announced.keys();
-            let withdrawn = announced.filter(|prefix| {
-                IpFamily::of(prefix.ip()) == family && !routes.contains_key(prefix)
-            });
-            let withdrawn: Vec<IpNetwork> = withdrawn.copied().collect();
-            if !withdrawn.is_empty() {
-                update::put_withdrawals(&mut connection.output, family, &withdrawn);
-            }
+            .collect()
+    }
+
+    /// Withdraws the announced routes that are not among the `wanted` ones.
+    fn put_withdrawals(&mut self, wanted: &Routes) {
+        for family in self.families() {
+            let announced = self.connection.announced.keys().copied();
+            let withdrawn: Vec<IpNetwork> = announced
+                .filter(|prefix| {
+                    IpFamily::of(prefix.ip()) == family && !wanted.contains_key(prefix)
+                })
+                .collect();
+            update::put_withdrawals(&mut self.connection.output, family, &withdrawn);
         }
-        let mut by_next_hop = BTreeMap::<(IpFamily, IpAddr), Vec<IpNetwork>>::new();
-        for (prefix, next_hop) in &routes {
+    }
+
+    /// Announces the `wanted` routes that the peer lacks, or has with another next hop.
+    fn put_announcements(&mut self, wanted: &Routes) {
+        let connection = &mut self.connection;
+        // The routes in one message have the same family and next hop.
+        let mut groups = BTreeMap::<(IpFamily, IpAddr), Vec<IpNetwork>>::new();
+        for (prefix, next_hop) in wanted {
             if connection.announced.get(prefix) != Some(next_hop) {
-                by_next_hop
-                    .entry((IpFamily::of(prefix.ip()), *next_hop))
-                    .or_default()
-                    .push(*prefix);
+                let family = IpFamily::of(prefix.ip());
+                groups.entry((family, *next_hop)).or_default().push(*prefix);
             }
         }
         let settings = &self.settings;
@@ -476,7 +523,7 @@ impl Session {
             med: settings.med,
             communities: &settings.communities,
         };
-        for ((family, next_hop), prefixes) in by_next_hop {
+        for ((family, next_hop), prefixes) in groups {
             update::put_announcements(
                 &mut connection.output,
                 family,
@@ -485,11 +532,12 @@ impl Session {
                 attributes,
             );
         }
-        connection.announced = routes;
     }
 
+    /// Enters the state `Idle`, and plans the next attempt with a growing delay.
     fn fail(&mut self, failure: Failure, now: Instant) {
         if self.state == State::Established {
+            // The peer keeps the routes only if the connection has ended without a NOTIFICATION message (RFC 4724).
             let is_graceful = matches!(failure, Failure::Lost(_) | Failure::Closed);
             self.stale_until = is_graceful.then(|| now + self.settings.restart_period());
         }

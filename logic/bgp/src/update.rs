@@ -1,6 +1,12 @@
 //! UPDATE messages (RFC 4271, section 4.3): announced, withdrawn and received routes.
+//!
+//! ```text
+//! | length | withdrawn IPv4 prefixes | length | path attributes | announced IPv4 prefixes |
+//! ```
+//! Routes with an IPv6 next hop are in the attribute MP_REACH_NLRI instead, and withdrawn IPv6 prefixes in
+//! MP_UNREACH_NLRI (RFC 4760).
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use base::IpFamily;
 pub use feature_types::bgp::MAX_COMMUNITIES;
@@ -12,15 +18,17 @@ use crate::notification::Notification;
 use crate::open::AS_TRANS;
 use crate::wire::afi_of;
 use crate::wire::family_with_ids;
-use crate::wire::{Reader, SAFI_UNICAST, put_prefix};
+use crate::wire::{RESERVED, Reader, SAFI_UNICAST, put_prefix};
 
 /// The maximum number of routes in a message, which then fits into 4096 bytes with [`MAX_COMMUNITIES`].
 const MAX_ROUTES: usize = 100;
 
+// The flags of an attribute.
 const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;
 const EXTENDED_LENGTH: u8 = 0x10;
 
+// The types of attributes.
 const ORIGIN: u8 = 1;
 const AS_PATH: u8 = 2;
 const NEXT_HOP: u8 = 3;
@@ -54,71 +62,67 @@ pub(crate) fn put_announcements(
     next_hop: IpAddr,
     attributes: Attributes,
 ) {
-    for prefixes in prefixes.chunks(MAX_ROUTES) {
-        let mut routes = Vec::new();
-        for prefix in prefixes {
-            put_prefix(&mut routes, prefix);
-        }
-        let mut content = vec![0, 0];
-        match next_hop {
-            IpAddr::V4(_) => {
-                put_with_length(&mut content, &attributes.encode(family, next_hop, &[]));
-                content.extend(routes);
-            }
-            IpAddr::V6(_) => {
-                put_with_length(&mut content, &attributes.encode(family, next_hop, &routes))
-            }
+    for chunk in prefixes.chunks(MAX_ROUTES) {
+        let routes = encode_prefixes(chunk);
+        let mut content = Vec::new();
+        // The message withdraws nothing.
+        put_with_length(&mut content, &[]);
+        if next_hop.is_ipv4() {
+            put_with_length(&mut content, &attributes.encode(family, next_hop, &[]));
+            content.extend(routes);
+        } else {
+            put_with_length(&mut content, &attributes.encode(family, next_hop, &routes));
         }
         message::put(out, Kind::Update, &content);
     }
 }
 
-/// Appends messages that withdraw these routes, which have the same address family. Without routes, the message is the End-of-RIB marker
-/// (RFC 4724, section 2).
+/// Appends messages that withdraw these routes, which have the same address family; none if there are no routes.
 pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: IpFamily, prefixes: &[IpNetwork]) {
-    let mut chunks: Vec<&[IpNetwork]> = prefixes.chunks(MAX_ROUTES).collect();
-    if chunks.is_empty() {
-        chunks.push(&[]);
+    for chunk in prefixes.chunks(MAX_ROUTES) {
+        put_withdrawal(out, family, chunk);
     }
-    for prefixes in chunks {
-        let mut routes = Vec::new();
-        for prefix in prefixes {
-            put_prefix(&mut routes, prefix);
+}
+
+/// Appends the End-of-RIB marker of a family: a message that withdraws no routes (RFC 4724, section 2).
+pub(crate) fn put_end_of_rib(out: &mut Vec<u8>, family: IpFamily) {
+    put_withdrawal(out, family, &[]);
+}
+
+/// Appends one message that withdraws these routes.
+fn put_withdrawal(out: &mut Vec<u8>, family: IpFamily, prefixes: &[IpNetwork]) {
+    let mut withdrawn_ipv4 = Vec::new();
+    let mut attributes = Vec::new();
+    match family {
+        IpFamily::Ipv4 => withdrawn_ipv4 = encode_prefixes(prefixes),
+        IpFamily::Ipv6 => {
+            let mut value = afi_of(family).to_be_bytes().to_vec();
+            value.push(SAFI_UNICAST);
+            value.extend(encode_prefixes(prefixes));
+            put_attribute(&mut attributes, OPTIONAL, MP_UNREACH_NLRI, &value);
         }
-        let mut content = Vec::new();
-        match family {
-            IpFamily::Ipv4 => {
-                put_with_length(&mut content, &routes);
-                put_with_length(&mut content, &[]);
-            }
-            IpFamily::Ipv6 => {
-                let mut value = afi_of(family).to_be_bytes().to_vec();
-                value.push(SAFI_UNICAST);
-                value.extend(routes);
-                let mut attributes = Vec::new();
-                put_attribute(&mut attributes, OPTIONAL, MP_UNREACH_NLRI, &value);
-                put_with_length(&mut content, &[]);
-                put_with_length(&mut content, &attributes);
-            }
-        }
-        message::put(out, Kind::Update, &content);
     }
+    let mut content = Vec::new();
+    put_with_length(&mut content, &withdrawn_ipv4);
+    put_with_length(&mut content, &attributes);
+    message::put(out, Kind::Update, &content);
+}
+
+fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for prefix in prefixes {
+        put_prefix(&mut bytes, prefix);
+    }
+    bytes
 }
 
 impl Attributes<'_> {
-    /// The path attributes, in the order of their types (RFC 4271, section 5). `routes` are those with an IPv6 next hop.
+    /// The path attributes, in the order of their types (RFC 4271, section 5). `routes` are those with an IPv6 next
+    /// hop.
     fn encode(&self, family: IpFamily, next_hop: IpAddr, routes: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_attribute(&mut out, TRANSITIVE, ORIGIN, &[ORIGIN_IGP]);
-        let path = self.external_asn.map_or_else(Vec::new, |asn| {
-            let mut path = vec![AS_SEQUENCE, 1];
-            match self.has_four_octet_asn {
-                true => path.extend(asn.to_be_bytes()),
-                false => path.extend(u16::try_from(asn).unwrap_or(AS_TRANS).to_be_bytes()),
-            }
-            path
-        });
-        put_attribute(&mut out, TRANSITIVE, AS_PATH, &path);
+        put_attribute(&mut out, TRANSITIVE, AS_PATH, &self.as_path());
         if let IpAddr::V4(ip) = next_hop {
             put_attribute(&mut out, TRANSITIVE, NEXT_HOP, &ip.octets());
         }
@@ -129,7 +133,8 @@ impl Attributes<'_> {
             let preference = self.local_preference.to_be_bytes();
             put_attribute(&mut out, TRANSITIVE, LOCAL_PREF, &preference);
         }
-        let (mut standard, mut large) = (Vec::new(), Vec::new());
+        let mut standard = Vec::new();
+        let mut large = Vec::new();
         for community in self.communities {
             match community {
                 Community::Standard(parts) => {
@@ -140,47 +145,79 @@ impl Attributes<'_> {
                 }
             }
         }
-        let flags = OPTIONAL | TRANSITIVE;
         if !standard.is_empty() {
-            put_attribute(&mut out, flags, COMMUNITIES, &standard);
+            put_attribute(&mut out, OPTIONAL | TRANSITIVE, COMMUNITIES, &standard);
         }
         if let IpAddr::V6(ip) = next_hop {
-            // A link-local address belongs in the second field (RFC 2545, section 3). Without a global one, routers accept it in both.
-            let addresses = ip
-                .octets()
-                .repeat(1 + usize::from(ip.is_unicast_link_local()));
-            let mut value = afi_of(family).to_be_bytes().to_vec();
-            value.extend([SAFI_UNICAST, addresses.len() as u8]);
-            value.extend(addresses);
-            value.push(0);
-            value.extend(routes);
+            let value = multiprotocol_routes(family, ip, routes);
             put_attribute(&mut out, OPTIONAL, MP_REACH_NLRI, &value);
         }
         // RFC 6793, section 4.2.2: the path for speakers behind one that only knows 16 bits.
-        let large_asn = self.external_asn.filter(|asn| *asn > u16::MAX.into());
-        if let Some(asn) = large_asn.filter(|_| !self.has_four_octet_asn) {
-            let mut path = vec![AS_SEQUENCE, 1];
-            path.extend(asn.to_be_bytes());
-            put_attribute(&mut out, flags, AS4_PATH, &path);
+        if let Some(asn) = self.external_asn
+            && asn > u32::from(u16::MAX)
+            && !self.has_four_octet_asn
+        {
+            let path = path_of_one_as(&asn.to_be_bytes());
+            put_attribute(&mut out, OPTIONAL | TRANSITIVE, AS4_PATH, &path);
         }
         if !large.is_empty() {
-            put_attribute(&mut out, flags, LARGE_COMMUNITIES, &large);
+            put_attribute(&mut out, OPTIONAL | TRANSITIVE, LARGE_COMMUNITIES, &large);
         }
         out
     }
-}
 
-fn put_attribute(out: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
-    match u8::try_from(value.len()) {
-        Ok(length) => out.extend([flags, kind, length]),
-        Err(_) => {
-            out.extend([flags | EXTENDED_LENGTH, kind]);
-            out.extend((value.len() as u16).to_be_bytes());
+    /// The value of AS_PATH: empty for a peer in the same AS, otherwise this speaker's AS in the width that the peer
+    /// knows.
+    fn as_path(&self) -> Vec<u8> {
+        let Some(asn) = self.external_asn else {
+            return Vec::new();
+        };
+        if self.has_four_octet_asn {
+            path_of_one_as(&asn.to_be_bytes())
+        } else {
+            // A number that does not fit is in AS4_PATH.
+            let short_asn = u16::try_from(asn).unwrap_or(AS_TRANS);
+            path_of_one_as(&short_asn.to_be_bytes())
         }
     }
-    out.extend(value);
 }
 
+/// An AS path with one sequence, which has this one encoded AS number.
+fn path_of_one_as(asn: &[u8]) -> Vec<u8> {
+    let count = 1;
+    let mut path = vec![AS_SEQUENCE, count];
+    path.extend(asn);
+    path
+}
+
+/// The value of MP_REACH_NLRI for these encoded routes (RFC 4760, section 3).
+fn multiprotocol_routes(family: IpFamily, next_hop: Ipv6Addr, routes: &[u8]) -> Vec<u8> {
+    let mut addresses = next_hop.octets().to_vec();
+    // A link-local address belongs in the second field (RFC 2545, section 3). Without a global one, routers accept it
+    // in both.
+    if next_hop.is_unicast_link_local() {
+        addresses.extend(next_hop.octets());
+    }
+    let mut value = afi_of(family).to_be_bytes().to_vec();
+    value.extend([SAFI_UNICAST, addresses.len() as u8]);
+    value.extend(addresses);
+    value.push(RESERVED);
+    value.extend(routes);
+    value
+}
+
+/// Appends an attribute: flags, type, length and value. A length above 255 has two bytes.
+fn put_attribute(out: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
+    if value.len() <= usize::from(u8::MAX) {
+        out.extend([flags, kind, value.len() as u8]);
+        out.extend(value);
+    } else {
+        out.extend([flags | EXTENDED_LENGTH, kind]);
+        put_with_length(out, value);
+    }
+}
+
+/// Appends bytes after their length, which has two bytes.
 fn put_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as u16).to_be_bytes());
     out.extend(bytes);
@@ -188,48 +225,58 @@ fn put_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// The number of routes that a message announces.
 ///
-/// The values of attributes are not examined, because the routes are not used: an invalid attribute therefore never ends the session (RFC
-/// 7606 calls this "treat-as-withdraw").
+/// The values of attributes are not examined, because the routes are not used: an invalid attribute therefore never
+/// ends the session (RFC 7606 calls this "treat-as-withdraw").
 ///
 /// # Errors
-/// If the lengths or the prefixes are malformed, so that the routes cannot be identified (RFC 7606, sections 3 and 5.3).
+/// If the lengths or the prefixes are malformed, so that the routes cannot be identified (RFC 7606, sections 3 and
+/// 5.3).
 pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
     let mut reader = Reader(content);
-    let parts = reader
+    let withdrawn = reader
         .take_with_long_length()
-        .zip(reader.take_with_long_length());
-    let (withdrawn, attributes) = parts.ok_or(Notification::MALFORMED_ATTRIBUTES)?;
-    let withdrawn = Reader(withdrawn).count_prefixes(IpFamily::Ipv4);
-    withdrawn.ok_or(Notification::INVALID_NETWORK)?;
-    let count = reader.count_prefixes(IpFamily::Ipv4);
-    let count = count.ok_or(Notification::INVALID_NETWORK)?;
+        .ok_or(Notification::MALFORMED_ATTRIBUTES)?;
+    let attributes = reader
+        .take_with_long_length()
+        .ok_or(Notification::MALFORMED_ATTRIBUTES)?;
+    // The withdrawn prefixes are only checked.
+    if Reader(withdrawn).count_prefixes(IpFamily::Ipv4).is_none() {
+        return Err(Notification::INVALID_NETWORK);
+    }
+    let mut count = reader
+        .count_prefixes(IpFamily::Ipv4)
+        .ok_or(Notification::INVALID_NETWORK)?;
 
     let mut attributes = Reader(attributes);
-    let mut count_ipv6 = 0;
     // If an attribute exceeds the list, the routes behind the list are still known (RFC 7606, section 4).
-    while let Some((kind, value)) = next_attribute(&mut attributes) {
+    while let Some((kind, value)) = take_attribute(&mut attributes) {
         if kind == MP_REACH_NLRI {
-            let count = count_multiprotocol_routes(Reader(value));
-            count_ipv6 += count.ok_or(Notification::OPTIONAL_ATTRIBUTE)?;
+            count += count_multiprotocol_routes(Reader(value))
+                .ok_or(Notification::OPTIONAL_ATTRIBUTE)?;
         }
     }
-    Ok(count + count_ipv6)
+    Ok(count)
 }
 
-fn next_attribute<'a>(attributes: &mut Reader<'a>) -> Option<(u8, &'a [u8])> {
-    let (flags, kind) = (attributes.u8()?, attributes.u8()?);
-    let length = match flags & EXTENDED_LENGTH {
-        0 => attributes.u8()?.into(),
-        _ => attributes.u16()?,
+/// Takes the type and the value of the next attribute. `None` at the end of the list, or if the attribute exceeds it.
+fn take_attribute<'a>(attributes: &mut Reader<'a>) -> Option<(u8, &'a [u8])> {
+    let flags = attributes.u8()?;
+    let kind = attributes.u8()?;
+    let value = if flags & EXTENDED_LENGTH == 0 {
+        attributes.take_with_length()?
+    } else {
+        attributes.take_with_long_length()?
     };
-    Some((kind, attributes.take(length.into())?))
+    Some((kind, value))
 }
 
-/// The number of routes in the attribute MP_REACH_NLRI; 0 for families that the speaker has not offered.
+/// The number of routes in the attribute MP_REACH_NLRI; 0 for families that the speaker has not offered. `None` if the
+/// attribute is malformed.
 fn count_multiprotocol_routes(mut value: Reader) -> Option<u64> {
-    let (afi, safi) = (value.u16()?, value.u8()?);
-    value.take_with_length()?;
-    value.u8()?;
+    let afi = value.u16()?;
+    let safi = value.u8()?;
+    let _next_hop = value.take_with_length()?;
+    let _reserved = value.u8()?;
     match family_with_ids(afi, safi) {
         Some(family) => value.count_prefixes(family),
         None => Some(0),

@@ -7,20 +7,23 @@ use ipnetwork::IpNetwork;
 
 /// The subsequent address family identifier of unicast routes (RFC 4760, section 6).
 pub const SAFI_UNICAST: u8 = 1;
+/// The value of a reserved byte.
+pub(crate) const RESERVED: u8 = 0;
 
-/// The address family identifier.
+/// The address family identifier (AFI) that IANA has assigned: 1 for IPv4, 2 for IPv6.
 pub(crate) fn afi_of(family: IpFamily) -> u16 {
     family.choose(1, 2)
 }
 
-/// `None` if the identifiers are not those of unicast routes of IPv4 or IPv6.
+/// The family with this AFI. `None` if the identifiers are not those of unicast routes of IPv4 or IPv6.
 pub(crate) fn family_with_ids(afi: u16, safi: u8) -> Option<IpFamily> {
     IpFamily::ALL
         .into_iter()
         .find(|family| afi_of(*family) == afi && safi == SAFI_UNICAST)
 }
 
-/// The part of a message that has not been read yet. All methods return `None` if it is too short.
+/// The part of a message that has not been read yet. Each method consumes what it returns, and returns `None` if too
+/// few bytes are left. Integers are in network byte order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
@@ -36,13 +39,13 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn u16(&mut self) -> Option<u16> {
-        let bytes = self.take(2)?.try_into().ok()?;
-        Some(u16::from_be_bytes(bytes))
+        let bytes = self.take(2)?.first_chunk()?;
+        Some(u16::from_be_bytes(*bytes))
     }
 
     pub(crate) fn u32(&mut self) -> Option<u32> {
-        let bytes = self.take(4)?.try_into().ok()?;
-        Some(u32::from_be_bytes(bytes))
+        let bytes = self.take(4)?.first_chunk()?;
+        Some(u32::from_be_bytes(*bytes))
     }
 
     /// The bytes after a length of one byte.
@@ -73,7 +76,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends a prefix: its length in bits, and as many bytes as it has.
+/// Appends a prefix: its length in bits, then only the bytes of the address that contain these bits.
 pub(crate) fn put_prefix(out: &mut Vec<u8>, prefix: &IpNetwork) {
     out.push(prefix.prefix());
     let length = usize::from(prefix.prefix()).div_ceil(8);

@@ -1,4 +1,10 @@
 //! Control packets of BFD (RFC 5880, section 4.1).
+//!
+//! ```text
+//! | version (3 bits), diagnostic (5) | state (2), flags (6) | multiplier (8) | length (8) |
+//! | own discriminator | peer's discriminator | send interval | receive interval | echo interval |   32 bits each
+//! ```
+//! The intervals are in µs.
 
 use std::time::Duration;
 
@@ -8,6 +14,11 @@ use crate::wire::Reader;
 /// The length of a packet without authentication, in bytes.
 pub const LENGTH: usize = 24;
 const VERSION: u8 = 1;
+
+/// The positions of the fields that share the first two bytes.
+const VERSION_SHIFT: u8 = 5;
+const DIAGNOSTIC_MASK: u8 = 0x1f;
+const STATE_SHIFT: u8 = 6;
 
 const POLL: u8 = 0x20;
 const FINAL: u8 = 0x10;
@@ -39,36 +50,39 @@ impl Packet {
     /// `None` if the packet must be discarded according to section 6.8.6, whatever the state of the session.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
-        let (first, second) = (reader.u8()?, reader.u8()?);
-        let (multiplier, length) = (reader.u8()?, reader.u8()?);
+        let version_and_diagnostic = reader.u8()?;
+        let state_and_flags = reader.u8()?;
+        let multiplier = reader.u8()?;
+        let length = reader.u8()?;
         let packet = Self {
-            diagnostic: first & 0x1f,
-            state: BfdState::from_number(second >> 6),
-            is_poll: second & POLL != 0,
-            is_final: second & FINAL != 0,
-            has_demand_mode: second & DEMAND != 0,
+            diagnostic: version_and_diagnostic & DIAGNOSTIC_MASK,
+            state: BfdState::from_number(state_and_flags >> STATE_SHIFT),
+            is_poll: state_and_flags & POLL != 0,
+            is_final: state_and_flags & FINAL != 0,
+            has_demand_mode: state_and_flags & DEMAND != 0,
             multiplier,
             own_discriminator: reader.u32()?,
             peer_discriminator: reader.u32()?,
-            min_send_interval: interval(&mut reader)?,
-            min_receive_interval: interval(&mut reader)?,
+            min_send_interval: read_interval(&mut reader)?,
+            min_receive_interval: read_interval(&mut reader)?,
         };
         // The interval of echo packets, which this speaker does not send.
         reader.u32()?;
-        let is_valid = first >> 5 == VERSION
+        let is_valid = version_and_diagnostic >> VERSION_SHIFT == VERSION
             && (LENGTH..=bytes.len()).contains(&length.into())
             && multiplier != 0
-            && second & (MULTIPOINT | AUTHENTICATED) == 0
+            && state_and_flags & (MULTIPOINT | AUTHENTICATED) == 0
             && packet.own_discriminator != 0
             && (packet.peer_discriminator != 0 || packet.state <= BfdState::Down);
         is_valid.then_some(packet)
     }
 
+    /// The bytes of the packet. The interval of echo packets stays 0, which declines them.
     pub fn encode(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        bytes[0] = VERSION << 5 | self.diagnostic;
-        bytes[1] = (self.state as u8) << 6
+        bytes[0] = (VERSION << VERSION_SHIFT) | self.diagnostic;
+        bytes[1] = ((self.state as u8) << STATE_SHIFT)
             | flag(self.is_poll, POLL)
             | flag(self.is_final, FINAL)
             | flag(self.has_demand_mode, DEMAND);
@@ -83,7 +97,7 @@ impl Packet {
     }
 }
 
-fn interval(reader: &mut Reader) -> Option<Duration> {
+fn read_interval(reader: &mut Reader) -> Option<Duration> {
     reader
         .u32()
         .map(|microseconds| Duration::from_micros(microseconds.into()))

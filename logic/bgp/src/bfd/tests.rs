@@ -204,7 +204,7 @@ fn invalid_packets_are_discarded() {
     let now = Instant::now();
     let valid = Packet {
         own_discriminator: 7,
-        ..session(7, now).packet(false)
+        ..session(7, now).packet()
     }
     .encode();
     let receive = |bytes: &[u8]| {
