@@ -16,7 +16,8 @@ const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 1, 0));
 pub fn datagram(bytes: &[u8]) {
     let now = Duration::ZERO;
     let mut replica = Replica::new(Arc::default(), [0; 32], now);
-    replica.set_peer(PEER, true, now);
+    let is_up = true;
+    replica.set_peer(PEER, is_up, now);
     replica.restore(
         PEER,
         PeerTable {
@@ -31,23 +32,20 @@ pub fn datagram(bytes: &[u8]) {
     let Some(query) = Message::decode(&query) else {
         unreachable!("a query is valid");
     };
-    let empty = query.hash;
+    let empty_hash = query.hash;
     receive(&mut replica, bytes);
     let echo = query.token;
     if let Some(message) = Message::decode(bytes) {
         for body in [Body::Query, message.body.clone()] {
-            receive(
-                &mut replica,
-                &Message {
-                    echo,
-                    body,
-                    ..message
-                }
-                .encode(),
-            );
+            let with_echo = Message {
+                echo,
+                body,
+                ..message
+            };
+            receive(&mut replica, &with_echo.encode());
         }
     }
-    let hash = Table::decode(bytes).map_or(empty, |table| table.hash());
+    let hash = Table::decode(bytes).map_or(empty_hash, |table| table.hash());
     let bodies = [
         Body::Query,
         Body::Chunk {
@@ -61,22 +59,19 @@ pub fn datagram(bytes: &[u8]) {
             added: bytes,
         },
         Body::Delta {
-            base: empty,
+            base: empty_hash,
             removed: &[],
             added: bytes,
         },
     ];
     for body in bodies {
-        receive(
-            &mut replica,
-            &Message {
-                echo,
-                hash,
-                body,
-                ..query
-            }
-            .encode(),
-        );
+        let message = Message {
+            echo,
+            hash,
+            body,
+            ..query
+        };
+        receive(&mut replica, &message.encode());
     }
 }
 

@@ -1,6 +1,8 @@
 //! Lookups in the tables of all nodes.
 //!
-//! The index copies no names. It maps the hash of a name to the tables that may contain it, with 8 bytes for each such pair.
+//! The index copies no names. It maps the hash of a name to the tables that may contain it, with 8 bytes for each such
+//! pair; a lookup then searches only these tables. A table is referred to by its *position* in a vector, which stays
+//! the same until its node is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -40,10 +42,11 @@ impl Entry {
 #[derive(Debug, Default)]
 pub struct Index {
     /// The position in `entries` for the name of each node.
-    slots: BTreeMap<String, u32>,
+    positions: BTreeMap<String, u32>,
     entries: Vec<Entry>,
-    free_slots: Vec<u32>,
-    /// Hash and slot, for each name and for each of its suffixes that begin with a dot.
+    free_positions: Vec<u32>,
+    /// Pairs of a hash and the position of a table: for each name in the table, and for each of its suffixes that begin
+    /// with a dot.
     keys: BTreeSet<(u32, u32)>,
     hasher: RandomState,
 }
@@ -59,7 +62,7 @@ impl Index {
         addresses
     }
 
-    /// The names of an address, the first name of its container first.
+    /// The names of an address: first the name of its container, then aliases, then manual names.
     pub fn names(&self, address: IpAddr) -> Vec<String> {
         let entries = self.entries.iter();
         let mut records: Vec<_> = entries
@@ -83,47 +86,62 @@ impl Index {
 
     /// All nodes, sorted by name.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &Entry)> {
-        let slots = self.slots.iter();
-        slots.map(|(node, slot)| (node.as_str(), &self.entries[*slot as usize]))
+        let positions = self.positions.iter();
+        positions.map(|(node, position)| (node.as_str(), &self.entries[*position as usize]))
     }
 
     /// The entry of a node.
     pub fn get(&self, node: &str) -> Option<&Entry> {
-        self.entries.get(*self.slots.get(node)? as usize)
+        self.entries.get(*self.positions.get(node)? as usize)
     }
 
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: Entry) {
-        let slot = *self.slots.entry(node.to_owned()).or_insert_with(|| {
-            self.free_slots.pop().unwrap_or_else(|| {
-                self.entries.push(Entry::default());
-                self.entries.len() as u32 - 1
-            })
-        });
-        self.replace(slot, entry);
+        let position = match self.positions.get(node) {
+            Some(position) => *position,
+            None => {
+                let position = self.allocate_position();
+                self.positions.insert(node.to_owned(), position);
+                position
+            }
+        };
+        self.replace(position, entry);
+    }
+
+    /// Returns the position of an empty entry: that of a removed node, or a new one.
+    fn allocate_position(&mut self) -> u32 {
+        if let Some(position) = self.free_positions.pop() {
+            return position;
+        }
+        self.entries.push(Entry::default());
+        self.entries.len() as u32 - 1
     }
 
     /// Forgets a node.
     pub fn remove(&mut self, node: &str) {
-        if let Some(slot) = self.slots.remove(node) {
-            self.replace(slot, Entry::default());
-            self.free_slots.push(slot);
+        if let Some(position) = self.positions.remove(node) {
+            self.replace(position, Entry::default());
+            self.free_positions.push(position);
         }
     }
 
-    fn replace(&mut self, slot: u32, entry: Entry) {
-        let old = &self.entries[slot as usize].table;
-        if old.hash() != entry.table.hash() {
-            let (old, new) = (self.hashes(old), self.hashes(&entry.table));
-            for hash in old.difference(&new) {
-                self.keys.remove(&(*hash, slot));
+    /// Puts an entry at a position, and updates the keys in which its table differs from the former one.
+    fn replace(&mut self, position: u32, entry: Entry) {
+        let old_table = &self.entries[position as usize].table;
+        if old_table.hash() != entry.table.hash() {
+            let old_hashes = self.hashes(old_table);
+            let new_hashes = self.hashes(&entry.table);
+            for removed in old_hashes.difference(&new_hashes) {
+                self.keys.remove(&(*removed, position));
             }
-            self.keys
-                .extend(new.difference(&old).map(|hash| (*hash, slot)));
+            for added in new_hashes.difference(&old_hashes) {
+                self.keys.insert((*added, position));
+            }
         }
-        self.entries[slot as usize] = entry;
+        self.entries[position as usize] = entry;
     }
 
+    /// The hashes of all names in a table, and of their suffixes that begin with a dot.
     fn hashes(&self, table: &Table) -> BTreeSet<u32> {
         let keys = table.records().flat_map(|Record { name, .. }| {
             let suffixes = name.match_indices('.').map(|(dot, _)| &name[dot..]);
@@ -132,10 +150,12 @@ impl Index {
         keys.map(|key| self.hash(key)).collect()
     }
 
+    /// The entries that are not hidden and may contain a name or suffix. Hashes can collide, so the caller has to
+    /// search their tables.
     fn candidates(&self, key: &str) -> impl Iterator<Item = &Entry> {
         let hash = self.hash(key);
         let keys = self.keys.range((hash, 0)..=(hash, u32::MAX));
-        keys.map(|(_, slot)| &self.entries[*slot as usize])
+        keys.map(|(_, position)| &self.entries[*position as usize])
             .filter(|entry| !entry.is_hidden)
     }
 

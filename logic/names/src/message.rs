@@ -1,4 +1,6 @@
 //! The datagrams between two nodes: [`MAGIC`], then a [`Message`] in the encoding of `postcard`.
+//!
+//! Postcard encodes no names, so the order of all fields and variants is the wire format.
 
 pub use feature_types::names::{MAGIC, MAX_DATAGRAM};
 use serde::{Deserialize, Serialize};
@@ -8,7 +10,8 @@ use crate::table::Hash;
 /// The maximum number of bytes of records in a datagram.
 pub(crate) const MAX_PAYLOAD: usize = 1120;
 
-/// A random value that a node chooses for one peer at each start. Only a host that receives the datagrams to this peer knows it.
+/// A random value that a node chooses for one peer at each start. Only a host that receives the datagrams to this peer
+/// knows it.
 pub(crate) type Token = [u8; 8];
 
 /// Each message describes both directions of the replication, so any one is also an acknowledgement.
@@ -53,6 +56,7 @@ pub(crate) enum Body<'a> {
 }
 
 impl Body<'_> {
+    /// Whether the sender expects a reply.
     pub fn is_request(&self) -> bool {
         !matches!(self, Self::Status | Self::Chunk { .. })
     }
@@ -64,11 +68,13 @@ impl<'a> Message<'a> {
         postcard::to_extend(self, MAGIC.to_vec()).unwrap_or_default()
     }
 
-    /// Bytes after the message are ignored, so that later versions can add fields.
+    /// `None` if the datagram is too long or malformed; the caller counts it. Bytes after the message are ignored, so
+    /// that later versions can add fields.
     pub fn decode(datagram: &'a [u8]) -> Option<Self> {
-        let bytes = datagram
-            .strip_prefix(MAGIC)
-            .filter(|_| datagram.len() <= MAX_DATAGRAM);
-        postcard::from_bytes(bytes?).ok()
+        if datagram.len() > MAX_DATAGRAM {
+            return None;
+        }
+        let bytes = datagram.strip_prefix(MAGIC)?;
+        postcard::from_bytes(bytes).ok()
     }
 }

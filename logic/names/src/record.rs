@@ -32,41 +32,44 @@ pub enum Origin {
     Manual = 2,
 }
 
+impl Origin {
+    /// The origin with this number in the encoding.
+    fn from_number(number: u8) -> Option<Self> {
+        let mut all = [Self::Container, Self::Alias, Self::Manual].into_iter();
+        all.find(|origin| *origin as u8 == number)
+    }
+}
+
 impl<'a> Record<'a> {
     /// Appends the encoding. The name must be valid.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.push(self.origin as u8);
-        let mut field = |field: &[u8]| {
-            bytes.push(field.len() as u8);
-            bytes.extend_from_slice(field);
-        };
-        field(self.name.as_bytes());
+        put_field(bytes, self.name.as_bytes());
         match self.address {
-            IpAddr::V4(address) => field(&address.octets()),
-            IpAddr::V6(address) => field(&address.octets()),
+            IpAddr::V4(address) => put_field(bytes, &address.octets()),
+            IpAddr::V6(address) => put_field(bytes, &address.octets()),
         }
     }
 
-    /// The first record and the remaining bytes. The name is not validated.
+    /// The first record and the remaining bytes; `None` if the bytes are malformed, for whatever reason. The name is
+    /// not validated.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (origin, rest) = bytes.split_first()?;
-        let origins = [Origin::Container, Origin::Alias, Origin::Manual];
-        let origin = *origins.get(usize::from(*origin))?;
-        let (name, rest) = field(rest)?;
-        let (address, rest) = field(rest)?;
-        let address = match <[u8; 4]>::try_from(address) {
-            Ok(octets) => IpAddr::from(octets),
-            Err(_) => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
-        };
+        let origin = Origin::from_number(*origin)?;
+        let (name, rest) = split_field(rest)?;
         let name = str::from_utf8(name).ok()?;
-        Some((
-            Self {
-                name,
-                address,
-                origin,
-            },
-            rest,
-        ))
+        let (octets, rest) = split_field(rest)?;
+        let address = match octets.len() {
+            4 => IpAddr::from(*octets.first_chunk::<4>()?),
+            16 => IpAddr::from(*octets.first_chunk::<16>()?),
+            _ => return None,
+        };
+        let record = Self {
+            name,
+            address,
+            origin,
+        };
+        Some((record, rest))
     }
 
     /// What identifies a record within a table.
@@ -75,7 +78,14 @@ impl<'a> Record<'a> {
     }
 }
 
-fn field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Appends a field of at most 255 bytes after its length.
+fn put_field(bytes: &mut Vec<u8>, field: &[u8]) {
+    bytes.push(field.len() as u8);
+    bytes.extend_from_slice(field);
+}
+
+/// The field after a length of one byte, and the remaining bytes.
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first()?;
     rest.split_at_checked(usize::from(*length))
 }

@@ -11,15 +11,16 @@
 //!   ├── Chunk ───────────────────────────▶│
 //! ```
 //!
-//! The owner repeats its request until the peer has acknowledged version and hash. It has one request for each peer in flight, so changes
-//! are batched only while it waits. A message changes nothing unless it echoes the recipient's token.
+//! The owner repeats its request until the peer has acknowledged version and hash. It has one request for each peer in
+//! flight, so changes are batched only while it waits. A message changes nothing unless it echoes the recipient's
+//! token.
 
 mod peer;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -29,8 +30,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 pub use self::peer::PeerTable;
-use self::peer::{Own, Peer};
-use self::schedule::{Schedule, Task};
+use self::peer::{OwnTable, ReplicationPeer};
+use self::schedule::{RequestKind, Schedule};
 use crate::message::{Body, Message};
 use crate::table::Table;
 
@@ -64,8 +65,8 @@ pub struct Counters {
 /// The state machine of one node. Peers are identified by an address, and times are those of a monotonic clock.
 #[derive(Debug)]
 pub struct Replica {
-    own: Own,
-    peers: BTreeMap<IpAddr, Peer>,
+    own: OwnTable,
+    peers: BTreeMap<IpAddr, ReplicationPeer>,
     schedule: Schedule,
     next_idle_query: Duration,
     last_queried: Option<IpAddr>,
@@ -80,7 +81,7 @@ impl Replica {
     /// A node without peers. The seed must be unpredictable, and new at each start.
     pub fn new(table: Arc<Table>, seed: [u8; 32], now: Duration) -> Self {
         Self {
-            own: Own::new(table, 1),
+            own: OwnTable::new(table, 1),
             peers: BTreeMap::new(),
             schedule: Schedule::default(),
             next_idle_query: now + IDLE_INTERVAL,
@@ -97,26 +98,31 @@ impl Replica {
         if table.hash() == self.own.table.hash() {
             return;
         }
-        self.own = Own::new(table, self.own.version + 1);
+        self.own = OwnTable::new(table, self.own.version + 1);
         for (address, peer) in &mut self.peers {
-            if peer.invalidate() {
-                self.schedule.start(*address, Task::Push, now);
+            let needs_new_push = peer.invalidate();
+            if needs_new_push {
+                self.schedule.start(*address, RequestKind::Push, now);
             }
         }
     }
 
     /// Adds a peer, or changes whether membership reports it as up. Requests are sent only to peers that are up.
     pub fn set_peer(&mut self, address: IpAddr, is_up: bool, now: Duration) {
-        let peer = self.peers.entry(address).or_insert_with(|| {
-            self.last_progress = now;
-            Peer::new(self.rng.random())
-        });
+        let peer = match self.peers.entry(address) {
+            btree_map::Entry::Occupied(known) => known.into_mut(),
+            btree_map::Entry::Vacant(vacant) => {
+                self.last_progress = now;
+                let token = self.rng.random();
+                vacant.insert(ReplicationPeer::new(token))
+            }
+        };
         if peer.is_up == is_up {
             return;
         }
         peer.set_up(is_up);
         if is_up {
-            self.schedule.start(address, Task::Push, now);
+            self.schedule.start(address, RequestKind::Push, now);
         } else {
             self.schedule.forget(address);
             self.outputs.push_back(Output::Changed(address));
@@ -139,13 +145,18 @@ impl Replica {
 
     /// Processes a datagram.
     pub fn receive(&mut self, from: IpAddr, datagram: &[u8], now: Duration) {
-        let (Some(peer), Some(message)) = (self.peers.get_mut(&from), Message::decode(datagram))
-        else {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            self.counters.rejected += 1;
+            return;
+        };
+        let Some(message) = Message::decode(datagram) else {
             self.counters.rejected += 1;
             return;
         };
         self.counters.received += 1;
         if message.echo != peer.token {
+            // The sender has not learned this node's token yet, or its address is forged. The reply has the token, and
+            // acknowledges nothing.
             if message.body.is_request() {
                 let reply = Message {
                     echo: message.token,
@@ -156,23 +167,26 @@ impl Replica {
             }
             return;
         }
-        let is_missing = peer.copy.is_none();
+        let was_missing = peer.copy.is_none();
         let effects = peer.receive(&self.own, &message);
-        if is_missing && effects.continues_transfer {
+        if was_missing && effects.continues_transfer {
             self.last_progress = now;
         }
-        let tasks = [
-            (Task::Push, peer.needs_push(), effects.continues_push),
-            (Task::Fetch, peer.needs_fetch(), effects.continues_transfer),
-        ];
-        for (task, is_needed, is_due) in tasks {
-            if !is_needed {
-                self.schedule.stop(from, task);
-            } else if is_due {
-                self.schedule.start(from, task, now);
-            }
+        // A request that is still needed is sent at once if it differs from the last one, and otherwise keeps its
+        // delay.
+        if !peer.needs_push() {
+            self.schedule.stop(from, RequestKind::Push);
+        } else if effects.continues_push {
+            self.schedule.start(from, RequestKind::Push, now);
         }
-        self.counters.fetched += u64::from(effects.has_fetched);
+        if !peer.needs_fetch() {
+            self.schedule.stop(from, RequestKind::Fetch);
+        } else if effects.continues_transfer {
+            self.schedule.start(from, RequestKind::Fetch, now);
+        }
+        if effects.has_fetched {
+            self.counters.fetched += 1;
+        }
         if effects.has_changed {
             self.outputs.push_back(Output::Changed(from));
         }
@@ -181,22 +195,25 @@ impl Replica {
         }
     }
 
-    /// Sends the requests that are due. It should follow each other call.
+    /// Sends the requests that are due. The caller should call this after each other method that changes the state.
     pub fn advance(&mut self, now: Duration) {
         if now >= self.next_idle_query {
             self.next_idle_query = now + IDLE_INTERVAL;
             self.query_next_peer(now);
         }
-        while let Some((address, task)) = self.schedule.next(now, self.peers.len(), &mut self.rng) {
+        while let Some((address, kind)) =
+            self.schedule.take_due(now, self.peers.len(), &mut self.rng)
+        {
             let Some(peer) = self.peers.get_mut(&address) else {
                 continue;
             };
-            if peer.hide_if_silent(now) {
+            let has_become_hidden = peer.note_request(now);
+            if has_become_hidden {
                 self.outputs.push_back(Output::Changed(address));
             }
-            let request = match task {
-                Task::Push => Some(peer.push(&mut self.own)),
-                Task::Fetch => peer.fetch(&self.own),
+            let request = match kind {
+                RequestKind::Push => Some(peer.prepare_push(&mut self.own)),
+                RequestKind::Fetch => peer.fetch_request(&self.own),
             };
             if let Some(request) = request {
                 self.send(address, request);
@@ -236,16 +253,19 @@ impl Replica {
         self.counters
     }
 
+    /// Requests a new acknowledgement from one peer. The peers take turns, in the order of their addresses.
     fn query_next_peer(&mut self, now: Duration) {
-        let after = self.last_queried.map_or(Unbounded, Excluded);
-        let next = self.peers.range((after, Unbounded)).next();
-        self.last_queried = next
-            .or(self.peers.first_key_value())
-            .map(|(address, _)| *address);
+        let after_last = self.last_queried.map_or(Unbounded, Excluded);
+        let following = self.peers.range((after_last, Unbounded)).next();
+        let next = following.or(self.peers.first_key_value());
+        self.last_queried = next.map(|(address, _)| *address);
         if let Some(address) = self.last_queried
-            && self.peers.get_mut(&address).is_some_and(Peer::invalidate)
+            && let Some(peer) = self.peers.get_mut(&address)
         {
-            self.schedule.start(address, Task::Push, now);
+            let needs_new_push = peer.invalidate();
+            if needs_new_push {
+                self.schedule.start(address, RequestKind::Push, now);
+            }
         }
     }
 

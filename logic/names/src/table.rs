@@ -26,6 +26,15 @@ pub struct Table {
     hash: Hash,
 }
 
+/// The encoded records that only one of two tables contains.
+#[derive(Clone, Debug)]
+pub(crate) struct Difference {
+    /// The records of the old table only.
+    pub removed: Vec<u8>,
+    /// The records of the new table only.
+    pub added: Vec<u8>,
+}
+
 impl Default for Table {
     fn default() -> Self {
         Self::from_parts(Vec::new(), Vec::new())
@@ -33,20 +42,21 @@ impl Default for Table {
 }
 
 impl Table {
-    /// Sorts the records, and leaves out those with invalid names. Of two with the same name and address, the preferred origin stays.
-    /// Also returns the number of records that exceed [`MAX_TABLE_SIZE`]; aliases and manual records are left out first.
+    /// Sorts the records, and leaves out those with invalid names. Of two with the same name and address, the preferred
+    /// origin stays. Also returns the number of records that exceed [`MAX_TABLE_SIZE`]; aliases and manual records are
+    /// left out first.
     pub fn new<'a>(records: impl IntoIterator<Item = Record<'a>>) -> (Self, usize) {
         let mut records: Vec<_> = records.into_iter().collect();
         records.retain(|record| is_valid_name(record.name));
         records.sort_unstable();
         records.dedup_by_key(|record| record.key());
         let count = records.len();
-        records.sort_by_key(|record| (!record.name.starts_with(ESSENTIAL), record.origin));
-        let mut bytes = Vec::new();
-        records.retain(|record| {
-            record.encode(&mut bytes);
-            bytes.len() <= MAX_TABLE_SIZE
+        // The records that a full table keeps come first: the essential ones, then by origin.
+        records.sort_by_key(|record| {
+            let is_dispensable = !record.name.starts_with(ESSENTIAL);
+            (is_dispensable, record.origin)
         });
+        records.truncate(count_fitting(&records));
         records.sort_unstable();
         let excess = count - records.len();
         (Self::from_sorted(records), excess)
@@ -57,14 +67,18 @@ impl Table {
         if bytes.len() > MAX_TABLE_SIZE {
             return None;
         }
-        let (mut rest, mut offsets, mut previous) = (bytes, Vec::new(), None);
+        let mut rest = bytes;
+        let mut offsets = Vec::new();
+        let mut previous_key = None;
         while !rest.is_empty() {
             offsets.push((bytes.len() - rest.len()) as u32);
             let (record, after) = Record::decode(rest)?;
-            if !is_valid_name(record.name) || previous >= Some(record.key()) {
+            let is_in_order = previous_key.is_none_or(|previous| previous < record.key());
+            if !is_valid_name(record.name) || !is_in_order {
                 return None;
             }
-            (rest, previous) = (after, Some(record.key()));
+            previous_key = Some(record.key());
+            rest = after;
         }
         Some(Self::from_parts(bytes.to_vec(), offsets))
     }
@@ -74,7 +88,7 @@ impl Table {
         &self.bytes
     }
 
-    /// Equal for equal tables.
+    /// The hash of the encoded records, which is equal for equal tables.
     pub fn hash(&self) -> Hash {
         self.hash
     }
@@ -91,7 +105,7 @@ impl Table {
             .filter(|record| record.name.starts_with(ESSENTIAL))
     }
 
-    /// The records of a name.
+    /// The records of a name, by binary search.
     pub(crate) fn find<'a>(&'a self, name: &'a str) -> impl Iterator<Item = Record<'a>> {
         let is_before = |offset: &u32| {
             let record = self.records_from(*offset).next();
@@ -104,29 +118,45 @@ impl Table {
         records.take_while(move |record| record.name == name)
     }
 
-    /// The records that only one of the tables contains, as the bytes for [`Self::apply`]: the removed ones and the added ones.
-    pub(crate) fn difference(&self, new: &Self) -> [Vec<u8>; 2] {
-        [(self, new), (new, self)].map(|(one, other)| {
-            let mut bytes = Vec::new();
-            let mut others = other.records().peekable();
-            for record in one.records() {
-                while others.next_if(|other| *other < record).is_some() {}
-                if others.peek() != Some(&record) {
-                    record.encode(&mut bytes);
-                }
-            }
-            bytes
-        })
+    /// The changes that turn this table into `new`, for [`Self::apply`].
+    pub(crate) fn difference(&self, new: &Self) -> Difference {
+        Difference {
+            removed: self.encode_missing_in(new),
+            added: new.encode_missing_in(self),
+        }
     }
 
-    /// The table after a [difference](Self::difference). `None` if that is malformed, or the result is not a valid table.
+    /// The encoded records of this table that `other` lacks. Both tables are sorted, so one pass over each is enough.
+    fn encode_missing_in(&self, other: &Self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut others = other.records().peekable();
+        for record in self.records() {
+            while others.peek().is_some_and(|other| *other < record) {
+                others.next();
+            }
+            if others.peek() != Some(&record) {
+                record.encode(&mut bytes);
+            }
+        }
+        bytes
+    }
+
+    /// The table after a [difference](Self::difference). `None` if that is malformed, or the result is not a valid
+    /// table.
     pub(crate) fn apply(&self, removed: &[u8], added: &[u8]) -> Option<Self> {
-        let (removed, added) = (Self::decode(removed)?, Self::decode(added)?);
-        let mut removed = removed.records().peekable();
-        let kept = self
-            .records()
-            .filter(|kept| removed.next_if_eq(kept).is_none());
-        let mut records: Vec<_> = kept.chain(added.records()).collect();
+        let removed = Self::decode(removed)?;
+        let added = Self::decode(added)?;
+        // The removed records are in the order of this table, so only the next of them can match.
+        let mut to_remove = removed.records().peekable();
+        let mut records = Vec::new();
+        for record in self.records() {
+            if to_remove.peek() == Some(&record) {
+                to_remove.next();
+            } else {
+                records.push(record);
+            }
+        }
+        records.extend(added.records());
         // The stable sort merges sorted runs in linear time.
         records.sort();
         let is_unique = records.is_sorted_by(|one, next| one.key() < next.key());
@@ -134,6 +164,7 @@ impl Table {
         (is_unique && table.bytes.len() <= MAX_TABLE_SIZE).then_some(table)
     }
 
+    /// The records from this byte offset on, at which a record must begin. Beyond the end there are none.
     fn records_from(&self, offset: u32) -> impl Iterator<Item = Record<'_>> {
         let mut rest = self.bytes.get(offset as usize..).unwrap_or_default();
         iter::from_fn(move || {
@@ -144,7 +175,8 @@ impl Table {
     }
 
     fn from_sorted(records: Vec<Record>) -> Self {
-        let (mut bytes, mut offsets) = (Vec::new(), Vec::with_capacity(records.len()));
+        let mut bytes = Vec::new();
+        let mut offsets = Vec::with_capacity(records.len());
         for record in records {
             offsets.push(bytes.len() as u32);
             record.encode(&mut bytes);
@@ -152,6 +184,7 @@ impl Table {
         Self::from_parts(bytes, offsets)
     }
 
+    /// The table with these encoded records and their offsets. Its hash is the first 8 bytes of their SHA-256 hash.
     fn from_parts(bytes: Vec<u8>, offsets: Vec<u32>) -> Self {
         let digest = Sha256::digest(&bytes);
         Self {
@@ -160,6 +193,18 @@ impl Table {
             offsets: offsets.into(),
         }
     }
+}
+
+/// How many of the first records fit into [`MAX_TABLE_SIZE`].
+fn count_fitting(records: &[Record]) -> usize {
+    let mut bytes = Vec::new();
+    for (index, record) in records.iter().enumerate() {
+        record.encode(&mut bytes);
+        if bytes.len() > MAX_TABLE_SIZE {
+            return index;
+        }
+    }
+    records.len()
 }
 
 #[cfg(test)]
@@ -188,7 +233,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_difference_turns_one_table_into_the_other(old in tables(), new in tables()) {
-            let [removed, added] = old.difference(&new);
+            let Difference { removed, added } = old.difference(&new);
             assert_eq!(old.apply(&removed, &added), Table::decode(new.bytes()));
             assert_eq!(Table::decode(new.bytes()), Some(new));
         }

@@ -1,12 +1,17 @@
 //! The exchange with one peer, in both directions.
+//!
+//! To *push* is to bring the peer's copy of this node's table up to date, by a delta or by a query that makes the peer
+//! fetch it. To *fetch* is to get the peer's table chunk by chunk, in a *transfer*. Each message also acknowledges
+//! which table its sender holds. The *token* of each side is echoed by the other, which proves that it receives at its
+//! address.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::message::{Body, MAX_PAYLOAD, Message, Token};
-use crate::table::{Hash, MAX_TABLE_SIZE, Table};
+use crate::table::{Difference, Hash, MAX_TABLE_SIZE, Table};
 
-/// The table of a peer that is up but answers no request for this time is hidden: it may run without the feature now.
+/// The table of a peer that is up but answers no request for this time is hidden: it may run without the feature.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// The copy of a peer's table.
@@ -20,14 +25,22 @@ pub struct PeerTable {
 
 /// The table of this node.
 #[derive(Debug)]
-pub(super) struct Own {
+pub(super) struct OwnTable {
     pub table: Arc<Table>,
     pub version: u64,
-    /// The last difference to an earlier table. Most peers need the same one.
-    delta: Option<(Hash, [Vec<u8>; 2])>,
+    /// The last difference that was computed, with the hash of the earlier table. Most peers need the same one.
+    delta: Option<(Hash, Difference)>,
 }
 
-impl Own {
+/// A table of the peer that is being fetched.
+#[derive(Debug)]
+struct Transfer {
+    hash: Hash,
+    /// The bytes that have arrived.
+    bytes: Vec<u8>,
+}
+
+impl OwnTable {
     pub fn new(table: Arc<Table>, version: u64) -> Self {
         Self {
             table,
@@ -36,32 +49,41 @@ impl Own {
         }
     }
 
-    /// `None` if it does not fit into a datagram.
-    fn delta(&mut self, from: &Table) -> Option<[Vec<u8>; 2]> {
-        self.delta.take_if(|(base, _)| *base != from.hash());
-        let difference = || (from.hash(), from.difference(&self.table));
-        let (_, delta) = self.delta.get_or_insert_with(difference);
-        (delta[0].len() + delta[1].len() <= MAX_PAYLOAD).then(|| delta.clone())
+    /// The difference from an earlier table to this one, which is cached. `None` if it does not fit into a datagram.
+    fn compute_delta(&mut self, from: &Table) -> Option<Difference> {
+        if self
+            .delta
+            .as_ref()
+            .is_none_or(|(base, _)| *base != from.hash())
+        {
+            self.delta = Some((from.hash(), from.difference(&self.table)));
+        }
+        let (_, delta) = self.delta.as_ref()?;
+        let fits = delta.removed.len() + delta.added.len() <= MAX_PAYLOAD;
+        fits.then(|| delta.clone())
     }
 }
 
+/// The state of the replication with one peer.
 #[derive(Debug, Default)]
-pub(super) struct Peer {
+pub(super) struct ReplicationPeer {
     pub is_up: bool,
+    /// This node's token for the peer.
     pub token: Token,
-    /// The peer's token and version in its latest message.
+    /// The peer's token in its latest message.
     echo: Token,
+    /// The peer's version in its latest message.
     seen: u64,
-    /// When the first request since its latest message was sent.
+    /// When the first request since the peer's latest message was sent.
     asked_since: Option<Duration>,
     pub copy: Option<PeerTable>,
-    /// The hash and the first bytes of the table that is being fetched.
-    transfer: Option<(Hash, Vec<u8>)>,
+    transfer: Option<Transfer>,
     /// Whether the peer has acknowledged the current version and hash of this node.
     is_current: bool,
     /// The table of this node that the peer holds, if known.
     pub acknowledged: Option<Arc<Table>>,
-    /// The table of this node that the last delta or chunk was for. A transfer can thus finish while the table keeps changing.
+    /// The table of this node that the last delta or chunk was for. A transfer can thus finish while the table keeps
+    /// changing.
     offered: Option<Arc<Table>>,
 }
 
@@ -69,14 +91,17 @@ pub(super) struct Peer {
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub reply: Option<Vec<u8>>,
+    /// Whether the copy of the peer's table has changed, or is no longer hidden.
     pub has_changed: bool,
+    /// Whether a transfer has ended with a valid table.
     pub has_fetched: bool,
-    /// Whether the next request differs from the last one, so that it need not wait.
+    /// Whether the next push differs from the last one, so that it need not wait.
     pub continues_push: bool,
+    /// Whether a transfer has begun or advanced, so that the next fetch need not wait.
     pub continues_transfer: bool,
 }
 
-impl Peer {
+impl ReplicationPeer {
     pub fn new(token: Token) -> Self {
         Self {
             token,
@@ -84,17 +109,24 @@ impl Peer {
         }
     }
 
+    /// Applies a change of the peer's state in membership. The exchange starts over, and the table of a peer that is
+    /// down is hidden.
     pub fn set_up(&mut self, is_up: bool) {
-        (self.is_up, self.is_current) = (is_up, false);
-        (self.asked_since, self.transfer) = (None, None);
+        self.is_up = is_up;
+        self.is_current = false;
+        self.asked_since = None;
+        self.transfer = None;
         if !is_up {
-            self.set_hidden(true);
+            self.hide();
         }
     }
 
-    /// Requires a new acknowledgement. Returns whether a request has to be started for it.
+    /// Requires a new acknowledgement. Returns whether a push has to be started for it; one is running already if the
+    /// peer was not current.
     pub fn invalidate(&mut self) -> bool {
-        std::mem::take(&mut self.is_current) && self.is_up
+        let was_current = self.is_current;
+        self.is_current = false;
+        was_current && self.is_up
     }
 
     pub fn needs_push(&self) -> bool {
@@ -105,40 +137,49 @@ impl Peer {
         self.is_up && self.transfer.is_some()
     }
 
-    /// Records a request. Returns whether the copy has become hidden.
-    pub fn hide_if_silent(&mut self, now: Duration) -> bool {
-        now > *self.asked_since.get_or_insert(now) + MAX_SILENCE && self.set_hidden(true)
+    /// Notes that a request is sent, and hides the copy if the peer has been silent for too long. Returns whether it
+    /// has become hidden.
+    pub fn note_request(&mut self, now: Duration) -> bool {
+        let asked_since = *self.asked_since.get_or_insert(now);
+        if now <= asked_since + MAX_SILENCE {
+            return false;
+        }
+        self.hide()
     }
 
-    /// A delta if there is one, otherwise a query.
-    pub fn push(&mut self, own: &mut Own) -> Vec<u8> {
+    /// Returns the datagram that updates the peer's copy: a delta from the acknowledged table if that fits, otherwise a
+    /// query.
+    pub fn prepare_push(&mut self, own: &mut OwnTable) -> Vec<u8> {
         if let Some(from) = &self.acknowledged
             && from.hash() != own.table.hash()
-            && let Some([removed, added]) = &own.delta(from)
         {
             let base = from.hash();
-            self.offered = Some(Arc::clone(&own.table));
-            return self
-                .message(
-                    own,
-                    Body::Delta {
-                        base,
-                        removed,
-                        added,
-                    },
-                )
-                .encode();
+            let delta = own.compute_delta(from);
+            if let Some(Difference { removed, added }) = &delta {
+                self.offered = Some(Arc::clone(&own.table));
+                let body = Body::Delta {
+                    base,
+                    removed,
+                    added,
+                };
+                return self.message(own, body).encode();
+            }
         }
         self.message(own, Body::Query).encode()
     }
 
-    pub fn fetch(&self, own: &Own) -> Option<Vec<u8>> {
-        let (table, bytes) = self.transfer.as_ref()?;
-        let (table, offset) = (*table, bytes.len() as u32);
-        Some(self.message(own, Body::Fetch { table, offset }).encode())
+    /// The datagram that requests the next chunk; `None` without a transfer.
+    pub fn fetch_request(&self, own: &OwnTable) -> Option<Vec<u8>> {
+        let transfer = self.transfer.as_ref()?;
+        let body = Body::Fetch {
+            table: transfer.hash,
+            offset: transfer.bytes.len() as u32,
+        };
+        Some(self.message(own, body).encode())
     }
 
-    pub fn message<'a>(&self, own: &Own, body: Body<'a>) -> Message<'a> {
+    /// A message to the peer with this body, and with the current state of both directions.
+    pub fn message<'a>(&self, own: &OwnTable, body: Body<'a>) -> Message<'a> {
         Message {
             token: self.token,
             echo: self.echo,
@@ -150,121 +191,142 @@ impl Peer {
         }
     }
 
-    /// Processes a message with the right echo.
-    pub fn receive(&mut self, own: &Own, message: &Message) -> Effects {
+    /// Processes a message that echoes this node's token.
+    pub fn receive(&mut self, own: &OwnTable, message: &Message) -> Effects {
         let mut effects = Effects::default();
-        // The versions of a restarted peer begin again.
+        // An older version shows a late message, unless the peer has restarted: its versions then begin again.
         let is_restarted = message.token != self.echo;
         if !is_restarted && message.version < self.seen {
             return effects;
         }
-        (self.echo, self.seen, self.asked_since) = (message.token, message.version, None);
-        effects.continues_push = self.acknowledge(own, message) || is_restarted;
-        let held = self.held();
+        self.echo = message.token;
+        self.seen = message.version;
+        self.asked_since = None;
+        let has_news = self.note_acknowledgement(own, message);
+        effects.continues_push = has_news || is_restarted;
+
+        let held_before = self.held();
+        self.apply_body(own, message, &mut effects);
+        effects.has_changed = self.held() != held_before;
+        if self.held() == Some(message.hash) {
+            // The peer has confirmed that the copy is its current table.
+            self.transfer = None;
+            if self.is_up {
+                effects.has_changed |= self.reveal();
+            }
+        }
+        let needs_reply = message.body.is_request() || is_restarted || effects.has_fetched;
+        if needs_reply && effects.reply.is_none() {
+            effects.reply = Some(self.message(own, Body::Status).encode());
+        }
+        effects
+    }
+
+    /// Does what the body of a message asks for.
+    fn apply_body(&mut self, own: &OwnTable, message: &Message, effects: &mut Effects) {
         match message.body {
-            Body::Query if held != Some(message.hash) && self.transfer.is_none() => {
-                self.transfer = Some((message.hash, Vec::new()));
+            Body::Query if self.held() != Some(message.hash) && self.transfer.is_none() => {
+                self.transfer = Some(Transfer {
+                    hash: message.hash,
+                    bytes: Vec::new(),
+                });
                 effects.continues_transfer = true;
             }
             Body::Delta {
                 base,
                 removed,
                 added,
-            } if held == Some(base) => {
-                let table = self
-                    .copy
-                    .as_ref()
-                    .and_then(|copy| copy.table.apply(removed, added));
-                self.replace(table, message.hash);
+            } if self.held() == Some(base) => {
+                let copy = self.copy.as_ref();
+                let table = copy.and_then(|copy| copy.table.apply(removed, added));
+                // After an invalid delta, the copy stays as it is, and the reply tells the peer so.
+                self.replace_copy(table, message.hash);
             }
-            Body::Fetch { table, offset } => effects.reply = Some(self.chunk(own, table, offset)),
+            Body::Fetch { table, offset } => {
+                effects.reply = Some(self.offer_chunk(own, table, offset))
+            }
             Body::Chunk {
                 table,
                 offset,
                 bytes,
-            } => self.append(table, offset, bytes, &mut effects),
+            } => self.append_chunk(table, offset, bytes, effects),
             Body::Query | Body::Status | Body::Delta { .. } => {}
         }
-        effects.has_changed = self.held() != held;
-        if self.held() == Some(message.hash) {
-            self.transfer = None;
-            effects.has_changed |= self.is_up && self.set_hidden(false);
-        }
-        if effects.reply.is_none()
-            && (message.body.is_request() || is_restarted || effects.has_fetched)
-        {
-            effects.reply = Some(self.message(own, Body::Status).encode());
-        }
-        effects
     }
 
-    /// Returns whether there is news about the peer's copy.
-    fn acknowledge(&mut self, own: &Own, message: &Message) -> bool {
-        let tables = [
+    /// Notes which table of this node the peer holds. Returns whether the next push would differ from the last one: the
+    /// peer holds another table than before, or no push was running.
+    fn note_acknowledgement(&mut self, own: &OwnTable, message: &Message) -> bool {
+        let known_tables = [
             Some(&own.table),
             self.offered.as_ref(),
             self.acknowledged.as_ref(),
         ];
-        let held = tables
+        let held = known_tables
             .into_iter()
             .flatten()
-            .find(|table| Some(table.hash()) == message.held);
-        let held = held.cloned();
+            .find(|table| Some(table.hash()) == message.held)
+            .cloned();
         let was_current = self.is_current;
         // The hash is not enough: after a change and its reversal, a delta may still be on its way.
         self.is_current = message.seen == own.version && message.held == Some(own.table.hash());
         if self.is_current {
             self.offered = None;
         }
-        let hash = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.hash());
-        let is_news = was_current || hash(&held) != hash(&self.acknowledged);
+        let hash_of = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.hash());
+        let holds_other_table = hash_of(&held) != hash_of(&self.acknowledged);
         self.acknowledged = held;
-        is_news
+        was_current || holds_other_table
     }
 
-    fn chunk(&mut self, own: &Own, wanted: Hash, offset: u32) -> Vec<u8> {
-        let offered = self.offered.take().filter(|table| table.hash() == wanted);
-        let source = offered.unwrap_or_else(|| Arc::clone(&own.table));
-        let table = source.hash();
-        let offset = if table == wanted { offset } else { 0 };
+    /// Returns the datagram with the requested part of a table of this node, and keeps that table for the next request.
+    /// If the wanted table is gone, the datagram has the beginning of the current one.
+    fn offer_chunk(&mut self, own: &OwnTable, wanted: Hash, offset: u32) -> Vec<u8> {
+        let source = match &self.offered {
+            Some(offered) if offered.hash() == wanted => Arc::clone(offered),
+            _ => Arc::clone(&own.table),
+        };
+        let offset = if source.hash() == wanted { offset } else { 0 };
+        // An offset beyond the end yields an empty chunk, which ends the transfer.
         let rest = source.bytes().get(offset as usize..).unwrap_or_default();
-        let bytes = &rest[..rest.len().min(MAX_PAYLOAD)];
-        let reply = self
-            .message(
-                own,
-                Body::Chunk {
-                    table,
-                    offset,
-                    bytes,
-                },
-            )
-            .encode();
+        let body = Body::Chunk {
+            table: source.hash(),
+            offset,
+            bytes: &rest[..rest.len().min(MAX_PAYLOAD)],
+        };
+        let reply = self.message(own, body).encode();
         self.offered = Some(source);
         reply
     }
 
-    fn append(&mut self, table: Hash, offset: u32, chunk: &[u8], effects: &mut Effects) {
-        let Some((hash, bytes)) = &mut self.transfer else {
+    /// Adds a chunk to the transfer if it is the next one. After the last chunk, the table replaces the copy if it is
+    /// valid.
+    fn append_chunk(&mut self, table: Hash, offset: u32, chunk: &[u8], effects: &mut Effects) {
+        let Some(transfer) = &mut self.transfer else {
             return;
         };
-        if *hash != table && offset == 0 {
-            *hash = table;
-            bytes.clear();
+        if transfer.hash != table && offset == 0 {
+            // The peer does not have the requested table any more, and begins with its current one.
+            transfer.hash = table;
+            transfer.bytes.clear();
         }
-        if *hash != table || offset as usize != bytes.len() {
+        if transfer.hash != table || offset as usize != transfer.bytes.len() {
             return;
         }
-        bytes.extend_from_slice(chunk);
-        if chunk.len() == MAX_PAYLOAD && bytes.len() <= MAX_TABLE_SIZE {
+        transfer.bytes.extend_from_slice(chunk);
+        let has_more = chunk.len() == MAX_PAYLOAD && transfer.bytes.len() <= MAX_TABLE_SIZE;
+        if has_more {
             effects.continues_transfer = true;
-        } else if let Some((hash, bytes)) = self.transfer.take() {
-            effects.has_fetched = self.replace(Table::decode(&bytes), hash);
-            effects.continues_transfer = effects.has_fetched;
+            return;
         }
+        let decoded = Table::decode(&transfer.bytes);
+        self.transfer = None;
+        effects.has_fetched = self.replace_copy(decoded, table);
+        effects.continues_transfer = effects.has_fetched;
     }
 
-    /// Returns whether the table is valid.
-    fn replace(&mut self, table: Option<Table>, hash: Hash) -> bool {
+    /// Makes a table the copy if it could be decoded and has the expected hash; returns whether it did.
+    fn replace_copy(&mut self, table: Option<Table>, hash: Hash) -> bool {
         let Some(table) = table.filter(|table| table.hash() == hash) else {
             return false;
         };
@@ -275,13 +337,28 @@ impl Peer {
         true
     }
 
+    /// The hash of this node's copy of the peer's table.
     fn held(&self) -> Option<Hash> {
         self.copy.as_ref().map(|copy| copy.table.hash())
     }
 
-    /// Returns whether this is a change.
-    fn set_hidden(&mut self, is_hidden: bool) -> bool {
-        let copy = self.copy.as_mut();
-        copy.is_some_and(|copy| std::mem::replace(&mut copy.is_hidden, is_hidden) != is_hidden)
+    /// Hides the copy; returns whether it was visible.
+    fn hide(&mut self) -> bool {
+        let Some(copy) = &mut self.copy else {
+            return false;
+        };
+        let was_visible = !copy.is_hidden;
+        copy.is_hidden = true;
+        was_visible
+    }
+
+    /// Makes the copy visible; returns whether it was hidden.
+    fn reveal(&mut self) -> bool {
+        let Some(copy) = &mut self.copy else {
+            return false;
+        };
+        let was_hidden = copy.is_hidden;
+        copy.is_hidden = false;
+        was_hidden
     }
 }

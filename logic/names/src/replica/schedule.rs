@@ -1,4 +1,7 @@
 //! When requests are sent and repeated. Each has one reply, so this also paces what a node receives.
+//!
+//! A started request is repeated with a growing delay until it is stopped. `requests` has the timing of each, and
+//! `queue` has the same requests in the order in which they are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,9 +10,10 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// At most this many requests are sent in a [`SLOT`]. Their replies fit into the default receive buffer of a socket.
+/// At most this many requests are sent in a [`BURST_INTERVAL`]. Their replies fit into the default receive buffer of a
+/// socket.
 const BURST: u32 = 32;
-const SLOT: Duration = Duration::from_millis(10);
+const BURST_INTERVAL: Duration = Duration::from_millis(10);
 /// The time until the first repetition. It doubles with each further one.
 const FIRST_DELAY: Duration = Duration::from_millis(80);
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -17,76 +21,100 @@ const MAX_DELAY: Duration = Duration::from_secs(2);
 const MAX_DELAY_PER_PEER: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Task {
+pub(super) enum RequestKind {
     /// Brings the peer's copy of this node's table up to date.
     Push,
     /// Gets the next chunk of the peer's table.
     Fetch,
 }
 
-type Request = (IpAddr, Task);
+type Request = (IpAddr, RequestKind);
+
+#[derive(Clone, Copy, Debug)]
+struct Timing {
+    due: Duration,
+    /// The time from the transmission that is due to the one after it.
+    delay: Duration,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    /// When each request is due, and the delay after that.
-    requests: BTreeMap<Request, (Duration, Duration)>,
+    requests: BTreeMap<Request, Timing>,
     queue: BTreeSet<(Duration, Request)>,
-    slot_end: Duration,
-    sent_in_slot: u32,
+    burst_end: Duration,
+    sent_in_burst: u32,
 }
 
 impl Schedule {
     /// Makes a request due, and repeats it until it is stopped. One that is due already keeps its place in the queue.
-    pub fn start(&mut self, peer: IpAddr, task: Task, now: Duration) {
+    pub fn start(&mut self, peer: IpAddr, kind: RequestKind, now: Duration) {
+        let request = (peer, kind);
         let due = self
             .requests
-            .get(&(peer, task))
-            .map_or(now, |(due, _)| now.min(*due));
-        self.set((peer, task), due, FIRST_DELAY);
+            .get(&request)
+            .map_or(now, |timing| now.min(timing.due));
+        self.set(
+            request,
+            Timing {
+                due,
+                delay: FIRST_DELAY,
+            },
+        );
     }
 
-    pub fn stop(&mut self, peer: IpAddr, task: Task) {
-        if let Some((due, _)) = self.requests.remove(&(peer, task)) {
-            self.queue.remove(&(due, (peer, task)));
+    /// Ends the repetitions of a request.
+    pub fn stop(&mut self, peer: IpAddr, kind: RequestKind) {
+        let request = (peer, kind);
+        if let Some(timing) = self.requests.remove(&request) {
+            self.queue.remove(&(timing.due, request));
         }
     }
 
+    /// Stops all requests to a peer.
     pub fn forget(&mut self, peer: IpAddr) {
-        self.stop(peer, Task::Push);
-        self.stop(peer, Task::Fetch);
+        self.stop(peer, RequestKind::Push);
+        self.stop(peer, RequestKind::Fetch);
     }
 
-    /// The request to send now, if any. `peers` is their total number.
-    pub fn next(&mut self, now: Duration, peers: usize, rng: &mut StdRng) -> Option<Request> {
+    /// Returns the request to send now, if any, and plans its repetition. `peers` is the total number of peers.
+    pub fn take_due(&mut self, now: Duration, peers: usize, rng: &mut StdRng) -> Option<Request> {
         if self.next_timer()? > now {
             return None;
         }
-        if now >= self.slot_end {
-            (self.slot_end, self.sent_in_slot) = (now + SLOT, 0);
+        if now >= self.burst_end {
+            self.burst_end = now + BURST_INTERVAL;
+            self.sent_in_burst = 0;
         }
-        self.sent_in_slot += 1;
+        self.sent_in_burst += 1;
         let (_, request) = *self.queue.first()?;
-        let (_, delay) = *self.requests.get(&request)?;
+        let delay = self.requests.get(&request)?.delay;
         let max_delay = MAX_DELAY.max(MAX_DELAY_PER_PEER * peers as u32);
         // The jitter separates the repetitions of the peers of a new node.
-        let due = now + delay * rng.random_range(100..125) / 100;
-        self.set(request, due, max_delay.min(delay * 2));
+        let percent: u32 = rng.random_range(100..125);
+        let repetition = Timing {
+            due: now + delay * percent / 100,
+            delay: max_delay.min(delay * 2),
+        };
+        self.set(request, repetition);
         Some(request)
     }
 
+    /// When the next request may be sent: when it is due, but after a full burst not before the end of its interval.
     pub fn next_timer(&self) -> Option<Duration> {
         let (due, _) = *self.queue.first()?;
-        Some(if self.sent_in_slot < BURST {
+        Some(if self.sent_in_burst < BURST {
             due
         } else {
-            due.max(self.slot_end)
+            due.max(self.burst_end)
         })
     }
 
-    fn set(&mut self, request: Request, due: Duration, delay: Duration) {
-        if let Some((former, _)) = self.requests.insert(request, (due, delay)) {
-            self.queue.remove(&(former, request));
+    /// Sets the timing of a request, and moves it to its place in the queue.
+    fn set(&mut self, request: Request, timing: Timing) {
+        let former = self.requests.insert(request, timing);
+        if let Some(former) = former {
+            self.queue.remove(&(former.due, request));
         }
-        self.queue.insert((due, request));
+        self.queue.insert((timing.due, request));
     }
 }
