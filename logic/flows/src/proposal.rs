@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
-use policy::{ClusterNetworkPolicy, Compiler, NetworkPolicy, Problem};
+use policy::{ClusterNetworkPolicy, Compiler, NetworkPolicy, PolicyProblem};
 
 use crate::objects::Objects;
 
@@ -34,7 +34,7 @@ pub enum AnyPolicy {
 pub enum InvalidProposal {
     /// A policy has an impossible part.
     #[error("{0}")]
-    Impossible(Problem),
+    Impossible(PolicyProblem),
     /// A policy has a namespace that neither exists nor is created.
     #[error("{0}: its namespace does not exist: correct metadata.namespace or --namespace")]
     NoNamespace(String),
@@ -74,8 +74,11 @@ impl Proposal {
     /// # Errors
     /// The first mistake.
     pub fn check(&self, objects: &Objects) -> Result<(), InvalidProposal> {
-        let existing = objects.policies.iter().map(|policy| (name(policy), policy));
-        let existing: BTreeMap<_, _> = existing.collect();
+        let existing: BTreeMap<_, _> = objects
+            .policies
+            .iter()
+            .map(|policy| (name(policy), policy))
+            .collect();
         let of_cluster: BTreeSet<_> = objects.cluster_policies.iter().map(cluster_name).collect();
         for name in &self.deleted {
             if self.applied.contains_key(name) {
@@ -85,6 +88,7 @@ impl Proposal {
                 return Err(InvalidProposal::NoPolicy(name.clone()));
             }
         }
+        // The compiler only validates the policies.
         let mut compiler = Compiler::default();
         for (name, policy) in &self.applied {
             match policy {
@@ -95,17 +99,20 @@ impl Proposal {
                     {
                         return Err(InvalidProposal::NoNamespace(name.clone()));
                     }
-                    let differs = |old: &&NetworkPolicy| types(old) != types(policy);
-                    if policy.spec.policy_types.is_none() && existing.get(name).is_some_and(differs)
-                    {
+                    let has_other_types = existing
+                        .get(name)
+                        .is_some_and(|old| types(old) != types(policy));
+                    if policy.spec.policy_types.is_none() && has_other_types {
                         return Err(InvalidProposal::AmbiguousTypes(name.clone()));
                     }
                     compiler.set_policy(policy);
                 }
             }
         }
-        let problem = compiler.problems().next().cloned();
-        problem.map_or(Ok(()), |problem| Err(InvalidProposal::Impossible(problem)))
+        if let Some(problem) = compiler.problems().next() {
+            return Err(InvalidProposal::Impossible(problem.clone()));
+        }
+        Ok(())
     }
 
     /// The objects after the change.
@@ -141,7 +148,14 @@ fn types(policy: &NetworkPolicy) -> BTreeSet<&str> {
     let mut types: BTreeSet<_> = stated.map(String::as_str).collect();
     if types.is_empty() {
         types.insert("Ingress");
-        types.extend(policy.spec.egress.iter().flatten().map(|_| "Egress"));
+        if policy
+            .spec
+            .egress
+            .as_ref()
+            .is_some_and(|rules| !rules.is_empty())
+        {
+            types.insert("Egress");
+        }
     }
     types
 }

@@ -1,4 +1,8 @@
 //! Classes of isolated pods and their chains.
+//!
+//! Local pods that the same policies select form a [`Class`] and share one chain. [`Chains`] counts the uses of each
+//! chain: the first use builds the chain and acquires its sets, and the end of the last use releases them. Each change
+//! of a chain is written to [`Output`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -29,22 +33,23 @@ struct Class {
 }
 
 /// The policies of a tier that select a pod.
-pub struct Selecting<'a> {
+pub struct SelectingPolicies<'a> {
     pub direction: Direction,
     /// In the order of their keys.
     pub policies: Vec<Arc<Policy>>,
     pub pod_ports: &'a [NamedPort],
-    /// If so, `policies` includes those that may select the pod.
+    /// Whether the pod's labels are unknown. `policies` then includes all policies that may select the pod.
     pub has_unknown_labels: bool,
-    /// The chain of the next tier. Its use then belongs to the chain of this tier.
+    /// The chain of the next tier. The caller has acquired it, and hands that use over to the chain of this tier.
     pub next: Option<ChainName>,
 }
 
+/// The chains in use, each with the number of its uses.
 #[derive(Debug, Default)]
 pub struct Chains {
     names: HashMap<Arc<Class>, ChainName>,
     chains: HashMap<ChainName, UsedChain>,
-    /// The address range of pods that are missing.
+    /// The address range of pods that the compiler has not been given yet.
     unlisted: Option<Arc<Definition>>,
     /// Whether `unlisted` has changed since the chains were built.
     is_outdated: bool,
@@ -61,33 +66,32 @@ struct UsedChain {
 }
 
 impl Chains {
-    /// Adds a use of the chain for the pods that these policies select. With the first one, the chain becomes part of the rule set.
+    /// Adds a use of the chain for the pods that these policies select. With the first use, the chain becomes part of
+    /// the rule set.
     pub fn acquire(
         &mut self,
-        selecting: Selecting<'_>,
+        selecting: SelectingPolicies<'_>,
         sets: &mut Sets,
         cluster: &Cluster,
         output: &mut Output,
     ) -> ChainName {
         let class = Class::new(&selecting);
-        let name = self.names.get(&class);
-        if let Some((name, chain)) = name.and_then(|name| Some((name, self.chains.get_mut(name)?)))
+        if let Some(name) = self.names.get(&class)
+            && let Some(chain) = self.chains.get_mut(name)
         {
             chain.uses += 1;
             let name = name.clone();
+            // The existing chain already holds a use of the next tier's chain, so the caller's use is not needed.
             if let Some(next) = &class.next {
                 self.release(next, sets, output);
             }
             return name;
         }
-        let name = |number| ChainName::new(class.direction.chain_prefix(), number);
-        let is_used = |number| self.chains.contains_key(&name(number));
-        let policies = selecting.policies;
-        let name = name(free_hash(class.stable_hash(&policies), is_used));
+        let name = self.free_name(&class, &selecting.policies);
         let class = Arc::new(class);
         let mut chain = UsedChain {
             class: class.clone(),
-            policies,
+            policies: selecting.policies,
             sets: Vec::new(),
             uses: 1,
         };
@@ -98,7 +102,15 @@ impl Chains {
         name
     }
 
-    /// Removes a use. With the last one, the chain is removed from the rule set.
+    /// A name for the chain of a new class that no other chain has.
+    fn free_name(&self, class: &Class, policies: &[Arc<Policy>]) -> ChainName {
+        let name_with = |hash| ChainName::new(class.direction.chain_prefix(), hash);
+        let is_used = |hash| self.chains.contains_key(&name_with(hash));
+        name_with(free_hash(class.stable_hash(policies), is_used))
+    }
+
+    /// Removes a use of a chain. With the last use, the chain is removed from the rule set, and releases its sets and
+    /// the chain of the next tier.
     pub fn release(&mut self, name: &ChainName, sets: &mut Sets, output: &mut Output) {
         let Some(chain) = self.chains.get_mut(name) else {
             return;
@@ -119,7 +131,8 @@ impl Chains {
         }
     }
 
-    /// Takes effect with the next [`update_policies`](Self::update_policies).
+    /// Sets the address range of unlisted pods. The chains get it with the next
+    /// [`update_policies`](Self::update_policies).
     pub fn set_unlisted(&mut self, unlisted: Option<Definition>) {
         if self.unlisted.as_deref() != unlisted.as_ref() {
             self.unlisted = unlisted.map(Arc::new);
@@ -127,7 +140,8 @@ impl Chains {
         }
     }
 
-    /// Replaces previous versions of policies in all chains.
+    /// Puts new versions of policies into the chains that contain the previous ones, and builds these chains again. If
+    /// the range of unlisted pods has changed, all chains are built again.
     pub fn update_policies(
         &mut self,
         policies: &BTreeMap<Arc<str>, Arc<Policy>>,
@@ -140,13 +154,14 @@ impl Chains {
             let mut is_changed = is_outdated;
             for policy in policies.values() {
                 let by_key = |other: &Arc<Policy>| other.key.cmp(&policy.key);
+                // `Err` means that the chain does not contain the policy.
                 if let Ok(position) = chain.policies.binary_search_by(by_key) {
                     chain.policies[position] = policy.clone();
                     is_changed = true;
                 }
             }
             if is_changed {
-                // Sets that both versions use stay as they are.
+                // The previous sets are released last, so that sets which both versions use stay as they are.
                 let previous_sets = std::mem::take(&mut chain.sets);
                 let rules = chain.build(self.unlisted.as_ref(), sets, cluster, output);
                 output.set_chain(name, Some(rules));
@@ -158,7 +173,8 @@ impl Chains {
     }
 }
 
-/// Converts a definition to a peer. `acquire` returns the sets of a definition.
+/// Converts a definition to a peer. `acquire` returns the sets of a definition. Blocks of addresses need two more sets,
+/// for the overlay addresses of nodes: see [`Peer::Blocks`].
 fn peer_of(
     definition: &Arc<Definition>,
     mut acquire: impl FnMut(&Arc<Definition>) -> SetBase,
@@ -174,8 +190,8 @@ fn peer_of(
 }
 
 impl Class {
-    fn new(selecting: &Selecting<'_>) -> Self {
-        let Selecting {
+    fn new(selecting: &SelectingPolicies<'_>) -> Self {
+        let SelectingPolicies {
             direction,
             policies,
             pod_ports,
@@ -183,7 +199,11 @@ impl Class {
             next,
         } = selecting;
         let mut names: Vec<&PortName> = match direction {
-            Direction::Ingress => policies.iter().flat_map(|p| &p.ingress_ports).collect(),
+            Direction::Ingress => policies
+                .iter()
+                .flat_map(|policy| &policy.ingress_ports)
+                .collect(),
+            // The named ports of egress rules are those of the peers, not of these pods.
             Direction::Egress => Vec::new(),
         };
         names.sort();
@@ -200,10 +220,14 @@ impl Class {
         }
     }
 
+    /// The hash in the name of the chain. It uses the keys of `policies`, because their numbers differ after a restart.
+    /// The order of the parts determines the names in the kernel.
     fn stable_hash(&self, policies: &[Arc<Policy>]) -> u64 {
         let mut hash = StableHash::new(self.direction.chain_prefix());
         hash.add_number(policies.len() as u64);
-        policies.iter().for_each(|policy| hash.add(&policy.key));
+        for policy in policies {
+            hash.add(&policy.key);
+        }
         for (port, number) in &self.ports {
             hash.add(port.protocol.name());
             hash.add(&port.name);
@@ -212,9 +236,29 @@ impl Class {
         if self.has_unknown_labels {
             hash.add("unknown labels");
         }
-        let next = self.next.iter();
-        next.for_each(|next| hash.add(next.as_str()));
+        if let Some(next) = &self.next {
+            hash.add(next.as_str());
+        }
         hash.finish()
+    }
+
+    /// The verdict for a rule of `policy` with this action; `None` if the rule is left out of the chain.
+    fn verdict_of(&self, policy: &Policy, action: Action) -> Option<Verdict> {
+        // A policy that perhaps does not select the pod allows nothing. Its `Pass` could skip a `Deny` or an `Accept`,
+        // so it denies.
+        let is_uncertain = self.has_unknown_labels && policy.selects_by_labels();
+        match action {
+            Action::Accept if is_uncertain => None,
+            Action::Pass if is_uncertain => Some(Verdict::Deny),
+            Action::Accept => Some(Verdict::Allow),
+            Action::Deny => Some(Verdict::Deny),
+            Action::Pass => Some(self.verdict_of_next_tier()),
+        }
+    }
+
+    /// The verdict that leaves a connection to the next tier. After the last tier, the connection is allowed.
+    fn verdict_of_next_tier(&self) -> Verdict {
+        self.next.clone().map_or(Verdict::Allow, Verdict::Continue)
     }
 
     /// The numeric ports of a rule; `None` if it has only names that these pods lack.
@@ -228,9 +272,13 @@ impl Class {
             .filter_map(|name| self.resolve(name))
             .chain(ports.ranges.iter().copied())
             .collect();
-        (!ranges.is_empty()).then(|| Ports::Ranges(ports::merge(ranges)))
+        if ranges.is_empty() {
+            return None;
+        }
+        Some(Ports::Ranges(ports::merge(ranges)))
     }
 
+    /// The port to which the pods of the class give this name.
     fn resolve(&self, name: &PortName) -> Option<PortRange> {
         let (_, number) = self.ports.iter().find(|(port, _)| port == name)?;
         Some(PortRange {
@@ -242,7 +290,8 @@ impl Class {
 }
 
 impl UsedChain {
-    /// The rules of all policies. Adds their sets to `self.sets`. `unlisted` is the address range of missing pods.
+    /// Builds the chain from the rules of all its policies. Acquires the sets that the rules use, and records them in
+    /// `self.sets`; the caller releases the previous ones. `unlisted` is the address range of unlisted pods.
     fn build(
         &mut self,
         unlisted: Option<&Arc<Definition>>,
@@ -250,89 +299,107 @@ impl UsedChain {
         cluster: &Cluster,
         output: &mut Output,
     ) -> Chain {
-        let (mut rules, mut deferred) = (Vec::new(), Vec::new());
-        let mut used = Vec::new();
+        let mut used_sets = Vec::new();
         let mut acquire = |definition: &Arc<Definition>| {
-            used.push(definition.clone());
+            used_sets.push(definition.clone());
             sets.acquire(definition, cluster, output)
         };
-        let next = self.class.next.clone();
-        let next = next.map_or(Verdict::Allow, Verdict::Continue);
-        // A pod that NetworkPolicies select accepts only what they allow. The other tiers leave the rest to the next one.
+        // A pod that NetworkPolicies select accepts only what they allow. The other tiers leave the rest to the next
+        // one.
         let is_isolating = self
             .policies
             .iter()
             .any(|policy| policy.tier == Tier::Namespace);
+        let mut rules = Vec::new();
+        let mut deferred_rules = Vec::new();
         for policy in &self.policies {
-            let new_rule = |peer, ports, verdict| Rule {
-                peer,
-                ports,
-                verdict,
-                policy: policy.name.clone(),
-            };
-            // A policy that may not select the pod allows nothing. Its `Pass` could skip a `Deny` or an `Accept`, so it denies.
-            let is_uncertain = self.class.has_unknown_labels && policy.selects_by_labels();
             for rule in policy.rules(self.class.direction).unwrap_or_default() {
-                let verdict = match rule.action {
-                    Action::Accept if is_uncertain => continue,
-                    Action::Pass if is_uncertain => Verdict::Deny,
-                    Action::Accept => Verdict::Allow,
-                    Action::Deny => Verdict::Deny,
-                    Action::Pass => next.clone(),
+                let Some(verdict) = self.class.verdict_of(policy, rule.action) else {
+                    continue;
                 };
                 let ports = self.class.ports_of(rule);
-                let pending = unlisted.and_then(|unlisted| {
-                    let ports = pending_ports(rule, ports.as_ref())?;
-                    Some(new_rule(
-                        peer_of(unlisted, &mut acquire),
-                        ports,
-                        Verdict::Pending,
-                    ))
-                });
-                // The rules of NetworkPolicies only allow, so those with a final result can go first. In other tiers, the order matters.
-                let rules = if is_isolating && pending.is_some() {
-                    &mut deferred
-                } else {
-                    &mut rules
-                };
-                // It precedes the sets, because the address of a listed pod can belong to a newer one that is still missing.
-                rules.extend(pending);
-                if let Some(ports) = &ports {
-                    let domains = rule.domains.clone().map(Peer::Domains);
-                    rules
-                        .extend(domains.map(|peer| new_rule(peer, ports.clone(), verdict.clone())));
-                    for peer in &rule.peers {
-                        let peer = peer.as_ref().map(|peer| peer_of(peer, &mut acquire));
-                        rules.push(new_rule(
-                            peer.unwrap_or(Peer::Any),
-                            ports.clone(),
-                            verdict.clone(),
-                        ));
+                let mut destination = &mut rules;
+                if let Some(unlisted) = unlisted
+                    && let Some(pending_ports) = pending_ports(rule, ports.as_ref())
+                {
+                    // The rules of NetworkPolicies only allow, so the rules with a final result can go first. In other
+                    // tiers, the order matters.
+                    if is_isolating {
+                        destination = &mut deferred_rules;
                     }
+                    // The pending rule precedes the sets, because the address of a listed pod can belong to a newer one
+                    // that is still missing.
+                    destination.push(Rule {
+                        peer: peer_of(unlisted, &mut acquire),
+                        ports: pending_ports,
+                        verdict: Verdict::Pending,
+                        policy: policy.name.clone(),
+                    });
                 }
-                for services in rule.services() {
-                    let ports = Ports::Services(acquire(services));
-                    rules.push(new_rule(Peer::Any, ports, verdict.clone()));
+                for (peer, ports) in matches_of(rule, ports.as_ref(), &mut acquire) {
+                    destination.push(Rule {
+                        peer,
+                        ports,
+                        verdict: verdict.clone(),
+                        policy: policy.name.clone(),
+                    });
                 }
             }
         }
-        rules.append(&mut deferred);
-        self.sets = used;
-        let policies = self.policies.iter();
+        rules.append(&mut deferred_rules);
+        self.sets = used_sets;
+        let otherwise = if is_isolating {
+            Verdict::Refuse
+        } else {
+            self.class.verdict_of_next_tier()
+        };
         Chain {
-            policies: policies.map(|policy| policy.name.clone()).collect(),
+            policies: self
+                .policies
+                .iter()
+                .map(|policy| policy.name.clone())
+                .collect(),
             rules,
-            otherwise: if is_isolating { Verdict::Refuse } else { next },
+            otherwise,
         }
     }
 }
 
-/// The ports on which the rule may match an unlisted pod. `ports` are its numeric ones.
-fn pending_ports(rule: &PolicyRule, ports: Option<&Ports>) -> Option<Ports> {
-    if rule.services().is_empty() {
-        ports.filter(|_| rule.selects_pods()).cloned()
-    } else {
-        // The pod can give the name to any port.
+/// The combinations of a peer and ports that express a policy's rule; each becomes one rule of the chain. `acquire`
+/// returns the sets of a definition.
+fn matches_of(
+    rule: &PolicyRule,
+    numeric_ports: Option<&Ports>,
+    mut acquire: impl FnMut(&Arc<Definition>) -> SetBase,
+) -> Vec<(Peer, Ports)> {
+    let mut matches = Vec::new();
+    if let Some(ports) = numeric_ports {
+        if let Some(domains) = &rule.domains {
+            matches.push((Peer::Domains(domains.clone()), ports.clone()));
+        }
+        for definition in &rule.peers {
+            let peer = match definition {
+                Some(definition) => peer_of(definition, &mut acquire),
+                None => Peer::Any,
+            };
+            matches.push((peer, ports.clone()));
+        }
+    }
+    // The sets of named egress ports contain the addresses of the peers too.
+    for services in rule.services() {
+        matches.push((Peer::Any, Ports::Services(acquire(services))));
+    }
+    matches
+}
+
+/// The ports on which the rule may match an unlisted pod; `None` if the rule does not depend on such pods.
+fn pending_ports(rule: &PolicyRule, numeric_ports: Option<&Ports>) -> Option<Ports> {
+    if !rule.services().is_empty() {
+        // The rule has a named egress port, and the unlisted pod can give that name to any port.
         Some(Ports::All)
+    } else if rule.selects_pods() {
+        numeric_ports.cloned()
+    } else {
+        None
     }
 }

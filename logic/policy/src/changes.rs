@@ -9,9 +9,9 @@ use crate::rules::{RuleSet, Verdict};
 
 /// The difference between two rule sets. Sets, chains and entries that were changed and restored are not part of it.
 ///
-/// The content of added sets and chains, and of replaced chains, is in [`Compiler::rules`](crate::Compiler::rules). An order
-/// in which all names exist when they are used: add sets, change elements, add and replace chains, change entries, remove
-/// chains, remove sets.
+/// The content of added sets and chains, and of replaced chains, is in [`Compiler::rules`](crate::Compiler::rules). An
+/// order in which all names exist when they are used: add sets, change elements, add and replace chains, change
+/// entries, remove chains, remove sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// New sets.
@@ -26,13 +26,13 @@ pub struct Changes {
     pub replaced_chains: BTreeSet<ChainName>,
     /// Chains that do not exist any more.
     pub removed_chains: BTreeSet<ChainName>,
-    /// Addresses added to `known`.
+    /// Addresses added to [`RuleSet::known`].
     pub added_known: BTreeSet<IpAddr>,
-    /// Addresses removed from `known`.
+    /// Addresses removed from [`RuleSet::known`].
     pub removed_known: BTreeSet<IpAddr>,
-    /// Changes of `ingress`.
+    /// Changes of [`RuleSet::ingress`].
     pub ingress: EntryChanges,
-    /// Changes of `egress`.
+    /// Changes of [`RuleSet::egress`].
     pub egress: EntryChanges,
 }
 
@@ -55,22 +55,24 @@ pub struct EntryChanges {
 }
 
 impl Changes {
-    /// Whether an existing connection may have become forbidden, or the pod at one of its ends may have ended. `rules` is the new rule
-    /// set.
+    /// Whether an existing connection may have become forbidden, or the pod at one of its ends may have ended. `rules`
+    /// is the new rule set.
     pub fn may_end_connections(&self, rules: &RuleSet) -> bool {
-        let elements = || self.elements.values();
+        let has_ended_pods = !self.removed_known.is_empty();
+        let has_changed_rules = !self.replaced_chains.is_empty();
+        let has_smaller_sets = self.elements.values().any(|set| !set.removed.is_empty());
+        if has_ended_pods || has_changed_rules || has_smaller_sets {
+            return true;
+        }
         // A larger set allows more, except in a rule of a ClusterNetworkPolicy that denies or passes.
-        let has_other_verdicts = || {
-            let mut all = rules.chains.values().flat_map(|chain| &chain.rules);
-            all.any(|rule| rule.verdict != Verdict::Allow)
-        };
-        let mut isolated = self.ingress.added.keys().chain(self.egress.added.keys());
-        !self.removed_known.is_empty()
-            || !self.replaced_chains.is_empty()
-            || elements().any(|changes| !changes.removed.is_empty())
-            || (elements().any(|changes| !changes.added.is_empty()) && has_other_verdicts())
-            // A new pod has no connections yet.
-            || isolated.any(|address| !self.added_known.contains(address))
+        let has_larger_sets = self.elements.values().any(|set| !set.added.is_empty());
+        let mut all_rules = rules.chains.values().flat_map(|chain| &chain.rules);
+        if has_larger_sets && all_rules.any(|rule| rule.verdict != Verdict::Allow) {
+            return true;
+        }
+        // Another chain can forbid a pod's connections, but a new pod has none yet.
+        let mut with_new_chain = self.ingress.added.keys().chain(self.egress.added.keys());
+        with_new_chain.any(|address| !self.added_known.contains(address))
     }
 
     /// Whether the rule set is the same as before.

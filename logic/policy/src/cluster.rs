@@ -1,19 +1,23 @@
 //! The namespaces and pods of the cluster, and which pod has which address.
+//!
+//! Several pods can claim one address, because the object of an old pod can outlast its sandbox. The newest of them is
+//! the *owner*, and only the owner's labels decide which sets contain the address.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::definition::{Definition, NamespaceSelector};
-use crate::elements::Element;
+use crate::elements::{Element, Presence};
 use crate::object::{LabeledNodes, Labels, NamedPort, Namespace, Node, Pod};
 
+/// The objects that selectors select from.
 #[derive(Debug, Default)]
 pub struct Cluster {
     namespaces: HashMap<String, Labels>,
     /// By UID. Pods without an address are not stored.
     pods: HashMap<Arc<str>, Arc<StoredPod>>,
-    /// The pods with an address, the owner last.
+    /// The pods that claim each address, from the oldest to the newest, which is the owner.
     claims: HashMap<IpAddr, Vec<Arc<StoredPod>>>,
     /// By namespace: the templates of pods that own an address, with these addresses.
     templates: HashMap<Arc<str>, HashMap<Arc<Template>, BTreeSet<IpAddr>>>,
@@ -21,9 +25,11 @@ pub struct Cluster {
     pub labeled_nodes: LabeledNodes,
 }
 
-/// Overlay addresses of the other nodes, with the node's other addresses of the same family. Those without any are left out.
+/// Overlay addresses of the other nodes, each with the node's other addresses of the same family. An overlay address
+/// without such an address is left out.
 pub type NodeAddresses = BTreeMap<IpAddr, Vec<IpAddr>>;
 
+/// What the compiler keeps of a pod that has an address.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StoredPod {
     uid: Arc<str>,
@@ -46,48 +52,57 @@ impl Cluster {
         self.namespaces.get(name)
     }
 
-    /// Returns the previous labels.
+    /// Adds or replaces a namespace. Returns its previous labels.
     pub fn set_namespace(&mut self, namespace: Namespace) -> Option<Labels> {
         self.namespaces.insert(namespace.name, namespace.labels)
     }
 
-    /// Returns the previous labels.
+    /// Removes a namespace. Returns its previous labels.
     pub fn remove_namespace(&mut self, name: &str) -> Option<Labels> {
         self.namespaces.remove(name)
     }
 
-    /// Returns the previous and the new addresses.
-    pub fn set_nodes(&mut self, nodes: &[Node]) -> (NodeAddresses, &NodeAddresses) {
+    /// Replaces the other nodes. Returns their previous addresses.
+    pub fn set_nodes(&mut self, nodes: &[Node]) -> NodeAddresses {
         let mut new = NodeAddresses::new();
         for node in nodes {
             for overlay in &node.overlay_addresses {
-                let addresses = node.addresses.iter();
-                let addresses = addresses.filter(|other| other.is_ipv4() == overlay.is_ipv4());
-                let addresses: Vec<_> = addresses.copied().collect();
-                if !addresses.is_empty() {
-                    new.insert(*overlay, addresses);
+                let of_same_family: Vec<IpAddr> = node
+                    .addresses
+                    .iter()
+                    .copied()
+                    .filter(|other| other.is_ipv4() == overlay.is_ipv4())
+                    .collect();
+                if !of_same_family.is_empty() {
+                    new.insert(*overlay, of_same_family);
                 }
             }
         }
-        (std::mem::replace(&mut self.nodes, new), &self.nodes)
+        std::mem::replace(&mut self.nodes, new)
+    }
+
+    pub fn nodes(&self) -> &NodeAddresses {
+        &self.nodes
     }
 
     pub fn pod(&self, uid: &str) -> Option<&StoredPod> {
         self.pods.get(uid).map(Arc::as_ref)
     }
 
+    /// The newest of the pods that claim the address.
     pub fn owner(&self, address: IpAddr) -> Option<&StoredPod> {
         let claims = self.claims.get(&address)?;
         claims.last().map(Arc::as_ref)
     }
 
+    /// The UIDs of the pods that claim the address, the owner last.
     pub fn claimants(&self, address: IpAddr) -> impl Iterator<Item = &Arc<str>> {
         let claims = self.claims.get(&address).into_iter().flatten();
         claims.map(|pod| &pod.uid)
     }
 
     /// What has to be stored of a pod; `None` if it has no address of its own.
-    pub fn stored(&self, pod: Pod) -> Option<StoredPod> {
+    pub fn stored_form(&self, pod: Pod) -> Option<StoredPod> {
         let mut addresses = pod.addresses;
         addresses.sort();
         addresses.dedup();
@@ -100,7 +115,7 @@ impl Cluster {
             created: pod.created,
             addresses,
             is_local: pod.is_local,
-            template: self.share(Template {
+            template: self.shared_template(Template {
                 namespace: pod.namespace,
                 labels: pod.labels,
                 ports: pod.ports,
@@ -108,8 +123,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the stored template that equals `template`, if there is one.
-    fn share(&self, template: Template) -> Arc<Template> {
+    /// The stored template that equals `template`, or a new one if none is stored.
+    fn shared_template(&self, template: Template) -> Arc<Template> {
         let templates = self.templates.get(&template.namespace);
         let shared = templates.and_then(|templates| templates.get_key_value(&template));
         match shared {
@@ -118,33 +133,47 @@ impl Cluster {
         }
     }
 
-    /// Replaces the pod with this UID. The caller has removed the owners' members before, and adds them afterwards.
+    /// Replaces the pod with this UID, or removes it. This can change the owners of its addresses, so the caller
+    /// withdraws these addresses with [`Self::set_member`] before, and adds them again afterwards.
     pub fn replace_pod(&mut self, uid: &str, pod: Option<StoredPod>) {
-        if let Some(old) = self.pods.remove(uid) {
-            for address in &old.addresses {
-                if let Some(claims) = self.claims.get_mut(address) {
-                    claims.retain(|pod| *pod.uid != *uid);
-                    if claims.is_empty() {
-                        self.claims.remove(address);
-                    }
-                }
-            }
-        }
-        if let Some(pod) = pod.map(Arc::new) {
-            for address in &pod.addresses {
-                let claims = self.claims.entry(*address).or_insert(Vec::with_capacity(1));
-                let older = |other: &Arc<StoredPod>| other.age() < pod.age();
-                claims.insert(claims.partition_point(older), pod.clone());
-            }
-            self.pods.insert(pod.uid.clone(), pod);
+        self.remove_pod(uid);
+        if let Some(pod) = pod {
+            self.add_pod(Arc::new(pod));
         }
     }
 
+    fn remove_pod(&mut self, uid: &str) {
+        let Some(removed) = self.pods.remove(uid) else {
+            return;
+        };
+        for address in &removed.addresses {
+            if let Some(claims) = self.claims.get_mut(address) {
+                claims.retain(|pod| *pod.uid != *uid);
+                if claims.is_empty() {
+                    self.claims.remove(address);
+                }
+            }
+        }
+    }
+
+    fn add_pod(&mut self, pod: Arc<StoredPod>) {
+        for address in &pod.addresses {
+            // Nearly all addresses have one claim.
+            let claims = self.claims.entry(*address).or_insert(Vec::with_capacity(1));
+            let is_older = |other: &Arc<StoredPod>| other.creation_order() < pod.creation_order();
+            let position = claims.partition_point(is_older);
+            claims.insert(position, pod.clone());
+        }
+        self.pods.insert(pod.uid.clone(), pod);
+    }
+
     /// Records that a pod of the template owns the address, or does not own it any more.
-    pub fn set_member(&mut self, template: &Arc<Template>, address: IpAddr, is_present: bool) {
-        let templates = self.templates.entry(template.namespace.clone());
-        let templates = templates.or_default();
-        if is_present {
+    pub fn set_member(&mut self, template: &Arc<Template>, address: IpAddr, presence: Presence) {
+        let templates = self
+            .templates
+            .entry(template.namespace.clone())
+            .or_default();
+        if presence == Presence::Present {
             let addresses = templates.entry(template.clone()).or_default();
             addresses.insert(address);
         } else if let Some(addresses) = templates.get_mut(template) {
@@ -161,25 +190,34 @@ impl Cluster {
     /// The elements that the nodes, or the pods of all namespaces, add to a set.
     pub fn elements(&self, definition: &Definition) -> Vec<Element> {
         let Some(selector) = definition.pods() else {
-            let nodes = self.nodes.iter();
-            let nodes = nodes.filter(|(_, addresses)| definition.contains_node(addresses));
-            let addresses = nodes.map(|(overlay, _)| *overlay);
-            return addresses
-                .chain(definition.labeled_addresses(&self.labeled_nodes))
-                .map(Element::Address)
-                .collect();
+            return self.elements_of_nodes(definition);
         };
-        let namespaces: Vec<&str> = match &selector.namespaces {
+        let candidates: Vec<&str> = match &selector.namespaces {
             NamespaceSelector::Named(name) => vec![name],
             _ => self.templates.keys().map(AsRef::as_ref).collect(),
         };
-        let matches = |name: &&&str| {
-            let labels = self.namespace_labels(name);
-            selector.namespaces.matches(name, labels)
-        };
-        let namespaces = namespaces.iter().filter(matches);
-        namespaces
+        candidates
+            .into_iter()
+            .filter(|name| {
+                selector
+                    .namespaces
+                    .matches(name, self.namespace_labels(name))
+            })
             .flat_map(|name| self.elements_of_namespace(definition, name))
+            .collect()
+    }
+
+    /// The addresses of the nodes that a definition selects, by their addresses or by their labels.
+    fn elements_of_nodes(&self, definition: &Definition) -> Vec<Element> {
+        let selected_by_address = self
+            .nodes
+            .iter()
+            .filter(|(_, addresses)| definition.contains_node(addresses))
+            .map(|(overlay, _)| *overlay);
+        let selected_by_labels = definition.labeled_addresses(&self.labeled_nodes);
+        selected_by_address
+            .chain(selected_by_labels)
+            .map(Element::Address)
             .collect()
     }
 
@@ -204,8 +242,8 @@ impl StoredPod {
         &self.addresses
     }
 
-    /// Greater for newer pods.
-    fn age(&self) -> (u64, &str) {
+    /// A key that is greater for newer pods. The UID orders pods of the same second.
+    fn creation_order(&self) -> (u64, &str) {
         (self.created, &self.uid)
     }
 }

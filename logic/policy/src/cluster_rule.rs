@@ -1,8 +1,11 @@
 //! Validates the rules of a ClusterNetworkPolicy.
+//!
+//! Peers and ports are translated to those of a NetworkPolicy, which the module `rule` validates and converts. Only
+//! `nodes` and `domainNames` have no such equivalent.
 
 use std::sync::Arc;
 
-use crate::cluster_spec::{ClusterPeer, ClusterProtocol, ClusterRule, DestinationPort, PodPeer};
+use crate::cluster_spec::{ClusterPeer, ClusterProtocol, ClusterRule, PodPeer, ProtocolMatch};
 use crate::definition::Definition;
 use crate::direction::Direction;
 use crate::domains::Domains;
@@ -12,40 +15,45 @@ use crate::rule::{self, Action, Invalid, PolicyRule};
 use crate::selector::Selector;
 use crate::spec::{IpBlock, PolicyPeer, PolicyPort, PortValue};
 
-/// The rules for a direction. Those with an impossible part fail closed, as the API requires.
+/// Converts the rules for a direction, and adds their impossible parts to `invalid`. A rule with such a part fails
+/// closed, as the API requires: `Accept` applies to nothing, and any other action denies everything.
 pub fn rules(
     direction: Direction,
-    is_admin: bool,
+    is_admin_tier: bool,
     rules: &[ClusterRule],
     invalid: &mut Vec<Invalid>,
 ) -> Vec<PolicyRule> {
-    let mut valid = Vec::new();
+    let mut converted = Vec::new();
     for (position, rule) in rules.iter().enumerate() {
-        let field = match direction {
-            Direction::Ingress => format!("ingress[{position}]"),
-            Direction::Egress => format!("egress[{position}]"),
-        };
-        let action = match rule.action.as_str() {
-            "Accept" => Ok(Action::Accept),
-            "Pass" => Ok(Action::Pass),
-            "Deny" => Ok(Action::Deny),
-            other => Err(Reason::Action(other.to_owned())),
-        };
+        let action = parse_action(&rule.action);
         let is_accepting = action == Ok(Action::Accept);
-        match action.and_then(|action| convert(direction, is_admin, rule, action)) {
-            Ok(rule) => valid.push(rule),
+        match action.and_then(|action| convert(direction, is_admin_tier, rule, action)) {
+            Ok(rule) => converted.push(rule),
             Err(reason) => {
+                let field = format!("{}[{position}]", direction.rules_field());
                 invalid.push(Invalid::new(field, reason));
-                valid.extend((!is_accepting).then(PolicyRule::deny_all));
+                if !is_accepting {
+                    converted.push(PolicyRule::deny_all());
+                }
             }
         }
     }
-    valid
+    converted
 }
 
+fn parse_action(text: &str) -> Result<Action, Reason> {
+    match text {
+        "Accept" => Ok(Action::Accept),
+        "Pass" => Ok(Action::Pass),
+        "Deny" => Ok(Action::Deny),
+        other => Err(Reason::Action(other.to_owned())),
+    }
+}
+
+/// Validates and converts one rule.
 fn convert(
     direction: Direction,
-    is_admin: bool,
+    is_admin_tier: bool,
     rule: &ClusterRule,
     action: Action,
 ) -> Result<PolicyRule, Reason> {
@@ -53,59 +61,69 @@ fn convert(
         Direction::Ingress => &rule.from,
         Direction::Egress => &rule.to,
     };
-    let (named, peers): (Vec<_>, Vec<_>) = peers
+    let (domain_peers, other_peers): (Vec<_>, Vec<_>) = peers
         .iter()
         .flatten()
         .partition(|peer| peer.domain_names.is_some());
-    let domains = (!named.is_empty()).then(|| domains(&named)).transpose()?;
+    let domains = if domain_peers.is_empty() {
+        None
+    } else {
+        Some(domains(&domain_peers)?)
+    };
     let has_named_port = rule
         .protocols
         .iter()
         .flatten()
         .any(|protocol| protocol.destination_named_port.is_some());
-    if domains.is_some()
-        && (!is_admin
-            || has_named_port
-            || (direction, action) != (Direction::Egress, Action::Accept))
-    {
+    let may_have_domains = is_admin_tier
+        && direction == Direction::Egress
+        && action == Action::Accept
+        && !has_named_port;
+    if domains.is_some() && !may_have_domains {
         return Err(Reason::MisplacedDomainNames);
     }
-    let peers = if peers.is_empty() && domains.is_some() {
+    let has_only_domains = other_peers.is_empty() && domains.is_some();
+    let peers = if has_only_domains {
         Vec::new()
     } else {
-        definitions(direction, &peers)?
+        definitions(direction, &other_peers)?
     };
-    let ports = rule.protocols.iter().flatten().map(ports_of);
-    let ports = ports.collect::<Result<Vec<_>, _>>()?.concat();
-    let rule = PolicyRule::with_definitions(direction, peers, &ports);
-    let rule = rule.map_err(|error| error.reason)?;
+    let mut ports = Vec::new();
+    for protocol in rule.protocols.iter().flatten() {
+        ports.extend(ports_of(protocol)?);
+    }
+    let converted =
+        PolicyRule::with_definitions(direction, peers, &ports).map_err(|error| error.reason)?;
     Ok(PolicyRule {
         action,
         domains,
-        ..rule
+        ..converted
     })
 }
 
+/// The `domainNames` of all these peers, which must have no other field.
 fn domains(peers: &[&ClusterPeer]) -> Result<Arc<Domains>, Reason> {
-    if peers.iter().any(|peer| {
+    let has_other_field = peers.iter().any(|peer| {
         peer.pods != PodPeer::default() || peer.networks.is_some() || peer.nodes.is_some()
-    }) {
+    });
+    if has_other_field {
         return Err(Reason::EmptyClusterPeer);
     }
-    Domains::new(
-        peers
-            .iter()
-            .flat_map(|peer| peer.domain_names.iter().flatten())
-            .map(String::as_str),
-    )
-    .map(Arc::new)
+    let patterns = peers
+        .iter()
+        .flat_map(|peer| peer.domain_names.iter().flatten())
+        .map(String::as_str);
+    Domains::new(patterns).map(Arc::new)
 }
 
+/// The definitions of the sets for peers without `domainNames`: first pods and networks, then nodes. A peer must have
+/// exactly one field, and there must be at least one peer.
 fn definitions(
     direction: Direction,
     peers: &[&ClusterPeer],
 ) -> Result<Vec<Option<Arc<Definition>>>, Reason> {
-    let (mut nodes, mut others) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut others = Vec::new();
     for peer in peers {
         match &peer.nodes {
             None => others.extend(peers_of(peer)?),
@@ -119,11 +137,12 @@ fn definitions(
     if nodes.is_empty() && others.is_empty() {
         return Err(Reason::EmptyClusterPeer);
     }
-    // The namespace matters only for peers without a selector of namespaces.
+    // No namespace is needed, because each pod peer of a ClusterNetworkPolicy has a selector of namespaces.
     let others = rule::definitions(direction, "", &others).map_err(|error| error.reason)?;
     Ok([others, nodes].concat())
 }
 
+/// Translates pods or networks to peers of a NetworkPolicy: one for the pods, or one for each CIDR.
 fn peers_of(peer: &ClusterPeer) -> Result<Vec<PolicyPeer>, Reason> {
     match &peer.networks {
         None => Ok(vec![pods_of(&peer.pods)?]),
@@ -141,7 +160,7 @@ fn peers_of(peer: &ClusterPeer) -> Result<Vec<PolicyPeer>, Reason> {
     }
 }
 
-/// The same pods as the peer of a NetworkPolicy.
+/// Translates a selection of pods to the peer of a NetworkPolicy that selects the same pods.
 pub fn pods_of(peer: &PodPeer) -> Result<PolicyPeer, Reason> {
     let (namespaces, pods) = match (&peer.namespaces, &peer.pods) {
         (Some(namespaces), None) => (namespaces, None),
@@ -155,45 +174,50 @@ pub fn pods_of(peer: &PodPeer) -> Result<PolicyPeer, Reason> {
     })
 }
 
-fn ports_of(protocol: &ClusterProtocol) -> Result<Vec<PolicyPort>, Reason> {
-    let port = |protocol: Protocol, port, end_port| PolicyPort {
-        protocol: Some(protocol.name().to_owned()),
-        port,
-        end_port,
-    };
-    if let Some(name) = &protocol.destination_named_port {
-        let name = PortValue::Name(name.clone());
-        let ports = Protocol::ALL.map(|protocol| port(protocol, Some(name.clone()), None));
+/// Translates an element of `protocols` to ports of a NetworkPolicy.
+fn ports_of(element: &ClusterProtocol) -> Result<Vec<PolicyPort>, Reason> {
+    if let Some(name) = &element.destination_named_port {
+        // The pod chooses the protocol of a named port, so the name is looked up for each protocol.
+        let ports = Protocol::ALL.map(|protocol| PolicyPort {
+            protocol: Some(protocol.name().to_owned()),
+            port: Some(PortValue::Name(name.clone())),
+            end_port: None,
+        });
         return Ok(ports.into());
     }
-    let matches = [
-        (Protocol::Tcp, &protocol.tcp),
-        (Protocol::Udp, &protocol.udp),
-        (Protocol::Sctp, &protocol.sctp),
-    ];
-    let matches = matches
-        .into_iter()
-        .filter_map(|(protocol, ports)| Some((protocol, ports.as_ref()?)));
-    let ports: Vec<_> = matches
-        .map(|(protocol, ports)| match &ports.destination_port {
-            None => Ok(port(protocol, None, None)),
-            Some(DestinationPort {
-                number: Some(number),
-                range: None,
-            }) => Ok(port(protocol, Some(PortValue::Number(*number)), None)),
-            Some(DestinationPort {
-                number: None,
-                range: Some(range),
-            }) => {
-                let first = PortValue::Number(range.start);
-                Ok(port(protocol, Some(first), Some(range.end)))
-            }
-            Some(_) => Err(Reason::EmptyProtocol),
-        })
-        .collect::<Result<_, _>>()?;
-    if ports.is_empty() {
-        Err(Reason::EmptyProtocol)
-    } else {
-        Ok(ports)
+    let mut ports = Vec::new();
+    for (protocol, field) in [
+        (Protocol::Tcp, &element.tcp),
+        (Protocol::Udp, &element.udp),
+        (Protocol::Sctp, &element.sctp),
+    ] {
+        if let Some(field) = field {
+            ports.push(numeric_port(protocol, field)?);
+        }
     }
+    if ports.is_empty() {
+        return Err(Reason::EmptyProtocol);
+    }
+    Ok(ports)
+}
+
+/// Translates all ports of a protocol, one port or a range.
+fn numeric_port(protocol: Protocol, field: &ProtocolMatch) -> Result<PolicyPort, Reason> {
+    let mut port = PolicyPort {
+        protocol: Some(protocol.name().to_owned()),
+        port: None,
+        end_port: None,
+    };
+    let Some(destination) = &field.destination_port else {
+        return Ok(port);
+    };
+    match (destination.number, &destination.range) {
+        (Some(number), None) => port.port = Some(PortValue::Number(number)),
+        (None, Some(range)) => {
+            port.port = Some(PortValue::Number(range.start));
+            port.end_port = Some(range.end);
+        }
+        (None, None) | (Some(_), Some(_)) => return Err(Reason::EmptyProtocol),
+    }
+    Ok(port)
 }

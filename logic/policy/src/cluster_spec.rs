@@ -1,7 +1,7 @@
 //! ClusterNetworkPolicy objects as the API server sends them (`policy.networking.k8s.io/v1alpha2`).
 //!
-//! As in `spec`, values that the API restricts are plain text and numbers. Unknown fields are ignored: a peer or protocol that has
-//! only such fields is empty, see [`ClusterRule::action`].
+//! As in `spec`, values that the API restricts are plain text and numbers. Unknown fields are ignored: a peer or
+//! protocol that has only such fields is empty, see [`ClusterRule::action`].
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::spec::LabelSelector;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "ApiObject", into = "ApiObject")]
 pub struct ClusterNetworkPolicy {
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
     /// What the policy decides.
     pub spec: ClusterPolicySpec,
@@ -72,7 +72,8 @@ impl From<ClusterNetworkPolicy> for ApiObject {
 pub struct ClusterPolicySpec {
     /// `Admin`: before all NetworkPolicies. `Baseline`: for the pods that no NetworkPolicy isolates.
     pub tier: String,
-    /// Policies with lower values are evaluated first. The order of equal ones is undefined; it is that of their names here.
+    /// Policies with lower values are evaluated first. The API leaves the order of equal ones undefined; Heddle uses
+    /// that of their names.
     pub priority: i64,
     /// The pods to which the policy applies.
     pub subject: PodPeer,
@@ -86,8 +87,8 @@ pub struct ClusterPolicySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterRule {
-    /// `Accept` or `Deny` the connection, or `Pass` it to the next tier. If a part of the rule is impossible, `Accept` applies to
-    /// nothing, and the others deny everything.
+    /// `Accept` or `Deny` the connection, or `Pass` it to the next tier. If a part of the rule is impossible, `Accept`
+    /// applies to nothing, and the others deny everything.
     pub action: String,
     /// The sources in an ingress rule.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,7 +116,7 @@ pub struct PodPeer {
 pub struct NamespacedPods {
     /// Selects namespaces.
     pub namespace_selector: LabelSelector,
-    /// Selects pods in them.
+    /// Selects pods in these namespaces.
     pub pod_selector: LabelSelector,
 }
 
@@ -140,11 +141,11 @@ pub struct ClusterPeer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterProtocol {
-    /// TCP.
+    /// Ports of TCP.
     pub tcp: Option<ProtocolMatch>,
-    /// UDP.
+    /// Ports of UDP.
     pub udp: Option<ProtocolMatch>,
-    /// SCTP.
+    /// Ports of SCTP.
     pub sctp: Option<ProtocolMatch>,
     /// The port of the destination pod that has this name, with its protocol.
     pub destination_named_port: Option<String>,

@@ -1,4 +1,9 @@
 //! Keeps the rule set up to date while objects change.
+//!
+//! A changed pod, namespace or node updates the elements of the sets at once. For chains, the setters only record the
+//! changed policies and the addresses of the affected local pods. [`Compiler::take_changes`] then rebuilds these
+//! chains, gives each recorded address its chain, and returns the difference. The *entry* of an address is its element
+//! in [`RuleSet::ingress`] or [`RuleSet::egress`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -7,16 +12,17 @@ use std::sync::Arc;
 
 use base::IpFamily;
 
-use crate::chains::{Chains, Selecting};
+use crate::chains::{Chains, SelectingPolicies};
 use crate::changes::Changes;
 use crate::cluster::{Cluster, StoredPod, Template};
 use crate::cluster_spec::ClusterNetworkPolicy;
 use crate::direction::Direction;
+use crate::elements::Presence;
 use crate::names::ChainName;
 use crate::object::{LabeledNodes, Namespace, Node, Pod, are_unknown};
 use crate::output::Output;
 use crate::policy::{Policy, Tier, cluster_policy_key, cluster_policy_name};
-use crate::problem::Problem;
+use crate::problem::PolicyProblem;
 use crate::rules::RuleSet;
 use crate::sets::Sets;
 use crate::spec::NetworkPolicy;
@@ -28,8 +34,8 @@ const CLUSTER: &str = "";
 /// Compiles the objects of a cluster to the rule set of one node.
 ///
 /// The result does not depend on the order of the calls. The chains of local pods are only updated by
-/// [`take_changes`](Self::take_changes): thousands of policies may select the same pods, and each of them would change all of
-/// these chains.
+/// [`take_changes`](Self::take_changes): thousands of policies may select the same pods, and each of them would change
+/// all of these chains.
 #[derive(Debug, Default)]
 pub struct Compiler {
     cluster: Cluster,
@@ -51,7 +57,8 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// For a node with pod addresses of one family only: without the sets for the other one, which nothing would use.
+    /// A compiler for a node with pod addresses of one family only. It leaves out the sets for the other family, which
+    /// nothing would use.
     pub fn for_family(family: IpFamily) -> Self {
         Self {
             sets: Sets::for_family(family),
@@ -67,7 +74,8 @@ impl Compiler {
         }
     }
 
-    /// The rule set of the last call of [`take_changes`](Self::take_changes). Only the elements of its sets may be newer.
+    /// The rule set of the last call of [`take_changes`](Self::take_changes). Only the elements of its sets may be
+    /// newer.
     pub fn rules(&self) -> &RuleSet {
         self.output.rules()
     }
@@ -75,24 +83,24 @@ impl Compiler {
     /// Updates the rule set. Returns the difference since the last call; at first, all of it.
     pub fn take_changes(&mut self) -> Changes {
         let policies = mem::take(&mut self.changed_policies);
-        let (sets, cluster) = (&mut self.sets, &self.cluster);
         self.chains
-            .update_policies(&policies, sets, cluster, &mut self.output);
+            .update_policies(&policies, &mut self.sets, &self.cluster, &mut self.output);
         for address in mem::take(&mut self.changed_addresses) {
-            self.update_local(address);
+            self.update_entries(address);
         }
         self.removed_policies.clear();
         self.output.take_changes()
     }
 
-    /// Parts of the current policies that are not in force because they are impossible, in the order of the policies' names.
-    pub fn problems(&self) -> impl Iterator<Item = &Problem> {
+    /// Parts of the current policies that are not in force because they are impossible, in the order of the policies'
+    /// names.
+    pub fn problems(&self) -> impl Iterator<Item = &PolicyProblem> {
         let policies = self.policies.values().flat_map(BTreeMap::values);
         policies.flat_map(|policy| &policy.problems)
     }
 
-    /// Whether any policy has a pod or namespace selector as a peer, or a named egress port. If not, the rule set does not depend
-    /// on the pods of other nodes.
+    /// Whether any policy has a pod or namespace selector as a peer, or a named egress port. If not, the rule set does
+    /// not depend on the pods of other nodes.
     pub fn needs_remote_pods(&self) -> bool {
         self.policies_with_pod_peers > 0
     }
@@ -112,30 +120,33 @@ impl Compiler {
     pub fn set_namespace(&mut self, namespace: Namespace) {
         let name = namespace.name.clone();
         let previous = self.cluster.set_namespace(namespace);
-        let (sets, cluster) = (&self.sets, &self.cluster);
-        sets.update_namespace(&name, previous.as_ref(), cluster, &mut self.output);
-        self.namespace_changed(&name);
+        self.sets
+            .update_namespace(&name, previous.as_ref(), &self.cluster, &mut self.output);
+        self.mark_pods_of_namespace(&name);
     }
 
     /// Removes a namespace. Its policies and pods are removed separately.
     pub fn remove_namespace(&mut self, name: &str) {
         let previous = self.cluster.remove_namespace(name);
-        let (sets, cluster) = (&self.sets, &self.cluster);
-        sets.update_namespace(name, previous.as_ref(), cluster, &mut self.output);
-        self.namespace_changed(name);
+        self.sets
+            .update_namespace(name, previous.as_ref(), &self.cluster, &mut self.output);
+        self.mark_pods_of_namespace(name);
     }
 
     /// Replaces the other nodes of the cluster.
     pub fn set_nodes(&mut self, nodes: &[Node]) {
-        let (previous, current) = self.cluster.set_nodes(nodes);
+        let previous = self.cluster.set_nodes(nodes);
+        let current = self.cluster.nodes();
         for (address, node) in current {
             if previous.get(address) != Some(node) {
                 self.sets
                     .update_node(*address, Some(node), &mut self.output);
             }
         }
-        let removed = previous.keys();
-        for address in removed.filter(|address| !current.contains_key(address)) {
+        for address in previous
+            .keys()
+            .filter(|address| !current.contains_key(address))
+        {
             self.sets.update_node(*address, None, &mut self.output);
         }
     }
@@ -147,7 +158,7 @@ impl Compiler {
             .update_labeled_nodes(&previous, &self.cluster.labeled_nodes, &mut self.output);
     }
 
-    /// Adds a policy or replaces its previous version.
+    /// Adds a NetworkPolicy or replaces its previous version.
     pub fn set_policy(&mut self, policy: &NetworkPolicy) {
         let key = format!("{}/{}", policy.namespace, policy.name);
         self.replace_policy(&policy.namespace, &key, |number| {
@@ -155,11 +166,11 @@ impl Compiler {
         });
     }
 
-    /// Adds a policy or replaces its previous version.
+    /// Adds a ClusterNetworkPolicy or replaces its previous version.
     pub fn set_cluster_policy(&mut self, policy: &ClusterNetworkPolicy) {
         let key = cluster_policy_key(policy);
-        let previous = self.cluster_policy(&policy.name);
-        // With another precedence, the chains contain the policy at another position.
+        let previous = self.key_of_cluster_policy(&policy.name);
+        // Another tier or priority changes the key, and with it the policy's position in the chains.
         if let Some(previous) = previous.filter(|previous| *previous != key) {
             self.remove_policy_with_key(CLUSTER, &previous);
         }
@@ -168,47 +179,57 @@ impl Compiler {
         });
     }
 
-    fn replace_policy(&mut self, namespace: &str, key: &str, new: impl FnOnce(u64) -> Policy) {
+    /// Stores a policy, and marks the pods that its new and its previous version select. `validate` builds the policy
+    /// with the number that it is given.
+    fn replace_policy(&mut self, namespace: &str, key: &str, validate: impl FnOnce(u64) -> Policy) {
         let policies = self.policies.entry(namespace.to_owned()).or_default();
         let previous = policies.get(key).cloned();
-        let removed = self.removed_policies.get(key).copied();
-        let number = previous.as_ref().map(|policy| policy.number);
-        let number = number.or(removed).unwrap_or(self.next_number);
-        let new = Arc::new(new(number));
+        // A key keeps its number for as long as a chain may contain a policy with that key.
+        let number = previous
+            .as_ref()
+            .map(|policy| policy.number)
+            .or_else(|| self.removed_policies.get(key).copied())
+            .unwrap_or(self.next_number);
+        let new = Arc::new(validate(number));
         if previous.as_ref() == Some(&new) {
             return;
         }
         self.next_number = self.next_number.max(number + 1);
         policies.insert(new.key.clone(), new.clone());
         if let Some(previous) = previous {
-            self.policies_with_pod_peers -= usize::from(previous.needs_remote_pods());
-            self.policy_changed(&previous);
+            if previous.needs_remote_pods() {
+                self.policies_with_pod_peers -= 1;
+            }
+            self.mark_pods_of_policy(&previous);
         }
-        self.policies_with_pod_peers += usize::from(new.needs_remote_pods());
-        self.policy_changed(&new);
+        if new.needs_remote_pods() {
+            self.policies_with_pod_peers += 1;
+        }
+        self.mark_pods_of_policy(&new);
         self.changed_policies.insert(new.key.clone(), new);
     }
 
-    /// Removes a policy.
+    /// Removes a NetworkPolicy.
     pub fn remove_policy(&mut self, namespace: &str, name: &str) {
         self.remove_policy_with_key(namespace, &format!("{namespace}/{name}"));
     }
 
-    /// Removes a policy.
+    /// Removes a ClusterNetworkPolicy.
     pub fn remove_cluster_policy(&mut self, name: &str) {
-        if let Some(key) = self.cluster_policy(name) {
+        if let Some(key) = self.key_of_cluster_policy(name) {
             self.remove_policy_with_key(CLUSTER, &key);
         }
     }
 
-    /// The key of a ClusterNetworkPolicy.
-    fn cluster_policy(&self, name: &str) -> Option<Arc<str>> {
+    /// The key of the stored ClusterNetworkPolicy with this name.
+    fn key_of_cluster_policy(&self, name: &str) -> Option<Arc<str>> {
         let name = cluster_policy_name(name);
         let mut policies = self.policies.get(CLUSTER)?.values();
         let policy = policies.find(|policy| policy.name == name)?;
         Some(policy.key.clone())
     }
 
+    /// Removes a policy, and marks the pods that it has selected.
     fn remove_policy_with_key(&mut self, namespace: &str, key: &str) {
         let Some(policies) = self.policies.get_mut(namespace) else {
             return;
@@ -218,8 +239,10 @@ impl Compiler {
             self.policies.remove(namespace);
         }
         if let Some(policy) = removed {
-            self.policies_with_pod_peers -= usize::from(policy.needs_remote_pods());
-            self.policy_changed(&policy);
+            if policy.needs_remote_pods() {
+                self.policies_with_pod_peers -= 1;
+            }
+            self.mark_pods_of_policy(&policy);
             self.changed_policies.remove(&policy.key);
             self.removed_policies
                 .insert(policy.key.clone(), policy.number);
@@ -229,7 +252,7 @@ impl Compiler {
     /// Adds a pod or replaces its previous state.
     pub fn set_pod(&mut self, pod: Pod) {
         let uid = pod.uid.clone();
-        let pod = self.cluster.stored(pod);
+        let pod = self.cluster.stored_form(pod);
         if self.cluster.pod(&uid) != pod.as_ref() {
             self.replace_pod(&uid, pod);
         }
@@ -240,90 +263,114 @@ impl Compiler {
         self.replace_pod(uid, None);
     }
 
+    /// Replaces or removes a pod. Each of its previous and new addresses may get another owner, so it leaves the sets
+    /// of its owner first, and joins those of its new owner afterwards.
     fn replace_pod(&mut self, uid: &str, pod: Option<StoredPod>) {
-        let versions = self.cluster.pod(uid).into_iter().chain(&pod);
-        let addresses = versions.flat_map(|pod| pod.addresses()).copied();
-        let addresses: BTreeSet<IpAddr> = addresses.collect();
+        let both_versions = self.cluster.pod(uid).into_iter().chain(&pod);
+        let addresses: BTreeSet<IpAddr> = both_versions
+            .flat_map(StoredPod::addresses)
+            .copied()
+            .collect();
         for address in &addresses {
-            self.set_member(*address, false);
+            self.set_member(*address, Presence::Absent);
         }
         self.cluster.replace_pod(uid, pod);
         for address in &addresses {
-            self.set_member(*address, true);
+            self.set_member(*address, Presence::Present);
         }
         self.changed_addresses.extend(addresses);
     }
 
     /// Adds the address to the sets that select its owner, or removes it from them.
-    fn set_member(&mut self, address: IpAddr, is_present: bool) {
+    fn set_member(&mut self, address: IpAddr, presence: Presence) {
         let Some(owner) = self.cluster.owner(address) else {
             return;
         };
         let template = owner.template.clone();
-        self.cluster.set_member(&template, address, is_present);
-        let (sets, cluster) = (&self.sets, &self.cluster);
-        sets.set_member(&template, address, is_present, cluster, &mut self.output);
+        self.cluster.set_member(&template, address, presence);
+        self.sets.set_member(
+            &template,
+            address,
+            presence,
+            &self.cluster,
+            &mut self.output,
+        );
     }
 
     /// Marks the local pods that a new or previous version of a policy selects.
-    fn policy_changed(&mut self, policy: &Policy) {
-        self.pods_changed(|template, cluster| is_selected(policy, template, cluster));
+    fn mark_pods_of_policy(&mut self, policy: &Policy) {
+        self.mark_local_pods(|template, cluster| is_selected(policy, template, cluster));
     }
 
-    /// ClusterNetworkPolicies select pods by the labels of their namespace.
-    fn namespace_changed(&mut self, name: &str) {
+    /// Marks the local pods of a namespace whose labels have changed, because ClusterNetworkPolicies select pods by
+    /// these labels.
+    fn mark_pods_of_namespace(&mut self, name: &str) {
         if self.policies.contains_key(CLUSTER) {
-            self.pods_changed(|template, _| *template.namespace == *name);
+            self.mark_local_pods(|template, _| *template.namespace == *name);
         }
     }
 
-    fn pods_changed(&mut self, is_affected: impl Fn(&Template, &Cluster) -> bool) {
-        let is_affected = |address: &&IpAddr| {
-            let owner = self.cluster.owner(**address);
-            owner.is_some_and(|pod| is_affected(&pod.template, &self.cluster))
-        };
-        // Pods that are not known yet have been marked when they were added.
-        let known = self.output.rules().known.iter();
-        self.changed_addresses
-            .extend(known.filter(is_affected).copied());
+    /// Records the addresses of the affected local pods, so that the next [`Self::take_changes`] chooses their chains
+    /// again.
+    fn mark_local_pods(&mut self, is_affected: impl Fn(&Template, &Cluster) -> bool) {
+        // Pods that are not in `known` yet have been marked when they were added.
+        for address in &self.output.rules().known {
+            if let Some(owner) = self.cluster.owner(*address)
+                && is_affected(&owner.template, &self.cluster)
+            {
+                self.changed_addresses.insert(*address);
+            }
+        }
     }
 
     /// Updates the entries of an address that belongs or has belonged to a local pod.
-    fn update_local(&mut self, address: IpAddr) {
+    fn update_entries(&mut self, address: IpAddr) {
         let owner = self.cluster.owner(address).filter(|pod| pod.is_local);
         let template = owner.map(|pod| pod.template.clone());
         self.output.set_known(address, template.is_some());
         for direction in Direction::BOTH {
-            let template = template.as_ref();
-            let chain = template.and_then(|template| self.acquire_chain(template, direction));
-            // Only after the new chain exists: sets that both use stay as they are.
-            if let Some(previous) = self.output.set_entry(direction, address, chain) {
+            let chain = match &template {
+                Some(template) => self.acquire_chain(template, direction),
+                None => None,
+            };
+            let previous = self.output.set_entry(direction, address, chain);
+            // The previous chain is released after the new one exists, so that sets which both use stay as they are.
+            if let Some(previous) = previous {
                 self.chains
                     .release(&previous, &mut self.sets, &mut self.output);
             }
         }
     }
 
-    /// The first chain for the pods of a template; `None` if no policy affects them.
+    /// Acquires the chains of all tiers for the pods of a template, and returns the first; `None` if no policy affects
+    /// the pods.
     fn acquire_chain(&mut self, template: &Template, direction: Direction) -> Option<ChainName> {
-        let [admin, own, baseline] = [Tier::Admin, Tier::Namespace, Tier::Baseline]
-            .map(|tier| self.policies_for(template, direction, tier));
-        // NetworkPolicies decide about all connections of the pods that they select.
-        let last = if own.is_empty() { baseline } else { own };
+        let admin_tier = self.policies_for(template, direction, Tier::Admin);
+        let network_policies = self.policies_for(template, direction, Tier::Namespace);
+        // NetworkPolicies decide about all connections of the pods that they select, so these pods have no baseline
+        // tier.
+        let last_tier = if network_policies.is_empty() {
+            self.policies_for(template, direction, Tier::Baseline)
+        } else {
+            network_policies
+        };
+        // The last tier comes first, because a chain needs the name of the chain with which it continues.
         let mut next = None;
-        for policies in [last, admin] {
+        for policies in [last_tier, admin_tier] {
             if policies.is_empty() {
                 continue;
             }
-            let selecting = Selecting {
+            let selecting = SelectingPolicies {
                 direction,
                 policies,
                 pod_ports: &template.ports,
                 has_unknown_labels: are_unknown(&template.labels),
                 next: next.take(),
             };
-            let (sets, output) = (&mut self.sets, &mut self.output);
-            next = Some(self.chains.acquire(selecting, sets, &self.cluster, output));
+            let chain =
+                self.chains
+                    .acquire(selecting, &mut self.sets, &self.cluster, &mut self.output);
+            next = Some(chain);
         }
         next
     }
@@ -339,17 +386,22 @@ impl Compiler {
             Tier::Namespace => &template.namespace,
             Tier::Admin | Tier::Baseline => CLUSTER,
         };
-        let policies = self.policies.get(scope);
-        let policies = policies.into_iter().flat_map(BTreeMap::values);
-        let policies = policies.filter(|policy| {
-            policy.tier == tier
-                && policy.rules(direction).is_some()
-                && is_selected(policy, template, &self.cluster)
-        });
-        policies.cloned().collect()
+        let Some(policies) = self.policies.get(scope) else {
+            return Vec::new();
+        };
+        policies
+            .values()
+            .filter(|policy| {
+                policy.tier == tier
+                    && policy.rules(direction).is_some()
+                    && is_selected(policy, template, &self.cluster)
+            })
+            .cloned()
+            .collect()
     }
 }
 
+/// Whether the policy selects the pods of a template.
 fn is_selected(policy: &Policy, template: &Template, cluster: &Cluster) -> bool {
     let Template {
         namespace, labels, ..

@@ -1,6 +1,7 @@
 //! Evaluates a rule set as the kernel does.
 
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::direction::Direction;
@@ -25,7 +26,7 @@ pub enum Decision {
         direction: Direction,
         /// The rule of a ClusterNetworkPolicy that denies the connection.
         rule: Option<Rule>,
-        /// Otherwise the policies that isolate the pod, as `namespace/name`.
+        /// The policies that select the pod, as `namespace/name`. Without `rule`, they are the reason for the refusal.
         policies: Vec<Arc<str>>,
     },
     /// The result depends on a pod of another node that has not been listed yet: see [`Verdict::Pending`].
@@ -49,13 +50,23 @@ impl Decision {
     }
 }
 
+/// A new connection, as [`RuleSet::decide_named`] is asked about it.
+struct Connection<'a> {
+    source: IpAddr,
+    destination: IpAddr,
+    /// The names that the source has resolved to the destination.
+    names: &'a [Arc<str>],
+    protocol: Option<Protocol>,
+    port: Option<u16>,
+}
+
 impl RuleSet {
     /// Decides about a new connection between two addresses. For a connection between nodes, both nodes must allow it.
     ///
     /// `protocol` is `None` for protocols without ports, such as ICMP. Without a port, only rules for all ports match.
     ///
-    /// Equal addresses stand for a pod that reaches itself through a Service, which only ClusterNetworkPolicies can deny. Packets to a
-    /// pod's own address never leave the pod.
+    /// Equal addresses stand for a pod that reaches itself through a Service, which only ClusterNetworkPolicies can
+    /// deny. Packets to a pod's own address never leave the pod.
     pub fn decide(
         &self,
         source: IpAddr,
@@ -66,7 +77,7 @@ impl RuleSet {
         self.decide_named(source, destination, &[], protocol, port)
     }
 
-    /// The same if the source has resolved these names to the destination.
+    /// Decides as [`Self::decide`] does, for a source that has resolved these domain names to the destination.
     pub fn decide_named(
         &self,
         source: IpAddr,
@@ -75,44 +86,74 @@ impl RuleSet {
         protocol: Option<Protocol>,
         port: Option<u16>,
     ) -> Decision {
-        let mut allowed_by = [None, None];
-        let ends = [
-            (Direction::Egress, &self.egress, source, destination),
-            (Direction::Ingress, &self.ingress, destination, source),
-        ];
-        for (allowed_by, (direction, chains, pod, peer)) in allowed_by.iter_mut().zip(ends) {
-            let matches = |rule: &&Rule| {
-                self.matches_peer(&rule.peer, peer, names)
-                    && self.matches_ports(&rule.ports, destination, protocol, port)
-            };
-            let mut next = chains.get(&pod);
-            while let Some(chain) = next.and_then(|name| self.chains.get(name)) {
-                let rule = chain.rules.iter().find(matches);
-                next = match rule.map_or(&chain.otherwise, |rule| &rule.verdict) {
-                    Verdict::Continue(next) => Some(next),
-                    Verdict::Allow => {
-                        *allowed_by = rule.cloned();
-                        None
-                    }
-                    Verdict::Pending => {
-                        let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
-                        return Decision::Pending { direction, policy };
-                    }
-                    Verdict::Refuse if source == destination => None,
-                    Verdict::Refuse | Verdict::Deny => {
-                        return Decision::Refused {
-                            direction,
-                            rule: rule.cloned(),
-                            policies: chain.policies.clone(),
-                        };
-                    }
-                };
-            }
-        }
-        let [egress, ingress] = allowed_by;
+        let connection = Connection {
+            source,
+            destination,
+            names,
+            protocol,
+            port,
+        };
+        let egress = match self.follow_chains(Direction::Egress, &connection) {
+            ControlFlow::Continue(allowing_rule) => allowing_rule,
+            ControlFlow::Break(decision) => return decision,
+        };
+        let ingress = match self.follow_chains(Direction::Ingress, &connection) {
+            ControlFlow::Continue(allowing_rule) => allowing_rule,
+            ControlFlow::Break(decision) => return decision,
+        };
         Decision::Allowed { egress, ingress }
     }
 
+    /// Follows the chains of one direction. Breaks with the decision if the connection is refused or pending. Continues
+    /// if the direction allows it, with the rule that does so, if there is one.
+    fn follow_chains(
+        &self,
+        direction: Direction,
+        connection: &Connection<'_>,
+    ) -> ControlFlow<Decision, Option<Rule>> {
+        let Connection {
+            source,
+            destination,
+            names,
+            protocol,
+            port,
+        } = *connection;
+        let mut next = match direction {
+            Direction::Egress => self.egress.get(&source),
+            Direction::Ingress => self.ingress.get(&destination),
+        };
+        let peer = match direction {
+            Direction::Egress => destination,
+            Direction::Ingress => source,
+        };
+        while let Some(chain) = next.and_then(|name| self.chains.get(name)) {
+            let rule = chain.rules.iter().find(|rule| {
+                self.matches_peer(&rule.peer, peer, names)
+                    && self.matches_ports(&rule.ports, destination, protocol, port)
+            });
+            let verdict = rule.map_or(&chain.otherwise, |rule| &rule.verdict);
+            match verdict {
+                Verdict::Continue(name) => next = Some(name),
+                Verdict::Allow => return ControlFlow::Continue(rule.cloned()),
+                Verdict::Pending => {
+                    let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
+                    return ControlFlow::Break(Decision::Pending { direction, policy });
+                }
+                // NetworkPolicies cannot keep a pod from reaching itself.
+                Verdict::Refuse if source == destination => break,
+                Verdict::Refuse | Verdict::Deny => {
+                    return ControlFlow::Break(Decision::Refused {
+                        direction,
+                        rule: rule.cloned(),
+                        policies: chain.policies.clone(),
+                    });
+                }
+            }
+        }
+        ControlFlow::Continue(None)
+    }
+
+    /// Whether a rule's peer includes `address`, which the pod has resolved from `names`.
     fn matches_peer(&self, peer: &Peer, address: IpAddr, names: &[Arc<str>]) -> bool {
         match peer {
             Peer::Any => true,
@@ -123,8 +164,12 @@ impl RuleSet {
                 nodes,
                 all_nodes,
             } => {
-                let is_node = self.contains(all_nodes, address);
-                self.contains(if is_node { nodes } else { networks }, address)
+                // The overlay address of a node is in a block if another address of that node is.
+                if self.contains(all_nodes, address) {
+                    self.contains(nodes, address)
+                } else {
+                    self.contains(networks, address)
+                }
             }
         }
     }
@@ -152,6 +197,7 @@ impl RuleSet {
         }
     }
 
+    /// Whether the selector's set for the family of the element contains it.
     fn has_element(&self, base: &SetBase, element: Element) -> bool {
         let name = base.for_address(element.address());
         let set = name.and_then(|name| self.sets.get(name));

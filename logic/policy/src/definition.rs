@@ -1,4 +1,7 @@
 //! What a set contains, independent of the current pods.
+//!
+//! Each peer of a rule becomes a [`Definition`]. The module `sets` combines it with the current pods and nodes to get
+//! the elements.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,18 +17,18 @@ use crate::object::{LabeledNode, Labels, NamedPort};
 use crate::ports::PortName;
 use crate::selector::Selector;
 
-/// Policies with equal definitions share a set.
+/// The description of the content of a set. Policies with equal definitions share the set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Definition {
     /// Addresses of pods.
     Pods(PodSelector),
     /// Disjoint, sorted CIDRs.
     Networks(Networks),
-    /// Overlay addresses of the nodes that have an address in one of the networks, if there are any.
+    /// Overlay addresses of the nodes that have an address in one of the networks; with `None`, of all nodes.
     Nodes(Option<Networks>),
     /// All addresses of the selected nodes.
     LabeledNodes(Selector),
-    /// Named ports of the selected pods whose address is in one of the networks, if there are any.
+    /// Named ports of the selected pods; with `within`, only at addresses in these networks.
     Services {
         pods: PodSelector,
         within: Option<Networks>,
@@ -33,7 +36,7 @@ pub enum Definition {
     },
 }
 
-/// Several definitions share them, because there may be thousands.
+/// Disjoint, sorted CIDRs. Several definitions share the list, because it may have thousands of them.
 type Networks = Arc<[IpNetwork]>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,13 +53,17 @@ pub enum NamespaceSelector {
 }
 
 impl Definition {
-    /// The named ports of a peer; `None` if it cannot have any.
+    /// The definition for the named ports of a peer, or of all pods if `peer` is `None`. Nodes have no named ports, so
+    /// the result for them is `None`.
     pub fn services(peer: Option<&Self>, ports: Vec<PortName>) -> Option<Self> {
-        let (pods, within) = match peer {
-            Some(Self::Pods(pods) | Self::Services { pods, .. }) => (pods.clone(), None),
-            Some(Self::Networks(networks)) => (PodSelector::all(), Some(networks.clone())),
+        let pods = match peer {
+            Some(Self::Pods(pods) | Self::Services { pods, .. }) => pods.clone(),
+            Some(Self::Networks(_)) | None => PodSelector::all(),
             Some(Self::Nodes(_) | Self::LabeledNodes(_)) => return None,
-            None => (PodSelector::all(), None),
+        };
+        let within = match peer {
+            Some(Self::Networks(networks)) => Some(networks.clone()),
+            _ => None,
         };
         Some(Self::Services {
             pods,
@@ -101,8 +108,11 @@ impl Definition {
                 let is_within = within
                     .as_ref()
                     .is_none_or(|networks| network::contain(networks, address));
-                let ports = ports.iter().filter(|_| is_within);
+                if !is_within {
+                    return Vec::new();
+                }
                 ports
+                    .iter()
                     .filter_map(|port| {
                         let number = port.resolve(pod_ports)?;
                         Some(Element::Service((address, port.protocol, number)))
@@ -113,7 +123,8 @@ impl Definition {
         }
     }
 
-    /// The content without pods and nodes. `None` if the family can never have an element.
+    /// The content with which the set for a family begins, before pods and nodes are added. `None` if that set could
+    /// never have an element.
     pub fn fixed_elements(&self, family: IpFamily) -> Option<Elements> {
         match self {
             Self::Pods(_) | Self::Nodes(None) | Self::LabeledNodes(_) => {
@@ -121,20 +132,27 @@ impl Definition {
             }
             Self::Services { .. } => Some(Elements::Services(BTreeSet::new())),
             Self::Nodes(Some(networks)) => {
-                let mut families = networks.iter().map(|network| IpFamily::of(network.ip()));
-                let is_used = families.any(|used| used == family);
-                is_used.then(|| Elements::Addresses(BTreeSet::new()))
+                let has_family = networks
+                    .iter()
+                    .any(|network| IpFamily::of(network.ip()) == family);
+                has_family.then(|| Elements::Addresses(BTreeSet::new()))
             }
             Self::Networks(networks) => {
-                let networks = networks.iter().copied();
-                let networks = networks.filter(|network| IpFamily::of(network.ip()) == family);
-                let elements = Elements::Networks(networks.collect());
-                (!elements.is_empty()).then_some(elements)
+                let of_family: BTreeSet<IpNetwork> = networks
+                    .iter()
+                    .copied()
+                    .filter(|network| IpFamily::of(network.ip()) == family)
+                    .collect();
+                if of_family.is_empty() {
+                    None
+                } else {
+                    Some(Elements::Networks(of_family))
+                }
             }
         }
     }
 
-    /// The first part of the names.
+    /// The first part of the names of the sets, which tells the kind of the definition.
     pub fn prefix(&self) -> &'static str {
         match self {
             Self::Pods(_) => "s",
@@ -145,16 +163,18 @@ impl Definition {
         }
     }
 
+    /// The hash in the names of the sets. The order of its parts determines the names in the kernel.
     pub fn stable_hash(&self) -> u64 {
         let mut hash = StableHash::new(self.prefix());
         let add_networks = |hash: &mut StableHash, networks: &[IpNetwork]| {
             hash.add_number(networks.len() as u64);
-            let names = networks.iter().map(IpNetwork::to_string);
-            names.for_each(|name| hash.add(&name));
+            for network in networks {
+                hash.add(&network.to_string());
+            }
         };
         match self {
-            Self::Pods(pods) => pods.hash(&mut hash),
-            Self::LabeledNodes(selector) => selector.hash(&mut hash),
+            Self::Pods(pods) => pods.add_to_hash(&mut hash),
+            Self::LabeledNodes(selector) => selector.add_to_hash(&mut hash),
             Self::Networks(networks) => add_networks(&mut hash, networks),
             Self::Nodes(networks) => {
                 add_networks(&mut hash, networks.as_deref().unwrap_or_default());
@@ -164,7 +184,7 @@ impl Definition {
                 within,
                 ports,
             } => {
-                pods.hash(&mut hash);
+                pods.add_to_hash(&mut hash);
                 add_networks(&mut hash, within.as_deref().unwrap_or_default());
                 for port in ports {
                     hash.add(port.protocol.name());
@@ -194,7 +214,7 @@ impl PodSelector {
         self.namespaces.matches(namespace, namespace_labels) && self.pods.matches(labels)
     }
 
-    fn hash(&self, hash: &mut StableHash) {
+    fn add_to_hash(&self, hash: &mut StableHash) {
         match &self.namespaces {
             NamespaceSelector::All => hash.add("all"),
             NamespaceSelector::Named(name) => {
@@ -203,14 +223,15 @@ impl PodSelector {
             }
             NamespaceSelector::Matching(selector) => {
                 hash.add("matching");
-                selector.hash(hash);
+                selector.add_to_hash(hash);
             }
         }
-        self.pods.hash(hash);
+        self.pods.add_to_hash(hash);
     }
 }
 
 impl NamespaceSelector {
+    /// Whether the namespace is selected. Its labels are `None` while it is unknown.
     pub fn matches(&self, name: &str, labels: Option<&Labels>) -> bool {
         match self {
             Self::All => true,

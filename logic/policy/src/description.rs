@@ -14,7 +14,7 @@ pub struct Description {
     pub pods: BTreeMap<String, Vec<IpAddr>>,
     /// The compiled rules.
     pub rules: RuleSet,
-    /// The changes that the rules contain.
+    /// The newest versions of the objects that the rules reflect.
     pub versions: Versions,
     /// The pods that `versions.pods` follows. Other pods have no effect on the rules.
     #[serde(default)]
@@ -25,24 +25,24 @@ pub struct Description {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PodScope {
-    /// Those of this node.
+    /// The pods of this node.
     Node,
-    /// Those of all nodes.
+    /// The pods of all nodes.
     #[default]
     Cluster,
 }
 
-/// The newest `metadata.resourceVersion` by kind of object. Since Kubernetes 1.35, the API guarantees that they are numbers and
-/// increase. 0 before the first change.
+/// The newest `metadata.resourceVersion` by kind of object. Since Kubernetes 1.35, the API guarantees that they are
+/// numbers and increase. 0 before the first change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Versions {
-    /// Namespaces.
+    /// The version of Namespaces.
     pub namespaces: u64,
-    /// NetworkPolicies.
+    /// The version of NetworkPolicies.
     pub network_policies: u64,
-    /// ClusterNetworkPolicies; 0 without their CustomResourceDefinition.
+    /// The version of ClusterNetworkPolicies; 0 without their CustomResourceDefinition.
     pub cluster_network_policies: u64,
-    /// Pods; 0 while a policy waits for the list of all pods.
+    /// The version of Pods; 0 while a policy waits for the list of all pods.
     pub pods: u64,
 }

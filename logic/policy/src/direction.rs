@@ -15,6 +15,14 @@ pub enum Direction {
 impl Direction {
     pub(crate) const BOTH: [Self; 2] = [Self::Ingress, Self::Egress];
 
+    /// The field of a policy's `spec` that has the rules for this direction.
+    pub(crate) fn rules_field(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::Egress => "egress",
+        }
+    }
+
     /// The first part of the names of chains.
     pub(crate) fn chain_prefix(self) -> &'static str {
         match self {

@@ -8,11 +8,15 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::names::StableHash;
 use crate::problem::Reason;
 
-/// RFC 1035, section 2.3.4.
+/// The maximum lengths of a name and of a label (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;
 const MAX_LABEL: usize = 63;
 
-/// Names and wildcards. A pod's answer waits for a search in each of its rules, and a tree would cost a cache miss for each comparison.
+/// The bit of a [number](Domains::number) that is set for an expired answer.
+const EXPIRED_BIT: u64 = 1;
+
+/// The names and wildcards of one rule. They are in hash sets, because a pod's DNS answer waits for a search in each of
+/// its rules, and a tree would cost a cache miss for each comparison.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domains {
     /// An even number that stands for the list in the kernel.
@@ -26,48 +30,59 @@ pub struct Domains {
 }
 
 impl Domains {
-    /// Ignores case and a final dot.
+    /// Validates patterns like `example.com` and `*.example.com`. Ignores case and a final dot.
     ///
     /// # Errors
     /// If a pattern is not one that the API allows.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, Reason> {
-        let (mut names, mut below, mut hash) =
-            (HashSet::new(), HashSet::new(), StableHash::new("d"));
+        let mut names = HashSet::new();
+        let mut below = HashSet::new();
+        let mut hash = StableHash::new("d");
         for pattern in patterns {
-            let (list, name) = pattern
-                .strip_prefix("*.")
-                .map_or((&mut names, pattern), |name| (&mut below, name));
-            list.insert(domain_name(name).ok_or_else(|| Reason::DomainName(pattern.to_owned()))?);
+            let validate = |name: &str| {
+                domain_name(name).ok_or_else(|| Reason::DomainName(pattern.to_owned()))
+            };
+            if let Some(parent) = pattern.strip_prefix("*.") {
+                below.insert(validate(parent)?);
+            } else {
+                names.insert(validate(pattern)?);
+            }
             hash.add(pattern);
         }
         Ok(Self {
+            // The shift leaves room for `EXPIRED_BIT`.
             number: hash.finish() << 1,
             names,
             below,
         })
     }
 
-    /// Whether one of the names matches. They are in lower case, without a final dot.
+    /// Whether one of the names is listed, or is below a wildcard. The names must be in lower case, without a final
+    /// dot.
     pub fn match_any(&self, names: &[Arc<str>]) -> bool {
         names.iter().any(|name| {
-            self.names.contains(&**name)
-                || name
-                    .match_indices('.')
-                    .any(|(dot, _)| self.below.contains(&name[dot + 1..]))
+            let mut parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
+            self.names.contains(&**name) || parents.any(|parent| self.below.contains(parent))
         })
     }
 
-    /// The number with which the kernel knows an address of these names. After its answer has expired, only open connections may use it.
+    /// The number that stands for this list in the kernel's grants. A grant whose DNS answer has expired has another
+    /// number, because only open connections may use it.
     pub fn number(&self, is_expired: bool) -> u64 {
-        self.number | u64::from(is_expired)
+        if is_expired {
+            self.number | EXPIRED_BIT
+        } else {
+            self.number
+        }
     }
 
     /// Whether a [number](Self::number) is that for an expired answer.
     pub fn is_expired(number: u64) -> bool {
-        number & 1 == 1
+        number & EXPIRED_BIT != 0
     }
 }
 
+/// Serializes names in alphabetical order, so that equal lists have the same JSON.
 fn sorted<S: Serializer>(names: &HashSet<String>, serializer: S) -> Result<S::Ok, S::Error> {
     BTreeSet::from_iter(names).serialize(serializer)
 }
@@ -84,8 +99,8 @@ pub fn domain_name(text: &str) -> Option<String> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    (name.len() <= MAX_NAME && name.contains('.') && name.split('.').all(is_label))
-        .then(|| name.to_ascii_lowercase())
+    let is_valid = name.len() <= MAX_NAME && name.contains('.') && name.split('.').all(is_label);
+    is_valid.then(|| name.to_ascii_lowercase())
 }
 
 #[cfg(test)]

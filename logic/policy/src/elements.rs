@@ -1,4 +1,7 @@
-//! Content of sets.
+//! The content of sets, and operations on it.
+//!
+//! A set normally belongs to one selector. A *shared* set has the elements of several selectors, each with the number
+//! of its selector.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,7 +27,7 @@ pub enum Elements {
     SharedServices(BTreeSet<(u32, Service)>),
 }
 
-/// A port of a pod.
+/// A port of a pod: address, protocol and port number.
 pub type Service = (IpAddr, Protocol, u16);
 
 impl Elements {
@@ -55,7 +58,7 @@ impl Elements {
         }
     }
 
-    /// The same type of elements for a set that selectors share.
+    /// An empty shared set for the same kind of elements.
     pub(crate) fn shared(&self) -> Self {
         match self {
             Self::Services(_) => Self::SharedServices(BTreeSet::new()),
@@ -65,19 +68,21 @@ impl Elements {
 
     /// The elements of one of the selectors that share the set.
     pub(crate) fn of_selector(&self, number: u32) -> Vec<Element> {
+        // The elements are sorted by the selector's number, so a selector's range begins at its lowest possible element.
+        let lowest_address = IpAddr::from([0; 4]);
         match self {
             Self::SharedAddresses(elements) => {
-                let first = (number, IpAddr::from([0; 4]));
-                let elements = elements.range(first..);
+                let first = (number, lowest_address);
                 elements
+                    .range(first..)
                     .take_while(|(owner, _)| *owner == number)
                     .map(|(_, address)| Element::Address(*address))
                     .collect()
             }
             Self::SharedServices(elements) => {
-                let first = (number, (IpAddr::from([0; 4]), Protocol::Tcp, 0));
-                let elements = elements.range(first..);
+                let first = (number, (lowest_address, Protocol::Tcp, 0));
                 elements
+                    .range(first..)
                     .take_while(|(owner, _)| *owner == number)
                     .map(|(_, service)| Element::Service(*service))
                     .collect()
@@ -86,10 +91,16 @@ impl Elements {
         }
     }
 
-    /// Adds or removes an element, with the number of its selector in a shared set. Returns whether this changed the set.
-    pub(crate) fn set(&mut self, number: Option<u32>, element: Element, is_present: bool) -> bool {
-        fn set<T: Ord>(elements: &mut BTreeSet<T>, element: T, is_present: bool) -> bool {
-            if is_present {
+    /// Adds or removes an element, with the number of its selector in a shared set. Returns whether this changed the
+    /// set.
+    pub(crate) fn set(
+        &mut self,
+        number: Option<u32>,
+        element: Element,
+        presence: Presence,
+    ) -> bool {
+        fn set<T: Ord>(elements: &mut BTreeSet<T>, element: T, presence: Presence) -> bool {
+            if presence == Presence::Present {
                 elements.insert(element)
             } else {
                 elements.remove(&element)
@@ -97,18 +108,26 @@ impl Elements {
         }
         match (self, element, number) {
             (Self::Addresses(elements), Element::Address(address), None) => {
-                set(elements, address, is_present)
+                set(elements, address, presence)
             }
             (Self::SharedAddresses(elements), Element::Address(address), Some(number)) => {
-                set(elements, (number, address), is_present)
+                set(elements, (number, address), presence)
             }
             (Self::Services(elements), Element::Service(service), None) => {
-                set(elements, service, is_present)
+                set(elements, service, presence)
             }
             (Self::SharedServices(elements), Element::Service(service), Some(number)) => {
-                set(elements, (number, service), is_present)
+                set(elements, (number, service), presence)
             }
             _ => false,
+        }
+    }
+
+    /// Adds an element that the set lacks, and removes one that it has.
+    pub(crate) fn toggle(&mut self, number: Option<u32>, element: Element) {
+        let was_added = self.set(number, element, Presence::Present);
+        if !was_added {
+            self.set(number, element, Presence::Absent);
         }
     }
 
@@ -134,7 +153,8 @@ impl Elements {
         }
     }
 
-    /// Combines two sets of the same type.
+    /// Applies a set operation to two sets of the same type. Sets of different types have no result; `self` is returned
+    /// then.
     pub(crate) fn combine(&self, operation: Operation, other: &Self) -> Self {
         fn combine<T: Ord + Copy>(
             operation: Operation,
@@ -177,6 +197,24 @@ impl Element {
     }
 }
 
+/// Whether an element belongs into a set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Present,
+    Absent,
+}
+
+impl Presence {
+    pub fn present_if(condition: bool) -> Self {
+        if condition {
+            Self::Present
+        } else {
+            Self::Absent
+        }
+    }
+}
+
+/// An operation of [`Elements::combine`].
 #[derive(Clone, Copy)]
 pub enum Operation {
     Intersection,

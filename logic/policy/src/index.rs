@@ -1,7 +1,8 @@
 //! Finds the selectors that may select a pod, without evaluating all of them.
 //!
-//! Most selectors require a certain value of a label. Such a selector is stored under this value, and a pod is looked up with
-//! each of its labels. The same applies to the labels of namespaces.
+//! Most selectors require a certain value of a label. Such a selector is stored under this value, and a pod is looked
+//! up with each of its labels. Selectors of namespaces are treated in the same way, and a key of the index combines one
+//! value of each kind.
 
 use std::collections::HashMap;
 
@@ -13,8 +14,8 @@ use crate::selector::Selector;
 /// Selectors with longer lists of values are stored as if they required no value, to bound the memory.
 const MAX_VALUES: usize = 16;
 
-/// Numbers of selectors, by the hash of the required values. Different values with the same hash only cost time, since the
-/// caller evaluates the selectors.
+/// Numbers of selectors, by the hash of the required values. Different values with the same hash only cost time, since
+/// the caller evaluates the selectors.
 #[derive(Debug, Default)]
 pub struct Index(HashMap<u64, Vec<u64>>);
 
@@ -36,23 +37,26 @@ impl Index {
         }
     }
 
-    /// The selectors that may select pods with these labels. The labels of the namespace are `None` while it is unknown.
+    /// The numbers of the selectors that may select pods with these labels. The labels of the namespace are `None`
+    /// while it is unknown.
     pub fn candidates(
         &self,
         namespace: &str,
         namespace_labels: Option<&Labels>,
         labels: &Labels,
     ) -> Vec<u64> {
-        let mut namespace_keys = vec![ANY, hash("name", "", namespace)];
+        let mut namespace_keys = vec![ANY, name_hash(namespace)];
         let namespace_labels = namespace_labels.into_iter().flatten();
-        namespace_keys.extend(namespace_labels.map(|(key, value)| hash("label", key, value)));
+        namespace_keys.extend(namespace_labels.map(|(key, value)| label_hash(key, value)));
         let mut pod_keys = vec![ANY];
-        pod_keys.extend(labels.iter().map(|(key, value)| hash("label", key, value)));
+        pod_keys.extend(labels.iter().map(|(key, value)| label_hash(key, value)));
 
         let mut found = Vec::new();
         for namespace in &namespace_keys {
             for pod in &pod_keys {
-                found.extend(self.0.get(&combine(*namespace, *pod)).into_iter().flatten());
+                if let Some(numbers) = self.0.get(&combine(*namespace, *pod)) {
+                    found.extend(numbers);
+                }
             }
         }
         found
@@ -62,10 +66,12 @@ impl Index {
 /// Stands for selectors that require no value.
 const ANY: u64 = 0;
 
+/// The keys under which a selector is stored: each value that it requires of the namespace, combined with each that it
+/// requires of the pod.
 fn keys(selector: &PodSelector) -> Vec<u64> {
     let namespaces = match &selector.namespaces {
         NamespaceSelector::All => vec![ANY],
-        NamespaceSelector::Named(name) => vec![hash("name", "", name)],
+        NamespaceSelector::Named(name) => vec![name_hash(name)],
         NamespaceSelector::Matching(selector) => required_labels(selector),
     };
     let pods = required_labels(&selector.pods);
@@ -75,14 +81,23 @@ fn keys(selector: &PodSelector) -> Vec<u64> {
     keys.collect()
 }
 
+/// The hashes of the labels of which a selected object has one, or only [`ANY`].
 fn required_labels(selector: &Selector) -> Vec<u64> {
     match selector.required_values() {
         Some((key, values)) if values.len() <= MAX_VALUES => {
-            let hashes = values.iter().map(|value| hash("label", key, value));
+            let hashes = values.iter().map(|value| label_hash(key, value));
             hashes.collect()
         }
         _ => vec![ANY],
     }
+}
+
+fn name_hash(namespace: &str) -> u64 {
+    hash("name", "", namespace)
+}
+
+fn label_hash(key: &str, value: &str) -> u64 {
+    hash("label", key, value)
 }
 
 fn hash(kind: &str, key: &str, value: &str) -> u64 {
@@ -92,6 +107,7 @@ fn hash(kind: &str, key: &str, value: &str) -> u64 {
     hash.finish()
 }
 
+/// One key for a hash of the namespace and one of the pod. Without the rotation, equal hashes would cancel each other.
 fn combine(namespace: u64, pod: u64) -> u64 {
     namespace.rotate_left(32) ^ pod
 }

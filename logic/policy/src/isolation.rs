@@ -1,8 +1,10 @@
-//! Expresses "containers reach each other only if they share a network" as pods and ClusterNetworkPolicies for the [`Compiler`].
+//! Expresses "containers reach each other only if they share a network" as pods and ClusterNetworkPolicies for the
+//! [`Compiler`].
 //!
-//! Only the addresses of containers with another network than the default one are pods. All others in the cluster CIDRs are in the default
-//! network, also those that no daemon has seen. Pods of other nodes share one chain, which keeps such local addresses from them. So both
-//! nodes of a connection check it, and the number of chains depends on the local containers only.
+//! Only the addresses of containers with another network than the default one are pods. All others in the cluster CIDRs
+//! are in the default network, also those that no daemon has seen. Pods of other nodes share one chain, which keeps
+//! such local addresses from them. So both nodes of a connection check it, and the number of chains depends on the
+//! local containers only.
 
 pub(crate) mod objects;
 
@@ -23,8 +25,9 @@ use crate::rules::RuleSet;
 #[derive(Debug, Default)]
 pub struct Isolation {
     compiler: Compiler,
+    /// The members on this node.
     local: BTreeMap<IpAddr, Member>,
-    /// Whether the policies were made for other local members.
+    /// Whether the policies were made for other local members or another topology.
     is_outdated: bool,
     policies: BTreeMap<String, ClusterNetworkPolicy>,
     topology: Topology,
@@ -38,8 +41,13 @@ impl Isolation {
             None => self.compiler.remove_pod(&address.to_string()),
         }
         let local = member.filter(|member| member.is_local);
-        self.is_outdated |= self.local.remove(&address) != local;
-        self.local.extend(local.map(|member| (address, member)));
+        let previous = self.local.remove(&address);
+        if previous != local {
+            self.is_outdated = true;
+        }
+        if let Some(member) = local {
+            self.local.insert(address, member);
+        }
     }
 
     /// Updates the rules. Returns the difference since the last call.
@@ -50,21 +58,29 @@ impl Isolation {
                 ..LabeledNode::default()
             };
             self.compiler.set_labeled_nodes([Arc::new(hosts)].into());
-            (self.topology, self.is_outdated) = (topology, true);
+            self.topology = topology;
+            self.is_outdated = true;
         }
-        if mem::take(&mut self.is_outdated) {
-            let mut former = mem::take(&mut self.policies);
-            for policy in objects::policies(&self.topology, self.local.values()) {
-                if former.remove(&policy.name).as_ref() != Some(&policy) {
-                    self.compiler.set_cluster_policy(&policy);
-                }
-                self.policies.insert(policy.name.clone(), policy);
-            }
-            former
-                .keys()
-                .for_each(|name| self.compiler.remove_cluster_policy(name));
+        if self.is_outdated {
+            self.update_policies();
+            self.is_outdated = false;
         }
         self.compiler.take_changes()
+    }
+
+    /// Derives the policies from the topology and the local members, and passes the changed ones to the compiler.
+    fn update_policies(&mut self) {
+        let mut obsolete = mem::take(&mut self.policies);
+        for policy in objects::policies(&self.topology, self.local.values()) {
+            let previous = obsolete.remove(&policy.name);
+            if previous.as_ref() != Some(&policy) {
+                self.compiler.set_cluster_policy(&policy);
+            }
+            self.policies.insert(policy.name.clone(), policy);
+        }
+        for name in obsolete.keys() {
+            self.compiler.remove_cluster_policy(name);
+        }
     }
 
     /// The result of the last update.
@@ -74,8 +90,9 @@ impl Isolation {
 
     /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`INTERNAL_NETWORK`] or [`UNACKNOWLEDGED`].
     pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
-        let Decision::Refused { rule, .. } = self.rules().decide(source, destination, None, None)
-        else {
+        // The rules of networks depend on neither protocol nor port.
+        let decision = self.rules().decide(source, destination, None, None);
+        let Decision::Refused { rule, .. } = decision else {
             return None;
         };
         Some(objects::reason(&rule?.policy))

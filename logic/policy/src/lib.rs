@@ -1,12 +1,12 @@
 //! Compiles NetworkPolicies, ClusterNetworkPolicies, namespaces and pods to the rule set of one node.
 //!
-//! This crate is pure: it accesses neither the API nor the kernel. The caller passes each changed object to the [`Compiler`]
-//! and applies the [`Changes`] of the [`RuleSet`].
+//! This crate is pure: it accesses neither the API nor the kernel. The caller passes each changed object to the
+//! [`Compiler`] and applies the [`Changes`] of the [`RuleSet`].
 //!
 //! # Algorithm
 //! - A policy is validated once. Each selector in it becomes the definition of a set, independent of the current pods. Equal
 //!   definitions have the same name and share a set.
-//! - With many sets, further selectors of pods share one. Its elements then contain the number of their selector.
+//! - With many sets, further selectors of pods share one. The elements then contain the number of their selector.
 //! - Local pods that are isolated by the same policies, and resolve named ports to the same numbers, form a class. Each class
 //!   has a chain, and only sets that a chain uses exist. ClusterNetworkPolicies of the tier `Admin` have a chain of their own,
 //!   which continues with that of the next tier.
@@ -30,8 +30,10 @@
 //! - `cluster_spec`, `spec`: [`ClusterNetworkPolicy`] and [`NetworkPolicy`], as the API server sends them
 //! - `decide`: evaluates a [`RuleSet`] for a connection
 //! - `rules`, `domains`, `elements`, `names`: the rule set
-//! - `problem`: [`Problem`], the result of a failed validation
-//! - `ports`, `object`, `family`, `direction`: types that the others share
+//! - `problem`: [`PolicyProblem`], the result of a failed validation
+//! - `ports`, `object`, `direction`: types that the others share
+//!
+//! [`description`] and `lookup` have what the daemon reports about its rules and about the DNS answers of pods.
 
 mod chains;
 mod changes;
@@ -78,7 +80,7 @@ pub use object::{
     LabeledNode, LabeledNodes, Labels, NamedPort, Namespace, Node, Pod, Protocol, unknown_labels,
 };
 pub use ports::PortRange;
-pub use problem::{Problem, Reason};
+pub use problem::{PolicyProblem, Reason};
 pub use rules::{Chain, Peer, Ports, Rule, RuleSet, Verdict};
 pub use spec::{
     EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, NetworkPolicy, PolicyPeer,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The length of each list, so that an address with countless names does not fill the history.
+/// The maximum length of each list of a [`Lookup`] in the history of flows, so that an address with countless names
+/// does not fill it.
 const MAX_NAMES: usize = 16;
 
 /// The names under which a pod knows an address outside of the cluster.
@@ -33,12 +34,12 @@ pub struct Lookups {
 }
 
 impl Lookup {
-    /// Those that rules are compared with.
+    /// The names and their aliases, which rules are compared with.
     pub fn all_names(&self) -> Vec<Arc<str>> {
         [&self.names[..], &self.aliases].concat()
     }
 
-    /// The same for a new connection.
+    /// The names and aliases that count for a new connection: none if the answers have expired.
     pub fn valid_names(&self) -> Vec<Arc<str>> {
         if self.is_expired {
             Vec::new()
@@ -49,30 +50,33 @@ impl Lookup {
 
     /// Why a rule with domain names may not have allowed the connection.
     pub fn remark(&self) -> Option<String> {
-        let untrusted = self.untrusted_resolver.map(|address| {
-            format!("the pod has used the resolver {address}, which is not in trusted_resolvers")
-        });
-        untrusted.or_else(|| {
-            self.is_expired
-                .then(|| "the DNS answer has expired".to_owned())
-        })
+        if let Some(address) = self.untrusted_resolver {
+            Some(format!(
+                "the pod has used the resolver {address}, which is not in trusted_resolvers"
+            ))
+        } else if self.is_expired {
+            Some("the DNS answer has expired".to_owned())
+        } else {
+            None
+        }
     }
 
-    /// Adds the names of earlier connections.
+    /// Adds the names and aliases of earlier connections to the lookup of a later one, which is created if necessary.
     pub fn add_earlier(later: &mut Option<Arc<Self>>, earlier: Option<&Self>) {
         let Some(earlier) = earlier.filter(|earlier| !earlier.names.is_empty()) else {
             return;
         };
-        let own = Arc::make_mut(later.get_or_insert_default());
-        for (own, earlier) in [
-            (&mut own.names, &earlier.names),
-            (&mut own.aliases, &earlier.aliases),
-        ] {
-            for name in earlier {
-                if own.len() < MAX_NAMES && !own.contains(name) {
-                    own.push(Arc::clone(name));
-                }
-            }
+        let later = Arc::make_mut(later.get_or_insert_default());
+        append_missing(&mut later.names, &earlier.names);
+        append_missing(&mut later.aliases, &earlier.aliases);
+    }
+}
+
+/// Appends the names that `list` lacks, up to [`MAX_NAMES`].
+fn append_missing(list: &mut Vec<Arc<str>>, names: &[Arc<str>]) {
+    for name in names {
+        if list.len() < MAX_NAMES && !list.contains(name) {
+            list.push(Arc::clone(name));
         }
     }
 }

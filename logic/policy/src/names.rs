@@ -1,5 +1,5 @@
-//! Names of sets and chains. A name depends only on what the set or chain is for, so a restarted daemon finds those that it
-//! created before.
+//! Names of sets and chains. A name depends only on what the set or chain is for, so a restarted daemon finds those
+//! that it created before.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -43,23 +43,17 @@ impl SetBase {
 
 impl SetName {
     pub(crate) fn new(prefix: &str, hash: u64, family: IpFamily) -> Self {
-        let family = match family {
-            IpFamily::Ipv4 => 4,
-            IpFamily::Ipv6 => 6,
-        };
+        let family = ip_version(family);
         Self(format!("{prefix}-{hash:016x}-{family}").into())
     }
 
-    /// The set that selectors share.
+    /// The name of the set that several selectors share.
     pub(crate) fn shared(prefix: &str, family: IpFamily) -> Self {
-        let family = match family {
-            IpFamily::Ipv4 => 4,
-            IpFamily::Ipv6 => 6,
-        };
+        let family = ip_version(family);
         Self(format!("{prefix}-shared-{family}").into())
     }
 
-    /// The family of the set's addresses.
+    /// The family of the set's addresses, whose IP version ends the name.
     pub fn family(&self) -> IpFamily {
         if self.0.ends_with('4') {
             IpFamily::Ipv4
@@ -71,6 +65,14 @@ impl SetName {
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+/// The digit with which the name of a set ends.
+fn ip_version(family: IpFamily) -> u8 {
+    match family {
+        IpFamily::Ipv4 => 4,
+        IpFamily::Ipv6 => 6,
     }
 }
 
@@ -106,14 +108,18 @@ impl fmt::Display for ChainName {
     }
 }
 
-/// FNV-1a. Unlike the hashes of the standard library, it is the same in each version. Users can construct collisions, so a
-/// name is only taken after a comparison of the definitions.
+/// FNV-1a. Unlike the hashes of the standard library, it is the same in each version. Users can construct collisions,
+/// so a name is only taken after a comparison of the definitions.
 #[derive(Clone, Copy)]
 pub struct StableHash(u64);
 
 impl StableHash {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+
+    /// Begins a hash with `kind`, so that different kinds of objects have different hashes.
     pub fn new(kind: &str) -> Self {
-        let mut hash = Self(0xcbf2_9ce4_8422_2325);
+        let mut hash = Self(Self::OFFSET_BASIS);
         hash.add(kind);
         hash
     }
@@ -134,7 +140,7 @@ impl StableHash {
 
     fn add_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(Self::PRIME);
         }
     }
 }

@@ -7,45 +7,61 @@ use ipnetwork::IpNetwork;
 
 /// First and last address as numbers. IPv4 sorts before IPv6.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Range {
+struct AddressRange {
     family: IpFamily,
     first: u128,
     last: u128,
 }
 
 /// Reads a CIDR like the API server: bits after the prefix are ignored, and leading zeros do not make a number octal.
+/// `None` if the text is no CIDR; the caller reports the text.
 pub fn parse(cidr: &str) -> Option<IpNetwork> {
     let (address, prefix) = cidr.split_once('/')?;
     let address: IpAddr = if address.contains(':') {
         address.parse().ok()?
     } else {
-        let numbers = address.split('.').map(|number| {
-            let significant = number.trim_start_matches('0');
-            if significant.is_empty() && !number.is_empty() {
-                "0"
-            } else {
-                significant
-            }
-        });
-        numbers.collect::<Vec<_>>().join(".").parse().ok()?
+        let numbers: Vec<&str> = address.split('.').map(without_leading_zeros).collect();
+        numbers.join(".").parse().ok()?
     };
+    // Rust would accept a sign.
     if !prefix.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
-    let network = IpNetwork::new(address, prefix.parse().ok()?).ok()?;
-    IpNetwork::new(network.network(), network.prefix()).ok()
+    let prefix: u8 = prefix.parse().ok()?;
+    let with_host_bits = IpNetwork::new(address, prefix).ok()?;
+    IpNetwork::new(with_host_bits.network(), prefix).ok()
 }
 
-/// The addresses that are in at least one block, but not in an exception of the same block. Sorted.
+fn without_leading_zeros(number: &str) -> &str {
+    let significant = number.trim_start_matches('0');
+    if significant.is_empty() && !number.is_empty() {
+        "0"
+    } else {
+        significant
+    }
+}
+
+/// `0.0.0.0/0` and `::/0`.
+pub fn all_addresses() -> impl Iterator<Item = IpNetwork> {
+    let unspecified: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    // The prefix 0 is valid for both families, so there is no error.
+    unspecified
+        .into_iter()
+        .flat_map(|address| IpNetwork::new(address, 0))
+}
+
+/// The addresses that are in at least one block, but not in an exception of the same block, as disjoint, sorted CIDRs.
+/// A block is a CIDR with its exceptions.
 pub fn union(blocks: &[(IpNetwork, Vec<IpNetwork>)]) -> Vec<IpNetwork> {
-    let mut ranges: Vec<Range> = blocks
+    let mut ranges: Vec<AddressRange> = blocks
         .iter()
-        .flat_map(|(cidr, except)| without(Range::new(*cidr), except))
+        .flat_map(|(cidr, except)| without(AddressRange::new(*cidr), except))
         .collect();
     ranges.sort();
-    let mut merged: Vec<Range> = Vec::new();
+    let mut merged: Vec<AddressRange> = Vec::new();
     for range in ranges {
         match merged.last_mut() {
+            // Ranges that overlap or touch become one.
             Some(previous)
                 if previous.family == range.family
                     && range.first <= previous.last.saturating_add(1) =>
@@ -55,32 +71,37 @@ pub fn union(blocks: &[(IpNetwork, Vec<IpNetwork>)]) -> Vec<IpNetwork> {
             _ => merged.push(range),
         }
     }
-    merged.into_iter().flat_map(Range::networks).collect()
+    merged
+        .into_iter()
+        .flat_map(AddressRange::networks)
+        .collect()
 }
 
 /// Whether one of the networks, which are disjoint and sorted, contains the address.
 pub fn contain(networks: &[IpNetwork], address: IpAddr) -> bool {
+    // Only the last network that begins at or before the address can contain it.
     let following = networks.partition_point(|network| network.network() <= address);
     networks[..following]
         .last()
         .is_some_and(|network| network.contains(address))
 }
 
-fn without(range: Range, except: &[IpNetwork]) -> Vec<Range> {
-    let mut except: Vec<Range> = except
+/// The parts of `range` that are in none of the exceptions, sorted.
+fn without(range: AddressRange, except: &[IpNetwork]) -> Vec<AddressRange> {
+    let mut except: Vec<AddressRange> = except
         .iter()
-        .map(|cidr| Range::new(*cidr))
+        .map(|cidr| AddressRange::new(*cidr))
         .filter(|hole| hole.family == range.family && hole.first <= range.last)
         .collect();
     except.sort();
     let mut parts = Vec::new();
-    // `None` after an exception that reaches the last possible address.
+    // The first address behind the holes so far; `None` after a hole that reaches the last possible address.
     let mut next = Some(range.first);
     for hole in except {
         let Some(first) = next else { break };
         if hole.first > first {
             let last = hole.first - 1;
-            parts.push(Range {
+            parts.push(AddressRange {
                 first,
                 last,
                 ..range
@@ -89,12 +110,12 @@ fn without(range: Range, except: &[IpNetwork]) -> Vec<Range> {
         next = hole.last.checked_add(1).map(|after| after.max(first));
     }
     if let Some(first) = next.filter(|first| *first <= range.last) {
-        parts.push(Range { first, ..range });
+        parts.push(AddressRange { first, ..range });
     }
     parts
 }
 
-impl Range {
+impl AddressRange {
     fn new(network: IpNetwork) -> Self {
         let number = |address| match address {
             IpAddr::V4(address) => u128::from(u32::from(address)),
@@ -113,20 +134,32 @@ impl Range {
         let mut networks = Vec::new();
         let mut next = Some(self.first);
         while let Some(first) = next.filter(|first| *first <= self.last) {
-            let last = |size: u32| first | 1u128.checked_shl(size).map_or(u128::MAX, |end| end - 1);
-            let mut size = first.trailing_zeros().min(bits);
-            while last(size) > self.last {
-                size -= 1;
+            let last_address = |host_bits: u32| first | host_mask(host_bits);
+            // The largest CIDR that can begin at `first`, and that ends within the range.
+            let mut host_bits = first.trailing_zeros().min(bits);
+            while last_address(host_bits) > self.last {
+                host_bits -= 1;
             }
             let address = match self.family {
                 IpFamily::Ipv4 => IpAddr::V4(Ipv4Addr::from(first as u32)),
                 IpFamily::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
             };
-            networks.extend(IpNetwork::new(address, (bits - size) as u8));
-            next = last(size).checked_add(1);
+            let prefix = (bits - host_bits) as u8;
+            // Only a prefix that is longer than the address is an error, and this one never is.
+            if let Ok(network) = IpNetwork::new(address, prefix) {
+                networks.push(network);
+            }
+            next = last_address(host_bits).checked_add(1);
         }
         networks
     }
+}
+
+/// The number whose lowest `host_bits` bits are set, up to all 128.
+fn host_mask(host_bits: u32) -> u128 {
+    1u128
+        .checked_shl(host_bits)
+        .map_or(u128::MAX, |size| size - 1)
 }
 
 #[cfg(test)]

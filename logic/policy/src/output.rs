@@ -1,4 +1,8 @@
 //! The current rule set together with what has changed since the last [`Changes`].
+//!
+//! Each change goes to the rule set at once. The first change of a set, chain or entry also records its previous state.
+//! [`Output::take_changes`] compares these records with the rule set, so whatever was changed and restored is not
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -6,29 +10,30 @@ use std::net::IpAddr;
 
 use crate::changes::{Changes, ElementChanges, EntryChanges};
 use crate::direction::Direction;
-use crate::elements::{Element, Elements, Operation};
+use crate::elements::{Element, Elements, Operation, Presence};
 use crate::names::{ChainName, SetBase, SetName};
 use crate::rules::{Chain, RuleSet};
 
-/// The maps contain what was changed at least once, with its state at the last [`Changes`].
+/// The rule set. The other fields have what was changed at least once, with its state at the last [`Changes`].
 #[derive(Debug, Default)]
 pub struct Output {
     rules: RuleSet,
-    sets: BTreeMap<SetName, SetBefore>,
-    chains: BTreeMap<ChainName, Option<Chain>>,
-    /// Addresses that were added or removed, but not both.
-    known: BTreeSet<IpAddr>,
-    ingress: BTreeMap<IpAddr, Option<ChainName>>,
-    egress: BTreeMap<IpAddr, Option<ChainName>>,
+    sets_before: BTreeMap<SetName, SetBefore>,
+    chains_before: BTreeMap<ChainName, Option<Chain>>,
+    /// Addresses that were added to or removed from [`RuleSet::known`], but not both.
+    toggled_known: BTreeSet<IpAddr>,
+    ingress_before: BTreeMap<IpAddr, Option<ChainName>>,
+    egress_before: BTreeMap<IpAddr, Option<ChainName>>,
 }
 
 /// State of a set at the last [`Changes`].
 #[derive(Debug)]
 enum SetBefore {
     Absent,
-    /// These elements were added or removed since then, but not both.
+    /// The set had its current content, except for the elements here: each was added or removed since then, but not
+    /// both.
     Except(Elements),
-    /// The set was removed since then, and perhaps added again.
+    /// The set had this content. It was removed since then, and perhaps added again.
     Content(Elements),
 }
 
@@ -38,15 +43,19 @@ impl Output {
     }
 
     pub fn add_set(&mut self, name: SetName, elements: Elements) {
-        self.sets.entry(name.clone()).or_insert(SetBefore::Absent);
+        self.sets_before
+            .entry(name.clone())
+            .or_insert(SetBefore::Absent);
         self.rules.sets.insert(name, elements);
     }
 
+    /// Removes a set, and records the content that it had at the last [`Changes`], because it may be added again.
     pub fn remove_set(&mut self, name: &SetName) {
         let Some(content) = self.rules.sets.remove(name) else {
             return;
         };
-        let before = match self.sets.remove(name) {
+        let before = match self.sets_before.remove(name) {
+            // The set was added and removed between two reports.
             Some(SetBefore::Absent) => return,
             Some(SetBefore::Except(changed)) => {
                 content.combine(Operation::SymmetricDifference, &changed)
@@ -54,60 +63,72 @@ impl Output {
             Some(SetBefore::Content(before)) => before,
             None => content,
         };
-        self.sets.insert(name.clone(), SetBefore::Content(before));
+        self.sets_before
+            .insert(name.clone(), SetBefore::Content(before));
     }
 
     /// Adds an element to the set for its family, or removes it.
-    pub fn set_element(&mut self, base: &SetBase, element: Element, is_present: bool) {
+    pub fn set_element(&mut self, base: &SetBase, element: Element, presence: Presence) {
         let Some(name) = base.for_address(element.address()) else {
             return;
         };
         let Some(elements) = self.rules.sets.get_mut(name) else {
             return;
         };
-        if !elements.set(base.number, element, is_present) {
+        let has_changed = elements.set(base.number, element, presence);
+        if !has_changed {
             return;
         }
-        if let Some(before) = self.sets.get_mut(name) {
-            if let SetBefore::Except(changed) = before
-                && !changed.set(base.number, element, true)
-            {
-                changed.set(base.number, element, false);
+        match self.sets_before.get_mut(name) {
+            Some(SetBefore::Except(changed)) => changed.toggle(base.number, element),
+            // These records describe the whole previous state, so they need no update.
+            Some(SetBefore::Absent | SetBefore::Content(_)) => {}
+            None => {
+                let mut changed = elements.emptied();
+                changed.toggle(base.number, element);
+                self.sets_before
+                    .insert(name.clone(), SetBefore::Except(changed));
             }
-        } else {
-            let mut changed = elements.emptied();
-            changed.set(base.number, element, true);
-            self.sets.insert(name.clone(), SetBefore::Except(changed));
         }
     }
 
     /// Removes the elements of a selector from the sets that it shares with others.
     pub fn remove_elements(&mut self, base: &SetBase) {
         let Some(number) = base.number else { return };
-        let sets = [&base.ipv4, &base.ipv6].into_iter().flatten();
-        let sets = sets.filter_map(|name| self.rules.sets.get(name));
-        let elements: Vec<_> = sets.flat_map(|set| set.of_selector(number)).collect();
+        let elements: Vec<Element> = [&base.ipv4, &base.ipv6]
+            .into_iter()
+            .flatten()
+            .filter_map(|name| self.rules.sets.get(name))
+            .flat_map(|set| set.of_selector(number))
+            .collect();
         for element in elements {
-            self.set_element(base, element, false);
+            self.set_element(base, element, Presence::Absent);
         }
     }
 
+    /// Adds or replaces a chain, or removes it with `None`.
     pub fn set_chain(&mut self, name: &ChainName, chain: Option<Chain>) {
         let before = match chain {
             Some(chain) => self.rules.chains.insert(name.clone(), chain),
             None => self.rules.chains.remove(name),
         };
-        self.chains.entry(name.clone()).or_insert(before);
+        self.chains_before.entry(name.clone()).or_insert(before);
     }
 
+    /// Records whether an address belongs to a local pod.
     pub fn set_known(&mut self, address: IpAddr, is_known: bool) {
         let is_changed = if is_known {
             self.rules.known.insert(address)
         } else {
             self.rules.known.remove(&address)
         };
-        if is_changed && !self.known.remove(&address) {
-            self.known.insert(address);
+        if !is_changed {
+            return;
+        }
+        // A second change restores the reported state.
+        let is_restored = self.toggled_known.remove(&address);
+        if !is_restored {
+            self.toggled_known.insert(address);
         }
     }
 
@@ -118,9 +139,13 @@ impl Output {
         address: IpAddr,
         chain: Option<ChainName>,
     ) -> Option<ChainName> {
-        let (entries, changed) = match direction {
-            Direction::Ingress => (&mut self.rules.ingress, &mut self.ingress),
-            Direction::Egress => (&mut self.rules.egress, &mut self.egress),
+        let entries = match direction {
+            Direction::Ingress => &mut self.rules.ingress,
+            Direction::Egress => &mut self.rules.egress,
+        };
+        let entries_before = match direction {
+            Direction::Ingress => &mut self.ingress_before,
+            Direction::Egress => &mut self.egress_before,
         };
         let is_same = entries.get(&address) == chain.as_ref();
         let before = match chain {
@@ -128,46 +153,66 @@ impl Output {
             None => entries.remove(&address),
         };
         if !is_same {
-            changed.entry(address).or_insert_with(|| before.clone());
+            entries_before
+                .entry(address)
+                .or_insert_with(|| before.clone());
         }
         before
     }
 
+    /// Returns the difference since the last call, and forgets the previous states.
     pub fn take_changes(&mut self) -> Changes {
+        let (added_known, removed_known) = mem::take(&mut self.toggled_known)
+            .into_iter()
+            .partition(|address| self.rules.known.contains(address));
         let mut changes = Changes {
-            ingress: entry_changes(mem::take(&mut self.ingress), &self.rules.ingress),
-            egress: entry_changes(mem::take(&mut self.egress), &self.rules.egress),
+            added_known,
+            removed_known,
+            ingress: entry_changes(mem::take(&mut self.ingress_before), &self.rules.ingress),
+            egress: entry_changes(mem::take(&mut self.egress_before), &self.rules.egress),
             ..Changes::default()
         };
-        let known = mem::take(&mut self.known).into_iter();
-        (changes.added_known, changes.removed_known) =
-            known.partition(|address| self.rules.known.contains(address));
-        for (name, before) in mem::take(&mut self.chains) {
+        self.take_chain_changes(&mut changes);
+        self.take_set_changes(&mut changes);
+        changes
+    }
+
+    fn take_chain_changes(&mut self, changes: &mut Changes) {
+        for (name, before) in mem::take(&mut self.chains_before) {
             match (before, self.rules.chains.get(&name)) {
-                (None, Some(_)) => _ = changes.added_chains.insert(name),
-                (Some(_), None) => _ = changes.removed_chains.insert(name),
+                (None, Some(_)) => {
+                    changes.added_chains.insert(name);
+                }
+                (Some(_), None) => {
+                    changes.removed_chains.insert(name);
+                }
                 (Some(before), Some(now)) if before != *now => {
                     changes.replaced_chains.insert(name);
                 }
                 _ => {}
             }
         }
-        for (name, before) in mem::take(&mut self.sets) {
-            let elements = match (before, self.rules.sets.get(&name)) {
-                (SetBefore::Content(_), None) => {
+    }
+
+    fn take_set_changes(&mut self, changes: &mut Changes) {
+        for (name, before) in mem::take(&mut self.sets_before) {
+            let Some(now) = self.rules.sets.get(&name) else {
+                // `remove_set` leaves this record for each set that has been reported.
+                if matches!(before, SetBefore::Content(_)) {
                     changes.removed_sets.insert(name);
-                    continue;
                 }
-                (_, None) => continue,
-                (SetBefore::Absent, Some(_)) => {
+                continue;
+            };
+            let elements = match before {
+                SetBefore::Absent => {
                     changes.added_sets.insert(name);
                     continue;
                 }
-                (SetBefore::Except(changed), Some(now)) => ElementChanges {
+                SetBefore::Except(changed) => ElementChanges {
                     added: changed.combine(Operation::Intersection, now),
                     removed: changed.combine(Operation::Difference, now),
                 },
-                (SetBefore::Content(before), Some(now)) => ElementChanges {
+                SetBefore::Content(before) => ElementChanges {
                     added: now.combine(Operation::Difference, &before),
                     removed: before.combine(Operation::Difference, now),
                 },
@@ -176,10 +221,10 @@ impl Output {
                 changes.elements.insert(name, elements);
             }
         }
-        changes
     }
 }
 
+/// Compares the previous chains of the changed addresses with the current `entries`.
 fn entry_changes(
     changed: BTreeMap<IpAddr, Option<ChainName>>,
     entries: &BTreeMap<IpAddr, ChainName>,
@@ -190,10 +235,12 @@ fn entry_changes(
         if now == before.as_ref() {
             continue;
         }
-        changes.added.extend(now.map(|now| (address, now.clone())));
-        changes
-            .removed
-            .extend(before.map(|before| (address, before)));
+        if let Some(now) = now {
+            changes.added.insert(address, now.clone());
+        }
+        if let Some(before) = before {
+            changes.removed.insert(address, before);
+        }
     }
     changes
 }

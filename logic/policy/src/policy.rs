@@ -1,14 +1,17 @@
-//! A validated policy.
+//! Validates NetworkPolicies and ClusterNetworkPolicies, and converts both to a [`Policy`].
+//!
+//! Validation never fails as a whole: each impossible part becomes a [`PolicyProblem`], and the rest of the policy
+//! stays in force.
 
 use std::sync::Arc;
 
 use crate::cluster_rule;
-use crate::cluster_spec::{ClusterNetworkPolicy, ClusterRule};
+use crate::cluster_spec::{ClusterNetworkPolicy, ClusterRule, PodPeer};
 use crate::definition::{NamespaceSelector, PodSelector};
 use crate::direction::Direction;
 use crate::object::{Labels, are_unknown};
 use crate::ports::PortName;
-use crate::problem::{Problem, Reason};
+use crate::problem::{PolicyProblem, Reason};
 use crate::rule::{self, Invalid, PolicyRule};
 use crate::selector::Selector;
 use crate::spec::{NetworkPolicy, PolicyPeer, PolicyPort, PolicySpec};
@@ -22,6 +25,7 @@ pub enum Tier {
     Baseline,
 }
 
+/// A validated policy of any tier.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Policy {
     pub tier: Tier,
@@ -38,23 +42,41 @@ pub struct Policy {
     egress: Option<Vec<PolicyRule>>,
     /// The names of ports in ingress rules, sorted.
     pub ingress_ports: Vec<PortName>,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<PolicyProblem>,
 }
 
 impl Policy {
+    /// Validates a NetworkPolicy.
     pub fn new(object: &NetworkPolicy, number: u64) -> Self {
-        let (namespace, spec) = (&object.namespace, &object.spec);
+        let NetworkPolicy {
+            namespace, spec, ..
+        } = object;
         let mut invalid = Vec::new();
 
-        let selector = spec.pod_selector.as_ref().map(Selector::new).transpose();
-        let selector = selector.map_err(|reason| invalid.push(Invalid::new("podSelector", reason)));
-        let [is_ingress, is_egress] = directions(spec, &mut invalid);
-        let ingress = spec.ingress.iter().flatten();
-        let ingress = ingress.map(|rule| (rule.from.as_deref(), rule.ports.as_deref()));
-        let ingress = valid_rules(Direction::Ingress, namespace, ingress, &mut invalid);
-        let egress = spec.egress.iter().flatten();
-        let egress = egress.map(|rule| (rule.to.as_deref(), rule.ports.as_deref()));
-        let egress = valid_rules(Direction::Egress, namespace, egress, &mut invalid);
+        let selector = match spec.pod_selector.as_ref().map(Selector::new).transpose() {
+            Ok(pods) => Some(PodSelector {
+                namespaces: NamespaceSelector::Named(namespace.clone()),
+                // Without a selector, the policy selects all pods of its namespace.
+                pods: pods.unwrap_or_default(),
+            }),
+            Err(reason) => {
+                invalid.push(Invalid::new("podSelector", reason));
+                None
+            }
+        };
+        let isolated = isolated_directions(spec, &mut invalid);
+        let ingress_rules = spec
+            .ingress
+            .iter()
+            .flatten()
+            .map(|rule| (rule.from.as_deref(), rule.ports.as_deref()));
+        let ingress = valid_rules(Direction::Ingress, namespace, ingress_rules, &mut invalid);
+        let egress_rules = spec
+            .egress
+            .iter()
+            .flatten()
+            .map(|rule| (rule.to.as_deref(), rule.ports.as_deref()));
+        let egress = valid_rules(Direction::Egress, namespace, egress_rules, &mut invalid);
 
         let name: Arc<str> = format!("{namespace}/{}", object.name).into();
         Self {
@@ -63,25 +85,24 @@ impl Policy {
             problems: problems(&name, invalid),
             number,
             name,
-            selector: selector.ok().map(|selector| PodSelector {
-                namespaces: NamespaceSelector::Named(namespace.clone()),
-                pods: selector.unwrap_or_default(),
-            }),
+            selector,
             ingress_ports: port_names(&ingress),
-            ingress: is_ingress.then_some(ingress),
-            egress: is_egress.then_some(egress),
+            ingress: isolated.ingress.then_some(ingress),
+            egress: isolated.egress.then_some(egress),
         }
     }
 
+    /// Validates a ClusterNetworkPolicy. With an invalid subject or tier, the policy selects no pod.
     pub fn new_for_cluster(object: &ClusterNetworkPolicy, number: u64) -> Self {
         let spec = &object.spec;
         let mut invalid = Vec::new();
-        let subject = cluster_rule::pods_of(&spec.subject).and_then(|subject| {
-            let (namespaces, pods) = (&subject.namespace_selector, &subject.pod_selector);
-            let selector = rule::pod_selector("", namespaces.as_ref(), pods.as_ref());
-            selector.map_err(|error| error.reason)
-        });
-        let subject = subject.map_err(|reason| invalid.push(Invalid::new("subject", reason)));
+        let subject = match subject_selector(&spec.subject) {
+            Ok(selector) => Some(selector),
+            Err(reason) => {
+                invalid.push(Invalid::new("subject", reason));
+                None
+            }
+        };
         let tier = match spec.tier.as_str() {
             "Admin" => Some(Tier::Admin),
             "Baseline" => Some(Tier::Baseline),
@@ -90,12 +111,13 @@ impl Policy {
                 None
             }
         };
+        let is_admin_tier = tier == Some(Tier::Admin);
         // Without a rule, the policy does not affect a direction.
         let mut rules = |direction, rules: &Option<Vec<ClusterRule>>| {
             let rules = rules.as_ref().filter(|rules| !rules.is_empty())?;
             Some(cluster_rule::rules(
                 direction,
-                tier == Some(Tier::Admin),
+                is_admin_tier,
                 rules,
                 &mut invalid,
             ))
@@ -109,15 +131,15 @@ impl Policy {
             problems: problems(&name, invalid),
             number,
             name,
-            selector: subject.ok().filter(|_| tier.is_some()),
+            selector: if tier.is_some() { subject } else { None },
             ingress_ports: port_names(ingress.as_deref().unwrap_or_default()),
             ingress,
             egress,
         }
     }
 
-    /// Whether the policy selects pods with these labels, or may select them if the labels are unknown. The labels of their namespace are
-    /// `None` while it is unknown.
+    /// Whether the policy selects pods with these labels, or may select them if the labels are unknown. The labels of
+    /// their namespace are `None` while it is unknown.
     pub fn selects(
         &self,
         namespace: &str,
@@ -152,20 +174,36 @@ impl Policy {
     }
 }
 
+/// The selector for the subject of a ClusterNetworkPolicy.
+fn subject_selector(subject: &PodPeer) -> Result<PodSelector, Reason> {
+    let peer = cluster_rule::pods_of(subject)?;
+    // No namespace is needed, because a subject always has a selector of namespaces.
+    rule::pod_selector(
+        "",
+        peer.namespace_selector.as_ref(),
+        peer.pod_selector.as_ref(),
+    )
+    .map_err(|error| error.reason)
+}
+
+/// The [`Policy::name`] of a ClusterNetworkPolicy.
 pub fn cluster_policy_name(name: &str) -> Arc<str> {
     format!("ClusterNetworkPolicy/{name}").into()
 }
 
+/// The [`Policy::key`] of a ClusterNetworkPolicy. Within a tier, the keys sort by priority, and then by name.
 pub fn cluster_policy_key(object: &ClusterNetworkPolicy) -> Arc<str> {
-    // As unsigned numbers, negative values would be greater than the others.
-    let priority = object.spec.priority.cast_unsigned() ^ (1 << 63);
+    const SIGN_BIT: u64 = 1 << 63;
+    // Flipping the sign bit keeps the order: as unsigned numbers, negative values would be greater than the others.
+    let priority = object.spec.priority.cast_unsigned() ^ SIGN_BIT;
     format!("{}/{priority:016x}/{}", object.spec.tier, object.name).into()
 }
 
-fn problems(policy: &Arc<str>, invalid: Vec<Invalid>) -> Vec<Problem> {
-    let problems = invalid.into_iter();
-    problems
-        .map(|Invalid { field, reason }| Problem {
+/// Converts the invalid parts of a policy's `spec` to problems that name the policy.
+fn problems(policy: &Arc<str>, invalid: Vec<Invalid>) -> Vec<PolicyProblem> {
+    invalid
+        .into_iter()
+        .map(|Invalid { field, reason }| PolicyProblem {
             policy: policy.clone(),
             field: format!("spec.{field}"),
             reason,
@@ -182,12 +220,21 @@ fn port_names(rules: &[PolicyRule]) -> Vec<PortName> {
     names
 }
 
-/// Whether the policy isolates pods for ingress and for egress.
-fn directions(spec: &PolicySpec, invalid: &mut Vec<Invalid>) -> [bool; 2] {
+/// The directions in which a NetworkPolicy isolates its pods.
+struct IsolatedDirections {
+    ingress: bool,
+    egress: bool,
+}
+
+/// Reads `policyTypes`, or applies its default. Adds unknown types to `invalid`.
+fn isolated_directions(spec: &PolicySpec, invalid: &mut Vec<Invalid>) -> IsolatedDirections {
     let types = spec.policy_types.as_deref().unwrap_or_default();
     if types.is_empty() {
         let has_egress_rule = spec.egress.as_ref().is_some_and(|rules| !rules.is_empty());
-        return [true, has_egress_rule];
+        return IsolatedDirections {
+            ingress: true,
+            egress: has_egress_rule,
+        };
     }
     for (position, name) in types.iter().enumerate() {
         if !["Ingress", "Egress"].contains(&name.as_str()) {
@@ -195,23 +242,25 @@ fn directions(spec: &PolicySpec, invalid: &mut Vec<Invalid>) -> [bool; 2] {
             invalid.push(Invalid::new(format!("policyTypes[{position}]"), reason));
         }
     }
-    ["Ingress", "Egress"].map(|name| types.iter().any(|found| found == name))
+    IsolatedDirections {
+        ingress: types.iter().any(|name| name == "Ingress"),
+        egress: types.iter().any(|name| name == "Egress"),
+    }
 }
 
-/// Leaves out the invalid rules.
+/// Converts the rules of a NetworkPolicy, each given as its peers and its ports. Leaves out the invalid rules, and adds
+/// them to `invalid`.
 fn valid_rules<'a>(
     direction: Direction,
     namespace: &str,
     rules: impl Iterator<Item = (Option<&'a [PolicyPeer]>, Option<&'a [PolicyPort]>)>,
     invalid: &mut Vec<Invalid>,
 ) -> Vec<PolicyRule> {
-    let list = match direction {
-        Direction::Ingress => "ingress",
-        Direction::Egress => "egress",
-    };
+    let list = direction.rules_field();
     let mut valid = Vec::new();
     for (position, (peers, ports)) in rules.enumerate() {
-        let (peers, ports) = (peers.unwrap_or_default(), ports.unwrap_or_default());
+        let peers = peers.unwrap_or_default();
+        let ports = ports.unwrap_or_default();
         match PolicyRule::new(direction, namespace, peers, ports) {
             Ok(rule) => valid.push(rule),
             Err(error) => invalid.push(error.within(&format!("{list}[{position}]"))),

@@ -7,7 +7,7 @@ use crate::object::{NamedPort, Protocol};
 /// Ports of a protocol. A whole protocol is 0 to 65535.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PortRange {
-    /// Protocol.
+    /// The protocol of the ports.
     pub protocol: Protocol,
     /// First port.
     pub first: u16,
@@ -19,11 +19,11 @@ impl PortRange {
     /// Whether the range contains a port. A packet without a port, such as a later fragment, is only part of a whole
     /// protocol.
     pub fn contains(&self, protocol: Protocol, port: Option<u16>) -> bool {
-        let (first, last) = match port {
-            Some(port) => (port, port),
-            None => (0, u16::MAX),
+        let has_port = match port {
+            Some(port) => (self.first..=self.last).contains(&port),
+            None => self.first == 0 && self.last == u16::MAX,
         };
-        self.protocol == protocol && self.first <= first && last <= self.last
+        self.protocol == protocol && has_port
     }
 }
 
@@ -35,6 +35,7 @@ pub struct PortName {
 }
 
 impl PortName {
+    /// The number of the first of a pod's ports with this name and protocol.
     pub fn resolve(&self, ports: &[NamedPort]) -> Option<u16> {
         ports
             .iter()
@@ -43,7 +44,7 @@ impl PortName {
     }
 }
 
-/// The same ports as disjoint, sorted ranges.
+/// Sorts ranges, and joins those that overlap or touch.
 pub fn merge(mut ranges: Vec<PortRange>) -> Vec<PortRange> {
     ranges.sort();
     let mut merged: Vec<PortRange> = Vec::new();

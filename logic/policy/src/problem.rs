@@ -6,16 +6,16 @@ use std::sync::Arc;
 /// An impossible part of a policy. The ingress or egress rule that contains it allows nothing; all other rules stay in
 /// force.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct PolicyProblem {
     /// `namespace/name` of the policy, or `ClusterNetworkPolicy/name`.
     pub policy: Arc<str>,
     /// The field, such as `spec.ingress[0].ports[1]`.
     pub field: String,
-    /// What is wrong with it.
+    /// What is wrong with the field.
     pub reason: Reason,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for PolicyProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}: {}", self.policy, self.field, self.reason)
     }

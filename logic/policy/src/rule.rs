@@ -1,6 +1,8 @@
-//! Validates a rule of a policy.
+//! Validates a rule of a policy, and converts its peers to definitions of sets and its ports to ranges and names.
 
 use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
 
 use crate::definition::{Definition, NamespaceSelector, PodSelector};
 use crate::direction::Direction;
@@ -25,14 +27,15 @@ pub enum Action {
 #[derive(Debug, PartialEq, Eq)]
 pub struct PolicyRule {
     pub action: Action,
-    /// `None` stands for each address.
+    /// The sets of the peers. `None` stands for all addresses.
     pub peers: Vec<Option<Arc<Definition>>>,
-    /// Further peers.
+    /// The peers that are given by domain names.
     pub domains: Option<Arc<Domains>>,
     /// `None` if the rule matches all ports.
     pub ports: Option<PolicyPorts>,
 }
 
+/// The ports of a rule.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PolicyPorts {
     pub ranges: Vec<PortRange>,
@@ -51,6 +54,7 @@ pub struct Invalid {
 }
 
 impl Invalid {
+    /// An invalid value at this path.
     pub fn new(field: impl Into<String>, reason: Reason) -> Self {
         Self {
             field: field.into(),
@@ -65,6 +69,7 @@ impl Invalid {
 }
 
 impl PolicyRule {
+    /// Converts a rule of a NetworkPolicy in `namespace`. Without peers, it matches all addresses.
     pub fn new(
         direction: Direction,
         namespace: &str,
@@ -79,6 +84,7 @@ impl PolicyRule {
         Self::with_definitions(direction, peers, ports)
     }
 
+    /// An accepting rule for peers that are already converted. Without ports, it matches all ports.
     pub fn with_definitions(
         direction: Direction,
         peers: Vec<Option<Arc<Definition>>>,
@@ -118,7 +124,8 @@ impl PolicyRule {
     }
 }
 
-/// One definition for each selector, and one for all blocks together: a policy may contain thousands of them.
+/// Converts the peers of a NetworkPolicy in `namespace`. There is one definition for each selector, and one for all
+/// blocks together: a policy may contain thousands of blocks.
 pub fn definitions(
     direction: Direction,
     namespace: &str,
@@ -135,7 +142,7 @@ pub fn definitions(
         let selectors = (&peer.namespace_selector, &peer.pod_selector);
         match (&peer.ip_block, selectors) {
             (Some(block), (None, None)) => {
-                let block = networks(block).map_err(|error| error.within(&field))?;
+                let block = parse_block(block).map_err(|error| error.within(&field))?;
                 blocks.push(block);
             }
             (Some(_), _) => return Err(Invalid::new(field, Reason::MixedPeer)),
@@ -154,19 +161,22 @@ pub fn definitions(
     Ok(definitions.into_iter().map(Arc::new).map(Some).collect())
 }
 
-fn networks(block: &IpBlock) -> Result<(ipnetwork::IpNetwork, Vec<ipnetwork::IpNetwork>), Invalid> {
+/// The CIDR of a block, and its exceptions.
+fn parse_block(block: &IpBlock) -> Result<(IpNetwork, Vec<IpNetwork>), Invalid> {
     let parse = |field: &str, cidr: &String| {
         let invalid = || Invalid::new(format!("ipBlock.{field}"), Reason::Cidr(cidr.clone()));
         network::parse(cidr).ok_or_else(invalid)
     };
-    let except = block.except.iter().flatten().enumerate();
-    let except = except.map(|(position, except)| parse(&format!("except[{position}]"), except));
-    Ok((
-        parse("cidr", &block.cidr)?,
-        except.collect::<Result<_, _>>()?,
-    ))
+    let cidr = parse("cidr", &block.cidr)?;
+    let mut exceptions = Vec::new();
+    for (position, text) in block.except.iter().flatten().enumerate() {
+        exceptions.push(parse(&format!("except[{position}]"), text)?);
+    }
+    Ok((cidr, exceptions))
 }
 
+/// Validates the two selectors of a peer. Without a selector of namespaces, the pods are those of `namespace`; without
+/// a selector of pods, all pods of the namespaces are selected.
 pub fn pod_selector(
     namespace: &str,
     namespaces: Option<&LabelSelector>,
@@ -195,15 +205,16 @@ impl PolicyPorts {
         let mut names = Vec::new();
         for (position, port) in ports.iter().enumerate() {
             let invalid = |reason| Invalid::new(format!("ports[{position}]"), reason);
-            match port_of(port).map_err(invalid)? {
-                Port::Range(range) => ranges.push(range),
-                Port::Name(name) => names.push(name),
+            match parse_port(port).map_err(invalid)? {
+                ParsedPort::Range(range) => ranges.push(range),
+                ParsedPort::Name(name) => names.push(name),
             }
         }
         names.sort();
         names.dedup();
         let mut services = Vec::new();
         if direction == Direction::Egress && !names.is_empty() {
+            // In an egress rule, the peers resolve the names, and not the selected pod.
             let names = std::mem::take(&mut names);
             let definitions = peers
                 .iter()
@@ -218,12 +229,14 @@ impl PolicyPorts {
     }
 }
 
-enum Port {
+/// A validated element of `ports`.
+enum ParsedPort {
     Range(PortRange),
     Name(PortName),
 }
 
-fn port_of(port: &PolicyPort) -> Result<Port, Reason> {
+/// Validates an element of `ports`. The default protocol is TCP, and the default range has all ports.
+fn parse_port(port: &PolicyPort) -> Result<ParsedPort, Reason> {
     let protocol = match &port.protocol {
         None => Protocol::Tcp,
         Some(name) => Protocol::from_name(name).ok_or_else(|| Reason::Protocol(name.clone()))?,
@@ -236,7 +249,7 @@ fn port_of(port: &PolicyPort) -> Result<Port, Reason> {
         (None, None) => (0, u16::MAX),
         (Some(PortValue::Name(name)), None) => {
             let name = name.clone();
-            return Ok(Port::Name(PortName { protocol, name }));
+            return Ok(ParsedPort::Name(PortName { protocol, name }));
         }
         (Some(PortValue::Number(port)), None) => (number(*port)?, number(*port)?),
         (Some(PortValue::Number(first)), Some(last)) => (number(*first)?, number(last)?),
@@ -245,7 +258,7 @@ fn port_of(port: &PolicyPort) -> Result<Port, Reason> {
     if last < first {
         return Err(Reason::EmptyRange { first, last });
     }
-    Ok(Port::Range(PortRange {
+    Ok(ParsedPort::Range(PortRange {
         protocol,
         first,
         last,

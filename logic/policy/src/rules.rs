@@ -20,24 +20,27 @@ pub struct RuleSet {
     pub ingress: BTreeMap<IpAddr, ChainName>,
     /// The chain for connections from each local pod that is isolated for egress.
     pub egress: BTreeMap<IpAddr, ChainName>,
-    /// All chains that `ingress`, `egress` and other chains contain. Pods share a chain if the same policies select them and
-    /// resolve named ports to the same numbers.
+    /// All chains that `ingress`, `egress` and other chains contain. Pods share a chain if the same policies select
+    /// them and resolve named ports to the same numbers.
     pub chains: BTreeMap<ChainName, Chain>,
     /// All sets that a rule uses. Policies share a set if they contain the same selector.
     pub sets: BTreeMap<SetName, Elements>,
 }
 
 impl RuleSet {
-    /// The names in the egress rules of a local pod. Only the tier `Admin` has any, whose chain is the first and refuses nothing.
+    /// The lists of domain names in the egress rules of a local pod. Only the tier `Admin` has such rules, and its
+    /// chain is the pod's first.
     pub fn domains_of(&self, pod: IpAddr) -> Vec<Arc<Domains>> {
-        let chain = self
-            .egress
-            .get(&pod)
-            .and_then(|name| self.chains.get(name))
-            .filter(|chain| chain.otherwise != Verdict::Refuse);
+        let Some(chain) = self.egress.get(&pod).and_then(|name| self.chains.get(name)) else {
+            return Vec::new();
+        };
+        // Only a chain of NetworkPolicies refuses the rest, so its rules need no search.
+        if chain.otherwise == Verdict::Refuse {
+            return Vec::new();
+        }
         chain
+            .rules
             .iter()
-            .flat_map(|chain| &chain.rules)
             .filter_map(|rule| match &rule.peer {
                 Peer::Domains(domains) => Some(Arc::clone(domains)),
                 _ => None,
@@ -61,14 +64,14 @@ pub struct Chain {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// It is allowed, as far as this direction decides.
+    /// The connection is allowed, as far as this direction decides.
     Allow,
-    /// It is rejected: no NetworkPolicy allows it.
+    /// The connection is rejected: no NetworkPolicy allows it.
     Refuse,
-    /// It is dropped without a response, as the API of ClusterNetworkPolicies defines.
+    /// The connection is dropped without a response, as the API of ClusterNetworkPolicies defines.
     Deny,
-    /// The peer may be a pod that has not been listed yet. An existing connection continues; a new one is dropped without a
-    /// response, so that the client retransmits.
+    /// The peer may be a pod that has not been listed yet. An existing connection continues; a new one is dropped
+    /// without a response, so that the client retransmits.
     Pending,
     /// Another chain decides.
     Continue(ChainName),
@@ -91,7 +94,7 @@ pub struct Rule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Peer {
-    /// Each address.
+    /// All addresses.
     Any,
     /// The addresses in the sets.
     Set(SetBase),

@@ -15,7 +15,7 @@ struct Requirement {
     condition: Condition,
 }
 
-/// Values are sorted.
+/// What a requirement demands of the value of its label. The values are sorted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Condition {
     In(Vec<String>),
@@ -25,7 +25,8 @@ enum Condition {
 }
 
 impl LabelSelector {
-    /// Whether it is valid, and selects an object with these labels.
+    /// Whether the selector selects an object with these labels. An invalid selector selects nothing; the validation of
+    /// its policy reports the reason.
     pub fn matches(&self, labels: &Labels) -> bool {
         Selector::new(self).is_ok_and(|selector| selector.matches(labels))
     }
@@ -51,11 +52,12 @@ impl Selector {
         Ok(Self(requirements))
     }
 
-    /// Unknown labels meet no requirement.
+    /// Whether the labels meet all requirements. Unknown labels meet none, not even `NotIn` or `DoesNotExist`.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|Requirement { key, condition }| {
             let value = labels.get(key).map(String::as_str);
-            (value.is_some() || !are_unknown(labels)) && condition.is_met_by(value)
+            let is_known = value.is_some() || !are_unknown(labels);
+            is_known && condition.is_met_by(value)
         })
     }
 
@@ -68,8 +70,8 @@ impl Selector {
         self.0.is_empty()
     }
 
-    /// A key with the values of which selected labels contain one, if there is such a key. The shortest list is the best to
-    /// find the selector by.
+    /// A label that each selected object must have, with its allowed values, if there is such a requirement. Of
+    /// several, the one with the fewest values is the best key for the index.
     pub fn required_values(&self) -> Option<(&str, &[String])> {
         let lists = self
             .0
@@ -81,7 +83,8 @@ impl Selector {
         lists.min_by_key(|(_, values)| values.len())
     }
 
-    pub fn hash(&self, hash: &mut StableHash) {
+    /// Adds the requirements to a hash. The order of the parts determines the names of sets in the kernel.
+    pub fn add_to_hash(&self, hash: &mut StableHash) {
         hash.add_number(self.0.len() as u64);
         for Requirement { key, condition } in &self.0 {
             let (operator, values) = match condition {
@@ -93,7 +96,9 @@ impl Selector {
             hash.add(key);
             hash.add(operator);
             hash.add_number(values.len() as u64);
-            values.iter().for_each(|value| hash.add(value));
+            for value in values {
+                hash.add(value);
+            }
         }
     }
 }
@@ -104,17 +109,18 @@ impl Condition {
         values.sort();
         values.dedup();
         let key = || expression.key.clone();
-        match (expression.operator.as_str(), values.is_empty()) {
-            ("In", false) => Ok(Self::In(values)),
-            ("NotIn", false) => Ok(Self::NotIn(values)),
-            ("Exists", true) => Ok(Self::Exists),
-            ("DoesNotExist", true) => Ok(Self::DoesNotExist),
-            ("In" | "NotIn", true) => Err(Reason::MissingValues(key())),
-            ("Exists" | "DoesNotExist", false) => Err(Reason::UnexpectedValues(key())),
-            (operator, _) => Err(Reason::Operator(operator.to_owned())),
+        match expression.operator.as_str() {
+            "In" | "NotIn" if values.is_empty() => Err(Reason::MissingValues(key())),
+            "In" => Ok(Self::In(values)),
+            "NotIn" => Ok(Self::NotIn(values)),
+            "Exists" | "DoesNotExist" if !values.is_empty() => Err(Reason::UnexpectedValues(key())),
+            "Exists" => Ok(Self::Exists),
+            "DoesNotExist" => Ok(Self::DoesNotExist),
+            operator => Err(Reason::Operator(operator.to_owned())),
         }
     }
 
+    /// Whether a label with this value meets the condition. `None` stands for a missing label.
     fn is_met_by(&self, value: Option<&str>) -> bool {
         let is_in = |values: &[String]| values.iter().any(|listed| Some(listed.as_str()) == value);
         match self {

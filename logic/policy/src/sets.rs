@@ -1,4 +1,9 @@
 //! The sets that chains use, and which pods belong to them.
+//!
+//! Chains acquire and release sets by their [`Definition`]. The first use creates a set for each family and fills it
+//! from the [`Cluster`]. Afterwards, each changed pod, namespace or node updates the sets that select it. Beyond
+//! [`MAX_SETS`], selectors of pods get no sets of their own: they share one for each kind and family, whose elements
+//! contain the number of their selector. All changes are written to [`Output`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -8,20 +13,22 @@ use base::IpFamily;
 
 use crate::cluster::{Cluster, Template};
 use crate::definition::{Definition, NamespaceSelector};
-use crate::elements::Element;
+use crate::elements::{Element, Elements, Presence};
 use crate::index::Index;
 use crate::names::{SetBase, SetName, free_hash};
 use crate::object::{LabeledNodes, Labels};
 use crate::output::Output;
 
-/// The kernel searches a set among all of the table for each change: with 1,000 sets, a change takes four times as long as with 100.
-/// Measured on Linux 6.18.
+/// The kernel searches a set among all of the table for each change: with 1,000 sets, a change takes four times as long
+/// as with 100. Measured on Linux 6.18.
 const MAX_SETS: usize = 480;
 
+/// The sets in use, each with the number of its uses.
 #[derive(Debug)]
 pub struct Sets {
     /// The number of each definition in use, which is part of the names.
     numbers: HashMap<Arc<Definition>, u64>,
+    /// By the number of the definition.
     sets: HashMap<u64, UsedSet>,
     index: Index,
     /// The only family with sets, if not both have them.
@@ -69,7 +76,8 @@ impl Sets {
         }
     }
 
-    /// Adds a use. With the first one, the set becomes part of the rule set.
+    /// Adds a use of the sets for a definition, and returns their names. With the first use, they become part of the
+    /// rule set.
     pub fn acquire(
         &mut self,
         definition: &Arc<Definition>,
@@ -85,7 +93,7 @@ impl Sets {
         let number = free_hash(definition.stable_hash(), is_used);
         let names = self.add_sets(definition, number, output);
         for element in cluster.elements(definition) {
-            output.set_element(&names, element, true);
+            output.set_element(&names, element, Presence::Present);
         }
         if let Some(pods) = definition.pods() {
             self.index.insert(pods, number);
@@ -100,7 +108,8 @@ impl Sets {
         names
     }
 
-    /// Removes a use. With the last one, the set is removed from the rule set.
+    /// Removes a use of the sets for a definition. With the last use, they are removed from the rule set; shared sets
+    /// only lose the elements of this definition while other selectors use them.
     pub fn release(&mut self, definition: &Definition, output: &mut Output) {
         let Some(number) = self.numbers.get(definition).copied() else {
             return;
@@ -112,16 +121,17 @@ impl Sets {
         if set.uses > 0 {
             return;
         }
-        let mut is_unused = true;
-        if let Some(number) = set.names.number {
+        let mut is_used_by_others = false;
+        if let Some(selector_number) = set.names.number {
             output.remove_elements(&set.names);
             let kind = definition.prefix();
-            self.shared.remove(&(kind, number));
-            is_unused = !is_shared(&self.shared, kind);
+            self.shared.remove(&(kind, selector_number));
+            is_used_by_others = is_shared(&self.shared, kind);
         }
-        let names = [&set.names.ipv4, &set.names.ipv6].into_iter().flatten();
-        for name in names.filter(|_| is_unused) {
-            output.remove_set(name);
+        if !is_used_by_others {
+            for name in [&set.names.ipv4, &set.names.ipv6].into_iter().flatten() {
+                output.remove_set(name);
+            }
         }
         if let Some(pods) = definition.pods() {
             self.index.remove(pods, number);
@@ -130,33 +140,60 @@ impl Sets {
         self.numbers.remove(definition);
     }
 
-    /// Adds the sets of a new definition, or its number to shared ones.
+    /// Adds the sets of a new definition, without its pods and nodes. If there are too many sets, a selector of pods
+    /// gets a number in the shared ones instead.
     fn add_sets(&mut self, definition: &Definition, number: u64, output: &mut Output) -> SetBase {
-        let kind = definition.prefix();
         let is_full = output.rules().sets.len() >= self.max_sets;
-        let shared = (is_full && definition.pods().is_some()).then(|| {
-            let is_used = |number: u64| self.shared.contains(&(kind, number as u32));
-            free_hash(number, is_used) as u32
-        });
-        let is_new = shared.is_none() || !is_shared(&self.shared, kind);
-        let [ipv4, ipv6] = [IpFamily::Ipv4, IpFamily::Ipv6].map(|family| {
-            let is_used = self.family.is_none_or(|only| only == family);
-            let elements = definition.fixed_elements(family).filter(|_| is_used)?;
-            let (name, elements) = match shared {
-                Some(_) => (SetName::shared(kind, family), elements.shared()),
-                None => (SetName::new(kind, number, family), elements),
-            };
-            if is_new {
-                output.add_set(name.clone(), elements);
+        if is_full && definition.pods().is_some() {
+            return self.join_shared_sets(definition, number, output);
+        }
+        let mut add_set = |family| {
+            let elements = self.initial_elements(definition, family)?;
+            let name = SetName::new(definition.prefix(), number, family);
+            output.add_set(name.clone(), elements);
+            Some(name)
+        };
+        SetBase {
+            ipv4: add_set(IpFamily::Ipv4),
+            ipv6: add_set(IpFamily::Ipv6),
+            number: None,
+        }
+    }
+
+    /// Gives a selector a free number in the shared sets of its kind. The first such selector creates these sets.
+    fn join_shared_sets(
+        &mut self,
+        definition: &Definition,
+        number: u64,
+        output: &mut Output,
+    ) -> SetBase {
+        let kind = definition.prefix();
+        let is_first = !is_shared(&self.shared, kind);
+        // The elements have room for the lower 32 bits of the number.
+        let is_used = |candidate: u64| self.shared.contains(&(kind, candidate as u32));
+        let selector_number = free_hash(number, is_used) as u32;
+        self.shared.insert((kind, selector_number));
+        let mut join_set = |family| {
+            let elements = self.initial_elements(definition, family)?;
+            let name = SetName::shared(kind, family);
+            if is_first {
+                output.add_set(name.clone(), elements.shared());
             }
             Some(name)
-        });
-        self.shared.extend(shared.map(|number| (kind, number)));
+        };
         SetBase {
-            ipv4,
-            ipv6,
-            number: shared,
+            ipv4: join_set(IpFamily::Ipv4),
+            ipv6: join_set(IpFamily::Ipv6),
+            number: Some(selector_number),
         }
+    }
+
+    /// The content of a new set without pods and nodes; `None` if the definition needs no set for this family.
+    fn initial_elements(&self, definition: &Definition, family: IpFamily) -> Option<Elements> {
+        if self.family.is_some_and(|only| only != family) {
+            return None;
+        }
+        definition.fixed_elements(family)
     }
 
     /// Adds an address of a pod to all sets that select it, or removes it from them.
@@ -164,7 +201,7 @@ impl Sets {
         &self,
         template: &Template,
         address: IpAddr,
-        is_present: bool,
+        presence: Presence,
         cluster: &Cluster,
         output: &mut Output,
     ) {
@@ -177,22 +214,28 @@ impl Sets {
             let pods = set.definition.pods();
             if pods.is_some_and(|pods| pods.matches(namespace, namespace_labels, labels)) {
                 for element in set.definition.elements(address, &template.ports) {
-                    output.set_element(&set.names, element, is_present);
+                    output.set_element(&set.names, element, presence);
                 }
             }
         }
     }
 
-    /// Updates the overlay address of a node in all sets. `node` contains the node's other addresses.
+    /// Updates the overlay address of a node in all sets. `node` has the node's other addresses, or is `None` if the
+    /// node was removed.
     pub fn update_node(&self, address: IpAddr, node: Option<&[IpAddr]>, output: &mut Output) {
         let sets = self.sets.values();
         for set in sets.filter(|set| matches!(*set.definition, Definition::Nodes(_))) {
             let is_present = node.is_some_and(|node| set.definition.contains_node(node));
-            output.set_element(&set.names, Element::Address(address), is_present);
+            output.set_element(
+                &set.names,
+                Element::Address(address),
+                Presence::present_if(is_present),
+            );
         }
     }
 
-    /// Updates the sets that select nodes by their labels. Nodes can have an address in common, so whole sets are compared.
+    /// Updates the sets that select nodes by their labels. Nodes can have an address in common, so whole sets are
+    /// compared.
     pub fn update_labeled_nodes(
         &self,
         previous: &LabeledNodes,
@@ -200,13 +243,13 @@ impl Sets {
         output: &mut Output,
     ) {
         for set in self.sets.values() {
-            let [old, new] =
-                [previous, current].map(|nodes| set.definition.labeled_addresses(nodes));
+            let old = set.definition.labeled_addresses(previous);
+            let new = set.definition.labeled_addresses(current);
             for address in old.symmetric_difference(&new) {
                 output.set_element(
                     &set.names,
                     Element::Address(*address),
-                    new.contains(address),
+                    Presence::present_if(new.contains(address)),
                 );
             }
         }
@@ -229,7 +272,7 @@ impl Sets {
             let is_selected = selector.matches(name, labels);
             if is_selected != selector.matches(name, previous_labels) {
                 for element in cluster.elements_of_namespace(&set.definition, name) {
-                    output.set_element(&set.names, element, is_selected);
+                    output.set_element(&set.names, element, Presence::present_if(is_selected));
                 }
             }
         }

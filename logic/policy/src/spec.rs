@@ -1,7 +1,7 @@
 //! NetworkPolicy objects as the API server sends them (`networking.k8s.io/v1`).
 //!
 //! Values that the API restricts are plain text and numbers here: an impossible value then affects one rule only, see
-//! [`Problem`](crate::Problem).
+//! [`PolicyProblem`](crate::PolicyProblem).
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::object::Labels;
 pub struct NetworkPolicy {
     /// Namespace of the policy and of the pods that it selects.
     pub namespace: String,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
     /// What the policy allows.
     pub spec: PolicySpec,
@@ -85,8 +85,8 @@ pub struct EgressRule {
     pub ports: Option<Vec<PolicyPort>>,
 }
 
-/// `NetworkPolicyPeer`: either a block of addresses or pods. An empty selector selects everything, an absent one restricts
-/// the other selector to the policy's namespace (`namespaceSelector`) or not at all (`podSelector`).
+/// `NetworkPolicyPeer`: either a block of addresses or pods. An empty selector selects everything, an absent one
+/// restricts the other selector to the policy's namespace (`namespaceSelector`) or not at all (`podSelector`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyPeer {

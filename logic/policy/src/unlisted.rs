@@ -1,7 +1,5 @@
 //! The address range of pods that the compiler has not been given.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
 use ipnetwork::IpNetwork;
 
 use crate::definition::Definition;
@@ -17,17 +15,14 @@ pub struct UnlistedPods<'a> {
 }
 
 impl UnlistedPods<'_> {
+    /// The addresses that may belong to an unlisted pod: the pod network without the CIDRs of this node.
     pub(crate) fn definition(self) -> Definition {
-        let unspecified: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        let mut cidrs = self.cluster_cidrs.to_vec();
-        if cidrs.is_empty() {
-            cidrs.extend(
-                unspecified
-                    .into_iter()
-                    .flat_map(|any| IpNetwork::new(any, 0)),
-            );
-        }
-        let blocks: Vec<_> = cidrs
+        let pod_network: Vec<IpNetwork> = if self.cluster_cidrs.is_empty() {
+            network::all_addresses().collect()
+        } else {
+            self.cluster_cidrs.to_vec()
+        };
+        let blocks: Vec<_> = pod_network
             .into_iter()
             .map(|cidr| (cidr, self.local_cidrs.to_vec()))
             .collect();

@@ -1,7 +1,10 @@
 //! The pods and policies for the members of networks.
+//!
+//! Each [`Member`] becomes a pod whose labels say where it runs and in which networks it is. The policies of the tier
+//! `Admin` select these labels. The name of a denying policy contains the reason that a refusal reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
@@ -20,7 +23,7 @@ pub const INTERNAL_NETWORK: &str = "internal network";
 /// The reason for a refusal because of [`Member::unaware_nodes`].
 pub const UNACKNOWLEDGED: &str = "networks not acknowledged";
 
-/// Labels. Those of networks and nodes contain a space.
+// The fixed labels. The labels of networks and nodes contain a space, so they never equal one of these.
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
 const INTERNAL: &str = "internal";
@@ -38,8 +41,9 @@ pub struct Member {
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
-    /// The nodes that have not acknowledged the networks of this local address. This node's records of their addresses may be just as old.
-    /// Of two containers without a common network, one is outside the default network, so only such an address is closed to these nodes.
+    /// The nodes that have not acknowledged the networks of this local address. This node's records of their addresses
+    /// may be just as old. Of two containers without a common network, one is outside the default network, so only such
+    /// an address is closed to these nodes.
     pub unaware_nodes: BTreeSet<String>,
 }
 
@@ -50,10 +54,37 @@ pub struct Topology {
     pub cluster_cidrs: Vec<IpNetwork>,
     /// The addresses of the nodes themselves, in these ranges and outside.
     pub hosts: Vec<IpAddr>,
-    /// By the name of the node.
+    /// The pod CIDRs by the name of their node.
     pub node_cidrs: BTreeMap<String, Vec<IpNetwork>>,
 }
 
+/// The priorities of the policies; a lower one decides first. The numbers are part of the hashes in the names of
+/// chains.
+#[derive(Clone, Copy)]
+enum Priority {
+    InternalNetwork = 0,
+    Hosts = 1,
+    UnawareNodes = 2,
+    CommonNetwork = 3,
+    NoCommonNetwork = 4,
+}
+
+/// The peers of a policy's ingress rule and of its egress rule.
+struct Peers {
+    from: Vec<ClusterPeer>,
+    to: Vec<ClusterPeer>,
+}
+
+impl Peers {
+    fn both_directions(peer: ClusterPeer) -> Self {
+        Self {
+            from: vec![peer.clone()],
+            to: vec![peer],
+        }
+    }
+}
+
+/// The pod that stands for a member. Its UID is the address.
 pub fn pod(address: IpAddr, member: &Member) -> Pod {
     let place = if member.is_local { LOCAL } else { REMOTE };
     let default = if member.is_in_default {
@@ -61,18 +92,18 @@ pub fn pod(address: IpAddr, member: &Member) -> Pod {
     } else {
         WITHOUT_DEFAULT
     };
-    let keys = [place, default]
-        .into_iter()
-        .chain(member.is_internal.then_some(INTERNAL))
-        .map(str::to_owned)
-        .chain(member.networks.iter().map(|name| network_label(name)))
-        .chain(member.unaware_nodes.iter().map(|name| node_label(name)));
+    let mut keys = vec![place.to_owned(), default.to_owned()];
+    if member.is_internal {
+        keys.push(INTERNAL.to_owned());
+    }
+    keys.extend(member.networks.iter().map(|name| network_label(name)));
+    keys.extend(member.unaware_nodes.iter().map(|name| node_label(name)));
     let uid: Arc<str> = address.to_string().into();
     Pod {
         name: uid.clone(),
         uid,
         namespace: "containers".into(),
-        labels: labels(keys).into(),
+        labels: labels(keys.into_iter()).into(),
         addresses: vec![address],
         is_host_network: false,
         // The pods of other nodes need a chain too.
@@ -83,73 +114,102 @@ pub fn pod(address: IpAddr, member: &Member) -> Pod {
     }
 }
 
+/// The policies for the networks of the local members. The first matching policy decides, in the order of the
+/// priorities.
 pub fn policies<'a>(
     topology: &Topology,
     members: impl Iterator<Item = &'a Member> + Clone,
 ) -> Vec<ClusterNetworkPolicy> {
     let local = members.filter(|member| member.is_local);
     let networks: BTreeSet<&String> = local.clone().flat_map(|member| &member.networks).collect();
-    let unaware: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
-    let hosts = || ClusterPeer {
-        nodes: Some(LabelSelector::default()),
-        ..ClusterPeer::default()
-    };
-    let outside = everything_except(&topology.cluster_cidrs);
-    let mut all = vec![
-        policy(
-            0,
-            INTERNAL_NETWORK,
-            &[LOCAL, INTERNAL],
-            "Deny",
-            [vec![], vec![hosts(), outside]],
-        ),
-        policy(1, "hosts", &[WITHOUT_DEFAULT], "Accept", both(hosts())),
-        policy(
-            3,
-            "decided for the local end",
-            &[REMOTE, WITHOUT_DEFAULT],
-            "Accept",
-            both(pods(&[LOCAL])),
-        ),
-        policy(
-            4,
-            &format!("{NO_COMMON_NETWORK} with a member"),
-            &[LOCAL, WITH_DEFAULT],
-            "Deny",
-            both(pods(&[WITHOUT_DEFAULT])),
-        ),
-        policy(
-            4,
-            NO_COMMON_NETWORK,
-            &[WITHOUT_DEFAULT],
-            "Deny",
-            [
-                vec![everything_except(&[])],
-                vec![blocks(&topology.cluster_cidrs)],
-            ],
-        ),
-    ];
-    for node in unaware {
-        if let Some(cidrs) = topology
-            .node_cidrs
-            .get(node)
-            .filter(|cidrs| !cidrs.is_empty())
+    let unaware_nodes: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
+    let mut all = fixed_policies(&topology.cluster_cidrs);
+    // A container outside the default network is closed to the nodes that have not acknowledged its networks.
+    for node in unaware_nodes {
+        if let Some(cidrs) = topology.node_cidrs.get(node)
+            && !cidrs.is_empty()
         {
             let label = node_label(node);
             let subject = [WITHOUT_DEFAULT, &label];
-            all.push(policy(2, &label, &subject, "Deny", both(blocks(cidrs))));
+            let peers = Peers::both_directions(blocks(cidrs));
+            all.push(policy(
+                Priority::UnawareNodes,
+                &label,
+                &subject,
+                "Deny",
+                peers,
+            ));
         }
     }
-    for label in networks.into_iter().map(|name| network_label(name)) {
+    // The members of a network reach each other.
+    for network in networks {
+        let label = network_label(network);
+        let peers = Peers::both_directions(pods(&[&label]));
         all.push(policy(
-            3,
+            Priority::CommonNetwork,
             &label,
             &[LOCAL, &label],
             "Accept",
-            both(pods(&[&label])),
+            peers,
         ));
     }
     all
+}
+
+/// The policies that do not depend on the members.
+fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
+    let hosts = ClusterPeer {
+        nodes: Some(LabelSelector::default()),
+        ..ClusterPeer::default()
+    };
+    vec![
+        // A container with only internal networks opens no connection to hosts, or to anything outside the cluster.
+        policy(
+            Priority::InternalNetwork,
+            INTERNAL_NETWORK,
+            &[LOCAL, INTERNAL],
+            "Deny",
+            Peers {
+                from: Vec::new(),
+                to: vec![hosts.clone(), everything_except(cluster_cidrs)],
+            },
+        ),
+        // The hosts reach all containers, and the containers that are not internal reach the hosts.
+        policy(
+            Priority::Hosts,
+            "hosts",
+            &[WITHOUT_DEFAULT],
+            "Accept",
+            Peers::both_directions(hosts),
+        ),
+        // Between a remote member and a local one, the chain of the local one decides.
+        policy(
+            Priority::CommonNetwork,
+            "decided for the local end",
+            &[REMOTE, WITHOUT_DEFAULT],
+            "Accept",
+            Peers::both_directions(pods(&[LOCAL])),
+        ),
+        // The default network does not connect a member with those outside it.
+        policy(
+            Priority::NoCommonNetwork,
+            &format!("{NO_COMMON_NETWORK} with a member"),
+            &[LOCAL, WITH_DEFAULT],
+            "Deny",
+            Peers::both_directions(pods(&[WITHOUT_DEFAULT])),
+        ),
+        // A container outside the default network accepts nothing else, and reaches nothing else in the cluster.
+        policy(
+            Priority::NoCommonNetwork,
+            NO_COMMON_NETWORK,
+            &[WITHOUT_DEFAULT],
+            "Deny",
+            Peers {
+                from: vec![everything_except(&[])],
+                to: vec![blocks(cluster_cidrs)],
+            },
+        ),
+    ]
 }
 
 /// The reason for which a policy with this name denies.
@@ -164,44 +224,46 @@ fn network_label(name: &str) -> String {
     format!("network {name}")
 }
 
+/// The label of a member whose networks this node has not acknowledged.
 fn node_label(name: &str) -> String {
     format!("{UNACKNOWLEDGED} by {name}")
 }
 
+/// A policy for the pods with all labels in `subject`. It has one egress rule, and one ingress rule unless `peers.from`
+/// is empty.
 fn policy(
-    priority: i64,
+    priority: Priority,
     name: &str,
     subject: &[&str],
     action: &str,
-    [from, to]: [Vec<ClusterPeer>; 2],
+    peers: Peers,
 ) -> ClusterNetworkPolicy {
     let rule = || ClusterRule {
         action: action.to_owned(),
         ..ClusterRule::default()
     };
+    let ingress = if peers.from.is_empty() {
+        None
+    } else {
+        Some(vec![ClusterRule {
+            from: Some(peers.from),
+            ..rule()
+        }])
+    };
+    let egress = Some(vec![ClusterRule {
+        to: Some(peers.to),
+        ..rule()
+    }]);
     ClusterNetworkPolicy {
         name: name.to_owned(),
         spec: ClusterPolicySpec {
             tier: "Admin".to_owned(),
-            priority,
+            priority: priority as i64,
             subject: pods(subject).pods,
-            ingress: (!from.is_empty()).then(|| {
-                vec![ClusterRule {
-                    from: Some(from),
-                    ..rule()
-                }]
-            }),
-            egress: Some(vec![ClusterRule {
-                to: Some(to),
-                ..rule()
-            }]),
+            ingress,
+            egress,
         },
     }
-}
-
-/// The peer for both directions.
-fn both(peer: ClusterPeer) -> [Vec<ClusterPeer>; 2] {
-    [vec![peer.clone()], vec![peer]]
 }
 
 /// The pods with all these labels.
@@ -223,6 +285,7 @@ fn pods(keys: &[&str]) -> ClusterPeer {
     }
 }
 
+/// Labels with these keys and empty values.
 fn labels(keys: impl Iterator<Item = String>) -> Labels {
     keys.map(|key| (key, String::new())).collect()
 }
@@ -234,12 +297,8 @@ fn blocks(cidrs: &[IpNetwork]) -> ClusterPeer {
     }
 }
 
+/// The peer with all addresses of both families, except those in `cidrs`.
 fn everything_except(cidrs: &[IpNetwork]) -> ClusterPeer {
-    let unspecified: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-    let families = unspecified
-        .into_iter()
-        .flat_map(|any| IpNetwork::new(any, 0));
-    blocks(&network::union(&Vec::from_iter(
-        families.map(|any| (any, cidrs.to_vec())),
-    )))
+    let families = network::all_addresses().map(|family| (family, cidrs.to_vec()));
+    blocks(&network::union(&families.collect::<Vec<_>>()))
 }
