@@ -1,4 +1,8 @@
-//! The used fields of the API's objects. Values are parsed one by one, so that an invalid one affects nothing else.
+//! The used fields of the API's objects, and their conversion to the types of `model`.
+//!
+//! Values are parsed one by one, so that an invalid one affects nothing else. The API server validates addresses,
+//! ranges, ports and protocols, so one that cannot be parsed is simply left out; only the address of an endpoint is
+//! reported, as [`Slice::invalid`].
 //!
 //! The daemon stores the serialized form, which lacks the fields that only the controller and the commands read.
 #![allow(
@@ -15,7 +19,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Endpoint, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy, is_host,
+    Endpoint, Key, PortSpec, Protocol, Service, ServicePort, Slice, TrafficPolicy, is_host,
 };
 
 /// The default and the maximum of `sessionAffinityConfig.clientIP.timeoutSeconds`.
@@ -31,7 +35,8 @@ pub struct ApiService {
     pub status: ServiceStatus,
 }
 
-/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node. A name can look like one.
+/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node. A name can look
+/// like one.
 pub fn is_ip_type(address_type: &str) -> bool {
     matches!(address_type, "InternalIP" | "ExternalIP")
 }
@@ -217,6 +222,7 @@ struct ServiceCidrSpec {
 }
 
 impl ApiServiceCidr {
+    /// The CIDRs. The API server has validated them, so none is lost by a failed parse.
     pub fn into_ranges(self) -> Vec<IpNetwork> {
         self.spec
             .cidrs
@@ -227,57 +233,62 @@ impl ApiServiceCidr {
 }
 
 impl Metadata {
+    /// `NAMESPACE/NAME`.
     pub fn key(&self) -> Key {
         format!("{}/{}", self.namespace, self.name).into()
     }
 }
 
 impl ApiService {
-    /// `None` if the Service is headless or an ExternalName.
+    /// Converts the Service for the compiler; `None` if it is headless or an ExternalName.
     pub fn into_model(self) -> Option<Service> {
-        Some(self.decode()).filter(|service| !service.cluster_ips.is_empty())
+        let service = self.decode();
+        if service.cluster_ips.is_empty() {
+            None
+        } else {
+            Some(service)
+        }
     }
 
-    /// Also for a Service without a ClusterIP.
+    /// Converts the Service, also if it has no ClusterIP.
     pub fn decode(self) -> Service {
         let Self {
             metadata,
             spec,
             status,
         } = self;
-        let mut cluster_ips =
-            addresses(spec.cluster_ips.unwrap_or_else(|| vec![spec.cluster_ip])).into_vec();
-        cluster_ips.truncate(2);
-        cluster_ips.dedup_by_key(|address| address.is_ipv4());
-        if spec.kind == "ExternalName" {
-            cluster_ips.clear();
-        }
-        let ingress = status
-            .load_balancer
-            .ingress
-            .filter(|_| spec.kind == "LoadBalancer");
+        let cluster_ips = spec.parsed_cluster_ips();
+        let affinity = spec.affinity_seconds();
+        // The status can be left over from the time when the Service was a LoadBalancer.
+        let ingress = if spec.kind == "LoadBalancer" {
+            status.load_balancer.ingress.unwrap_or_default()
+        } else {
+            Vec::new()
+        };
         let (proxied, direct): (Vec<_>, Vec<_>) = ingress
             .into_iter()
-            .flatten()
             .partition(|ingress| ingress.ip_mode.as_deref() == Some("Proxy"));
-        let timeout = spec
-            .session_affinity_config
-            .and_then(|config| config.client_ip?.timeout_seconds);
+        // An empty list allows all clients, as a missing one does.
+        let source_ranges = spec
+            .load_balancer_source_ranges
+            .filter(|ranges| !ranges.is_empty())
+            .map(|ranges| ranges.iter().filter_map(|range| network(range)).collect());
         let external_policy = policy(spec.external_traffic_policy.as_deref());
+        let health_check_port = match external_policy {
+            TrafficPolicy::Local => port_number(spec.health_check_node_port),
+            TrafficPolicy::Cluster => None,
+        };
         Service {
             uid: metadata.uid.into(),
             is_for_other_proxy: metadata
                 .labels
                 .is_some_and(|labels| labels.proxy_name.is_some()),
             created: metadata.creation_timestamp.unwrap_or_default().into(),
-            cluster_ips: cluster_ips.into(),
+            cluster_ips,
             external_ips: addresses(spec.external_ips.into_iter().flatten()),
             load_balancer_ips: addresses(direct.into_iter().map(|ingress| ingress.ip)),
             proxied_ips: addresses(proxied.into_iter().map(|ingress| ingress.ip)),
-            source_ranges: spec
-                .load_balancer_source_ranges
-                .filter(|ranges| !ranges.is_empty())
-                .map(|ranges| ranges.iter().filter_map(|range| network(range)).collect()),
+            source_ranges,
             ports: spec
                 .ports
                 .into_iter()
@@ -286,20 +297,46 @@ impl ApiService {
                 .collect(),
             internal_policy: policy(spec.internal_traffic_policy.as_deref()),
             external_policy,
-            affinity: (spec.session_affinity == "ClientIP").then(|| {
-                let seconds = timeout.and_then(|seconds| u32::try_from(seconds).ok());
-                seconds
-                    .unwrap_or(DEFAULT_AFFINITY_SECONDS)
-                    .clamp(1, MAX_AFFINITY_SECONDS)
-            }),
-            health_check_port: port_number(spec.health_check_node_port)
-                .filter(|_| external_policy == TrafficPolicy::Local),
+            affinity,
+            health_check_port,
         }
     }
 }
 
+impl ServiceSpec {
+    /// At most one ClusterIP of each family. A headless Service has the text `None` instead of an address.
+    fn parsed_cluster_ips(&self) -> Box<[IpAddr]> {
+        const FAMILIES: usize = 2;
+        if self.kind == "ExternalName" {
+            return Box::default();
+        }
+        let mut cluster_ips = match &self.cluster_ips {
+            Some(texts) => addresses(texts).into_vec(),
+            None => addresses([&self.cluster_ip]).into_vec(),
+        };
+        cluster_ips.truncate(FAMILIES);
+        cluster_ips.dedup_by_key(|address| address.is_ipv4());
+        cluster_ips.into()
+    }
+
+    /// The timeout of `sessionAffinity: ClientIP`; `None` without affinity.
+    fn affinity_seconds(&self) -> Option<u32> {
+        if self.session_affinity != "ClientIP" {
+            return None;
+        }
+        let config = self.session_affinity_config.as_ref();
+        let stated = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+        // The API server rejects a negative or huge value, so the default is as good as any for it.
+        let seconds = stated
+            .and_then(|seconds| u32::try_from(seconds).ok())
+            .unwrap_or(DEFAULT_AFFINITY_SECONDS);
+        Some(seconds.clamp(1, MAX_AFFINITY_SECONDS))
+    }
+}
+
 impl ApiSlice {
-    /// `None` if it has names instead of addresses, or belongs to no Service with a ClusterIP.
+    /// Converts the slice for the compiler; `None` if it has names instead of addresses, or belongs to no Service with
+    /// a ClusterIP.
     pub fn into_model(self) -> Option<Slice> {
         if self.metadata.labels.as_ref()?.headless.is_some() {
             return None;
@@ -307,67 +344,71 @@ impl ApiSlice {
         self.decode()
     }
 
-    /// Also for a slice of a headless Service.
+    /// Converts the slice, also if its Service is headless; `None` if it has names instead of addresses, or no Service.
     pub fn decode(self) -> Option<Slice> {
-        let labels = self.metadata.labels?;
-        let is_of_family = match self.address_type.as_str() {
-            "IPv4" => IpAddr::is_ipv4,
-            "IPv6" => IpAddr::is_ipv6,
+        let service_name = self.metadata.labels?.service_name?;
+        let family = match self.address_type.as_str() {
+            "IPv4" => IpFamily::Ipv4,
+            "IPv6" => IpFamily::Ipv6,
             _ => return None,
         };
+        let mut endpoints = Vec::new();
         let mut invalid = None;
-        let convert = |endpoint: ApiEndpoint| {
-            let text = endpoint.addresses?.into_iter().next()?;
-            let Some(address) = text
-                .parse()
-                .ok()
-                .filter(|ip| is_of_family(ip) && is_host(*ip))
-            else {
-                invalid.get_or_insert(text.into());
-                return None;
+        for endpoint in self.endpoints.into_iter().flatten() {
+            // The addresses of an endpoint are interchangeable, so only the first is used.
+            let Some(text) = endpoint.addresses.iter().flatten().next() else {
+                continue;
             };
-            let hints = endpoint.hints.unwrap_or_default();
-            let names = |list: Option<Vec<Named>>| {
-                list.into_iter().flatten().map(|named| named.name).collect()
-            };
-            Some(Endpoint {
-                address,
-                is_ready: endpoint.conditions.ready.unwrap_or(true),
-                is_serving: endpoint.conditions.serving.unwrap_or(true),
-                is_terminating: endpoint.conditions.terminating.unwrap_or(false),
-                node: endpoint.node_name.map(Into::into),
-                for_nodes: names(hints.for_nodes),
-                for_zones: names(hints.for_zones),
-            })
-        };
-        let endpoints = self
-            .endpoints
-            .into_iter()
-            .flatten()
-            .filter_map(convert)
-            .collect();
+            match text.parse::<IpAddr>() {
+                Ok(address) if IpFamily::of(address) == family && is_host(address) => {
+                    endpoints.push(endpoint.into_model(address));
+                }
+                _ if invalid.is_none() => invalid = Some(text.as_str().into()),
+                // Only the first invalid address is reported.
+                _ => {}
+            }
+        }
         let ports = self
             .ports
             .into_iter()
             .flatten()
             .filter_map(ApiPort::into_model);
         Some(Slice {
-            service: format!("{}/{}", self.metadata.namespace, labels.service_name?).into(),
+            service: format!("{}/{service_name}", self.metadata.namespace).into(),
             ports: ports.map(|port| port.port).collect(),
-            endpoints,
+            endpoints: endpoints.into(),
             invalid,
         })
     }
 }
 
+impl ApiEndpoint {
+    /// `address` is the validated first address. Missing conditions have the defaults of the API.
+    fn into_model(self, address: IpAddr) -> Endpoint {
+        let hints = self.hints.unwrap_or_default();
+        let names =
+            |list: Option<Vec<Named>>| list.into_iter().flatten().map(|named| named.name).collect();
+        Endpoint {
+            address,
+            is_ready: self.conditions.ready.unwrap_or(true),
+            is_serving: self.conditions.serving.unwrap_or(true),
+            is_terminating: self.conditions.terminating.unwrap_or(false),
+            node: self.node_name.map(Into::into),
+            for_nodes: names(hints.for_nodes),
+            for_zones: names(hints.for_zones),
+        }
+    }
+}
+
 impl ApiPort {
+    /// `None` for an unknown protocol, or without a valid port number.
     fn into_model(self) -> Option<ServicePort> {
-        let protocol = self
-            .protocol
-            .as_deref()
-            .map_or(Some(Protocol::Tcp), Protocol::from_name)?;
+        let protocol = match &self.protocol {
+            Some(name) => Protocol::from_name(name)?,
+            None => Protocol::Tcp,
+        };
         Some(ServicePort {
-            port: Port {
+            port: PortSpec {
                 name: self.name.unwrap_or_default().into(),
                 protocol,
                 number: port_number(self.port)?,
@@ -377,23 +418,28 @@ impl ApiPort {
     }
 }
 
-fn addresses(texts: impl IntoIterator<Item = String>) -> Box<[IpAddr]> {
+/// The IP addresses among the texts. The others are no errors: a headless Service has `None`, and a load balancer with
+/// a host name has an empty text.
+fn addresses(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Box<[IpAddr]> {
     texts
         .into_iter()
-        .filter_map(|text| text.parse().ok())
+        .filter_map(|text| text.as_ref().parse().ok())
         .collect()
 }
 
-/// The API allows spaces around a range, and host bits.
+/// Parses a CIDR. The API allows spaces around it, and host bits. `None` for any other text, which the API server
+/// rejects.
 fn network(text: &str) -> Option<IpNetwork> {
     let range: IpNetwork = text.trim().parse().ok()?;
     IpNetwork::new(range.network(), range.prefix()).ok()
 }
 
+/// The number as a port; `None` if it is missing, 0 or out of range.
 fn port_number(number: Option<i64>) -> Option<u16> {
     u16::try_from(number?).ok().filter(|number| *number != 0)
 }
 
+/// Parses a traffic policy. The default is `Cluster`.
 fn policy(text: Option<&str>) -> TrafficPolicy {
     if text == Some("Local") {
         TrafficPolicy::Local

@@ -9,6 +9,7 @@ use crate::route::{Frontend, Route};
 /// The remaining work for one Service.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
+    /// The estimated number of elements: the larger of those before and after the change.
     pub size: usize,
     /// Whether `steps` follow from the current objects.
     pub is_compiled: bool,
@@ -16,11 +17,13 @@ pub(crate) struct Job {
     pub steps: Vec<(Frontend, Option<Route>)>,
 }
 
+/// One job for each Service with pending changes.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     jobs: BTreeMap<Key, Job>,
-    /// By namespace; no queue is empty.
+    /// The sizes and keys of the jobs, by namespace. No queue is empty.
     queues: BTreeMap<Box<str>, BTreeSet<(usize, Key)>>,
+    /// The namespace that had the last turn.
     last_namespace: Box<str>,
 }
 
@@ -29,7 +32,8 @@ impl Backlog {
         self.jobs.is_empty()
     }
 
-    /// Has a Service compiled again.
+    /// Schedules a Service to be compiled again. An unfinished job keeps its steps, because they tell which frontends
+    /// the Service may still claim.
     pub fn invalidate(&mut self, service: Key, size: usize) {
         let job = self.jobs.remove(&service).unwrap_or_default();
         if let Some(queue) = self.queues.get_mut(namespace_of(&service)) {
@@ -45,6 +49,7 @@ impl Backlog {
         );
     }
 
+    /// Queues the job of a Service that has none in the backlog.
     pub fn push(&mut self, service: Key, job: Job) {
         let queue = self
             .queues
@@ -54,11 +59,15 @@ impl Backlog {
         self.jobs.insert(service, job);
     }
 
+    /// Takes the smallest job of the next namespace. After the last namespace, the first one follows.
     pub fn pop(&mut self) -> Option<(Key, Job)> {
-        let later = self
+        let mut after_last = self
             .queues
             .range::<str, _>((Excluded(&*self.last_namespace), Unbounded));
-        self.last_namespace = later.chain(&self.queues).next()?.0.clone();
+        let (namespace, _) = after_last
+            .next()
+            .or_else(|| self.queues.first_key_value())?;
+        self.last_namespace = namespace.clone();
         let queue = self.queues.get_mut(&self.last_namespace)?;
         let (_, service) = queue.pop_first()?;
         if queue.is_empty() {

@@ -1,7 +1,7 @@
 //! Bounds the size of the Services of each namespace, and of all together.
 //!
-//! A namespace above its limit loses its largest Services. If the total is exceeded, the limit for namespaces is lowered until it is not, so
-//! only the largest namespaces lose any. The result depends on the current objects only.
+//! A namespace above its limit loses its largest Services. If the total is exceeded, the limit for namespaces is
+//! lowered until it is not, so only the largest namespaces lose any. The result depends on the current objects only.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ pub use feature_types::services::Limits;
 
 use crate::model::{Key, namespace_of, replace};
 
+/// The size of each Service in elements, and which Services exceed the limits.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     pub limits: Limits,
@@ -17,6 +18,7 @@ pub(crate) struct Budget {
     refused: BTreeSet<Key>,
 }
 
+/// The sizes of the Services of one namespace.
 #[derive(Debug, Default)]
 struct Usage {
     sum: usize,
@@ -24,22 +26,24 @@ struct Usage {
 }
 
 impl Budget {
-    /// 0 for an unknown Service.
+    /// The recorded size of a Service; 0 for an unknown one.
     pub fn size(&self, service: &Key) -> usize {
         self.sizes.get(service).copied().unwrap_or_default()
     }
 
-    /// As of the last [`Self::settle`].
+    /// Whether the Service exceeded the limits at the last [`Self::settle`].
     pub fn is_refused(&self, service: &Key) -> bool {
         self.refused.contains(service)
     }
 
+    /// Records the size of a Service, or with `None` that it was removed.
     pub fn set_size(&mut self, service: &Key, size: Option<usize>) {
         let usage = self
             .namespaces
             .entry(namespace_of(service).into())
             .or_default();
-        if let Some(old) = replace(&mut self.sizes, service.clone(), size) {
+        let previous = replace(&mut self.sizes, service.clone(), size);
+        if let Some(old) = previous {
             usage.sum -= old;
             usage.by_size.remove(&(old, service.clone()));
         }
@@ -52,6 +56,7 @@ impl Budget {
         }
     }
 
+    /// Decides which Services are refused: in each namespace above the limit, the largest ones until the rest fits.
     /// Returns the Services that are newly refused or admitted.
     pub fn settle(&mut self) -> Vec<Key> {
         let limit = self.namespace_limit();
@@ -75,26 +80,26 @@ impl Budget {
 
     /// The highest limit with which all namespaces fit into the total.
     fn namespace_limit(&self) -> usize {
-        let Limits {
-            namespace,
-            total: mut rest,
-        } = self.limits;
-        let sums = self
+        let configured = self.limits.namespace;
+        let demands = self
             .namespaces
             .values()
-            .map(|usage| usage.sum.min(namespace));
-        if sums.clone().sum::<usize>() <= rest {
-            return namespace;
+            .map(|usage| usage.sum.min(configured));
+        if demands.clone().sum::<usize>() <= self.limits.total {
+            return configured;
         }
-        let mut sums: Vec<usize> = sums.collect();
-        sums.sort_unstable();
-        for (index, sum) in sums.iter().enumerate() {
-            let share = rest / (sums.len() - index);
-            if *sum > share {
-                return share;
+        // From the smallest up, each namespace gets what it needs, until one needs more than an equal share of the
+        // rest.
+        let mut demands: Vec<usize> = demands.collect();
+        demands.sort_unstable();
+        let mut rest = self.limits.total;
+        for (served, demand) in demands.iter().enumerate() {
+            let equal_share = rest / (demands.len() - served);
+            if *demand > equal_share {
+                return equal_share;
             }
-            rest -= sum;
+            rest -= demand;
         }
-        namespace
+        configured
     }
 }

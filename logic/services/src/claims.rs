@@ -1,4 +1,7 @@
 //! Decides which Service a frontend belongs to.
+//!
+//! Each Service *claims* its frontends. If several claim the same one, the *owner* gets its route into the kernel. The
+//! claims of the others stay, so that one of them takes over when the owner leaves.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,6 +9,7 @@ use std::net::IpAddr;
 use crate::model::{Key, Protocol};
 use crate::route::{Frontend, Route};
 
+/// The route that a Service wants for a frontend.
 #[derive(Clone, Debug)]
 pub(crate) struct Claim {
     pub service: Key,
@@ -18,6 +22,7 @@ pub(crate) struct Claim {
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     by_frontend: BTreeMap<Frontend, Vec<Claim>>,
+    /// The number of all claims.
     count: usize,
 }
 
@@ -44,17 +49,20 @@ impl Claims {
             .map(|claim| &claim.service)
     }
 
+    /// Whether any frontend has this address.
     pub fn has_address(&self, address: IpAddr) -> bool {
         Protocol::ALL.into_iter().any(|protocol| {
-            let [first, last] = [0, u16::MAX].map(|port| Frontend {
+            let at_port = |port| Frontend {
                 address,
                 protocol,
                 port,
-            });
-            self.by_frontend.range(first..=last).next().is_some()
+            };
+            let mut all_ports = self.by_frontend.range(at_port(0)..=at_port(u16::MAX));
+            all_ports.next().is_some()
         })
     }
 
+    /// Each frontend with the claim of its owner.
     pub fn owners(&self) -> impl Iterator<Item = (Frontend, &Claim)> {
         self.by_frontend
             .iter()
@@ -70,7 +78,7 @@ impl Claims {
     }
 
     /// The number of claims that do not own their frontend.
-    pub fn losers(&self) -> usize {
+    pub fn loser_count(&self) -> usize {
         self.count - self.by_frontend.len()
     }
 
@@ -81,17 +89,18 @@ impl Claims {
             .entry(frontend)
             .or_insert_with(|| Vec::with_capacity(1));
         self.count -= claims.len();
-        match (
-            claims.iter().position(|claim| claim.service == *service),
-            route,
-        ) {
+        let existing = claims.iter().position(|claim| claim.service == *service);
+        match (existing, route) {
             (Some(index), Some(route)) => claims[index].route = route,
-            (Some(index), None) => drop(claims.remove(index)),
-            (None, route) => claims.extend(route.map(|route| Claim {
+            (Some(index), None) => {
+                claims.remove(index);
+            }
+            (None, Some(route)) => claims.push(Claim {
                 service: service.clone(),
                 route,
                 is_reported: false,
-            })),
+            }),
+            (None, None) => {}
         }
         self.count += claims.len();
         if claims.is_empty() {
@@ -99,7 +108,8 @@ impl Claims {
         }
     }
 
-    /// Chooses the owner by the kind of its claim, then the incumbent, then the oldest. Returns the Services that have newly lost.
+    /// Chooses the owner of a frontend: by the kind of its claim, then the `incumbent`, then the oldest Service, then
+    /// by name. `created` returns the creation time of a Service. Returns the Services that have newly lost.
     pub fn settle<'a>(
         &mut self,
         frontend: &Frontend,
@@ -110,17 +120,21 @@ impl Claims {
             return Vec::new();
         };
         claims.sort_by_cached_key(|claim| {
+            let is_challenger = Some(&claim.service) != incumbent;
             (
                 claim.route.kind,
-                Some(&claim.service) != incumbent,
+                is_challenger,
                 created(&claim.service),
                 claim.service.clone(),
             )
         });
         let mut losers = Vec::new();
         for (index, claim) in claims.iter_mut().enumerate() {
-            let was_reported = std::mem::replace(&mut claim.is_reported, index > 0);
-            losers.extend((index > 0 && !was_reported).then(|| claim.service.clone()));
+            let has_lost = index > 0;
+            if has_lost && !claim.is_reported {
+                losers.push(claim.service.clone());
+            }
+            claim.is_reported = has_lost;
         }
         losers
     }

@@ -1,4 +1,8 @@
 //! Keeps the objects, and recompiles the Services that have changed.
+//!
+//! The setters put objects into the `Store` and note the affected Services. An update (module `update`) compiles these
+//! to routes, which become the `Claims` of their frontends. The routes of the owners are the result, and [`Changes`]
+//! has their difference as elements.
 
 mod update;
 
@@ -17,15 +21,18 @@ use crate::problem::ServiceProblem;
 use crate::route::{Frontend, Route};
 use crate::store::Store;
 
-/// The setters only record changes. The results are those of the last [`Compiler::update`].
+/// Compiles Services to routes and elements. The setters only record changes. The results are those of the last
+/// [`Compiler::update`].
 #[derive(Debug, Default)]
 pub struct Compiler {
-    /// That of the current results, and that of the next update.
+    /// The environment of the current results.
     environment: Environment,
+    /// The environment that the next update applies.
     next_environment: Environment,
     store: Store,
     budget: Budget,
     backlog: Backlog,
+    /// The Services whose objects have changed since the last update.
     changed: BTreeSet<Key>,
     results: BTreeMap<Key, ServiceResult>,
     /// The number of problems in `results`.
@@ -35,10 +42,11 @@ pub struct Compiler {
     former_owners: BTreeMap<Frontend, Key>,
     /// The number of routes that need each shared element.
     shared: BTreeMap<Element, u32>,
-    /// By port and Service.
+    /// The number of ready local pods, by health check port and Service.
     health_checks: BTreeMap<(u16, Key), usize>,
 }
 
+/// What is kept of the last compilation of a Service. Its routes are in the claims.
 #[derive(Debug, Default)]
 struct ServiceResult {
     frontends: Box<[Frontend]>,
@@ -60,8 +68,10 @@ pub struct HealthCheck {
 pub struct Changes {
     /// The old and the new route of each changed frontend.
     pub routes: Vec<(Frontend, [Option<Route>; 2])>,
-    /// The shared elements that are no longer needed, and the new ones.
-    shared: [Vec<Element>; 2],
+    /// The shared elements that no route needs any more.
+    deleted_shared: Vec<Element>,
+    /// The shared elements that no route needed before.
+    added_shared: Vec<Element>,
     /// Whether an object or the environment has changed.
     pub has_new_inputs: bool,
     /// Whether a [`HealthCheck`] may have changed.
@@ -73,10 +83,9 @@ pub struct Changes {
 impl Compiler {
     /// Adds, replaces or removes a Service. One that is meant for another proxy counts as removed.
     pub fn set_service(&mut self, key: Key, service: Option<Arc<Service>>) {
-        if self.store.set_service(
-            key.clone(),
-            service.filter(|service| !service.is_for_other_proxy),
-        ) {
+        let service = service.filter(|service| !service.is_for_other_proxy);
+        let has_changed = self.store.set_service(key.clone(), service);
+        if has_changed {
             self.changed.insert(key);
         }
     }
@@ -86,7 +95,8 @@ impl Compiler {
         if &*key == API_SERVICE {
             self.next_environment.api_endpoints = control_plane::endpoints_in(slice.as_deref());
         }
-        self.changed.extend(self.store.set_slice(key, slice));
+        let affected_services = self.store.set_slice(key, slice);
+        self.changed.extend(affected_services);
     }
 
     /// Sets the budgets.
@@ -138,7 +148,8 @@ impl Compiler {
             .map(|(frontend, claim)| (frontend, &claim.service, &claim.route))
     }
 
-    /// The current problems of a Service.
+    /// The current problems of a Service: those of its compilation, and one for each frontend that another Service
+    /// owns.
     pub fn problems_of(&self, service: &Key) -> Vec<ServiceProblem> {
         let Some(result) = self.results.get(service) else {
             return Vec::new();
@@ -169,7 +180,7 @@ impl Compiler {
 
     /// The number of current problems of all Services.
     pub fn problem_count(&self) -> usize {
-        self.problem_count + self.claims.losers()
+        self.problem_count + self.claims.loser_count()
     }
 
     /// A copy of a Service with its results.
@@ -202,27 +213,24 @@ impl Compiler {
 
     /// The parameters among the elements.
     pub fn parameters(&self) -> impl Iterator<Item = Parameter> {
-        // They sort after all other elements.
+        // Parameters sort after all other elements.
         self.shared.keys().rev().map_while(|element| match element {
             Element::Parameter(parameter) => Some(*parameter),
             _ => None,
         })
     }
 
-    /// The answers by port.
+    /// The answers of the health checks, by port.
     pub fn health_checks(&self) -> BTreeMap<u16, HealthCheck> {
-        let checks = self.health_checks.iter();
-        checks
-            .map(|((port, service), local_pods)| {
-                (
-                    *port,
-                    HealthCheck {
-                        service: service.clone(),
-                        local_pods: *local_pods,
-                    },
-                )
-            })
-            .collect()
+        let mut by_port = BTreeMap::new();
+        for ((port, service), local_pods) in &self.health_checks {
+            let check = HealthCheck {
+                service: service.clone(),
+                local_pods: *local_pods,
+            };
+            by_port.insert(*port, check);
+        }
+        by_port
     }
 
     /// The frontends that several Services claim, and their owners.
@@ -234,14 +242,17 @@ impl Compiler {
 impl Changes {
     /// The elements to delete, and those to add afterwards.
     pub fn elements(&self) -> [Vec<Element>; 2] {
-        let [mut deleted, mut added] = self.shared.clone();
-        for (frontend, routes) in &self.routes {
-            let [old, new]: [BTreeSet<Element>; 2] = routes.each_ref().map(|route| {
+        let mut deleted = self.deleted_shared.clone();
+        let mut added = self.added_shared.clone();
+        for (frontend, [old_route, new_route]) in &self.routes {
+            let elements_of = |route: &Option<Route>| -> BTreeSet<Element> {
                 route
                     .iter()
                     .flat_map(|route| route.own_elements(*frontend))
                     .collect()
-            });
+            };
+            let old = elements_of(old_route);
+            let new = elements_of(new_route);
             deleted.extend(old.difference(&new));
             added.extend(new.difference(&old));
         }

@@ -24,27 +24,28 @@ pub enum Group {
 /// An element of a set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Element {
-    /// It is served.
+    /// The frontend is served.
     Frontend(Frontend),
-    /// The endpoint with this index.
+    /// The endpoint with this index in a group of the frontend.
     Slot(Group, Frontend, u32, SocketAddr),
     /// The number of slots, rounded up to a power of two. Omitted if the frontend has no endpoints.
     Size(Group, Frontend, u32),
     /// No node has an endpoint.
     Rejected(Frontend),
-    /// It has one of the properties `LocalPolicy`, `Masqueraded`, `Sticky` and `Restricted`. Other frontends skip their lookups.
+    /// The frontend has one of the properties `LocalPolicy`, `Masqueraded`, `Sticky` and `Restricted`. Other frontends
+    /// skip their lookups.
     Special(Frontend),
     /// Clients outside the cluster use the group `Local`, and keep their address.
     LocalPolicy(Frontend),
     /// All clients are masqueraded.
     Masqueraded(Frontend),
-    /// It has session affinity.
+    /// The frontend has session affinity.
     Sticky(Frontend),
-    /// The timeout of that in seconds.
+    /// The timeout of the session affinity in seconds.
     Timeout(Frontend, u32),
-    /// It has source ranges.
+    /// The frontend has source ranges.
     Restricted(Frontend),
-    /// One of them.
+    /// One source range of the frontend.
     Source(Frontend, IpNetwork),
     /// Other ports of this address are refused.
     Address(IpAddr),
@@ -56,51 +57,52 @@ pub enum Element {
     Parameter(Parameter),
 }
 
-/// A value that nftables takes only from a rule. The number of different ones is bounded.
+/// A value that nftables takes only from a rule. The number of different values is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Parameter {
-    /// The timeout of an affinity in seconds. A family has the rule only if it needs it: `nft` 1.0.6 cannot load the one for IPv6.
+    /// The timeout of an affinity in seconds. A family has the rule only if it needs it: `nft` 1.0.6 cannot load the
+    /// one for IPv6.
     Timeout(IpFamily, u32),
     /// The netmask of a source range.
     Mask(IpAddr),
 }
 
 impl Route {
-    /// The elements that contain the frontend.
+    /// The elements that contain the frontend, so that no other frontend needs them.
     pub(crate) fn own_elements(&self, frontend: Frontend) -> impl Iterator<Item = Element> {
         let is_masqueraded =
             self.kind != FrontendKind::ClusterIp && self.policy == TrafficPolicy::Cluster;
-        let special = [
-            self.local.as_ref().map(|_| Element::LocalPolicy(frontend)),
+        // In both arrays, an element is `None` if the route lacks the property.
+        let special_properties = [
+            self.local
+                .is_some()
+                .then_some(Element::LocalPolicy(frontend)),
             is_masqueraded.then_some(Element::Masqueraded(frontend)),
-            self.affinity.map(|_| Element::Sticky(frontend)),
-            self.sources.as_ref().map(|_| Element::Restricted(frontend)),
+            self.affinity.is_some().then_some(Element::Sticky(frontend)),
+            self.sources
+                .is_some()
+                .then_some(Element::Restricted(frontend)),
         ];
-        let is_special = special.iter().any(Option::is_some);
-        let others = [
+        let is_special = special_properties.iter().any(Option::is_some);
+        let is_rejected = self.serving.is_empty() && self.endpoints.is_empty();
+        let basic_properties = [
             Some(Element::Frontend(frontend)),
             is_special.then_some(Element::Special(frontend)),
-            (self.serving.is_empty() && self.endpoints.is_empty())
-                .then_some(Element::Rejected(frontend)),
+            is_rejected.then_some(Element::Rejected(frontend)),
             self.affinity
                 .map(|seconds| Element::Timeout(frontend, seconds)),
         ];
-        let slots = self.groups().flat_map(move |(group, endpoints)| {
-            let size = u32::try_from(endpoints.len().next_power_of_two()).unwrap_or_default();
-            (0..)
-                .zip(endpoints)
-                .map(move |(index, endpoint)| Element::Slot(group, frontend, index, *endpoint))
-                .chain((!endpoints.is_empty()).then_some(Element::Size(group, frontend, size)))
-        });
+        let properties = basic_properties
+            .into_iter()
+            .chain(special_properties)
+            .flatten();
+        let slots = self
+            .groups()
+            .flat_map(move |(group, endpoints)| group_elements(group, frontend, endpoints));
         let sources = self
             .source_ranges()
             .map(move |range| Element::Source(frontend, range));
-        others
-            .into_iter()
-            .chain(special)
-            .flatten()
-            .chain(slots)
-            .chain(sources)
+        properties.chain(slots).chain(sources)
     }
 
     /// The elements that other frontends may need too.
@@ -109,31 +111,32 @@ impl Route {
         frontend: Frontend,
         environment: &Environment,
     ) -> BTreeSet<Element> {
-        let hairpins = self
-            .endpoints
-            .iter()
-            .map(SocketAddr::ip)
-            .filter(|address| within(&environment.pod_cidrs, *address))
-            .map(Element::Hairpin);
-        let masks = self
-            .source_ranges()
-            .map(|range| Parameter::Mask(range.mask()));
-        let parameters = masks
-            .chain(
-                self.affinity
-                    .map(|seconds| Parameter::Timeout(IpFamily::of(frontend.address), seconds)),
-            )
-            .map(Element::Parameter);
-        hairpins
-            .chain(parameters)
-            .chain(match self.other_ports {
-                OtherPorts::Untouched => None,
-                OtherPorts::Refused => Some(Element::Address(frontend.address)),
-                OtherPorts::RefusedFromOutside => Some(Element::Announced(frontend.address)),
-            })
-            .collect()
+        let mut elements = BTreeSet::new();
+        for endpoint in self.endpoints.iter() {
+            if within(&environment.pod_cidrs, endpoint.ip()) {
+                elements.insert(Element::Hairpin(endpoint.ip()));
+            }
+        }
+        for range in self.source_ranges() {
+            elements.insert(Element::Parameter(Parameter::Mask(range.mask())));
+        }
+        if let Some(seconds) = self.affinity {
+            let family = IpFamily::of(frontend.address);
+            elements.insert(Element::Parameter(Parameter::Timeout(family, seconds)));
+        }
+        match self.other_ports {
+            OtherPorts::Untouched => {}
+            OtherPorts::Refused => {
+                elements.insert(Element::Address(frontend.address));
+            }
+            OtherPorts::RefusedFromOutside => {
+                elements.insert(Element::Announced(frontend.address));
+            }
+        }
+        elements
     }
 
+    /// The lists of endpoints: the main one, and the local one if the route has it.
     fn groups(&self) -> impl Iterator<Item = (Group, &[SocketAddr])> {
         let local = self.local.as_deref().map(|local| (Group::Local, local));
         [(Group::Main, &*self.endpoints)].into_iter().chain(local)
@@ -144,4 +147,23 @@ impl Route {
             .iter()
             .flat_map(|ranges| ranges.iter().copied())
     }
+}
+
+/// One slot for each endpoint of a group, and then the group's size unless it is empty.
+fn group_elements(
+    group: Group,
+    frontend: Frontend,
+    endpoints: &[SocketAddr],
+) -> impl Iterator<Item = Element> {
+    let slots = (0..)
+        .zip(endpoints)
+        .map(move |(index, endpoint)| Element::Slot(group, frontend, index, *endpoint));
+    let size = if endpoints.is_empty() {
+        None
+    } else {
+        // The conversion cannot fail: a group has at most `MAX_ENDPOINTS`.
+        let rounded = u32::try_from(endpoints.len().next_power_of_two()).unwrap_or_default();
+        Some(Element::Size(group, frontend, rounded))
+    };
+    slots.chain(size)
 }

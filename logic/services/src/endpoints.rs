@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::model::{Endpoint, Environment, Port, Slice};
+use crate::model::{Endpoint, Environment, PortSpec, Slice};
 
 /// Sorted lists of endpoints.
 #[derive(Debug)]
@@ -13,19 +13,22 @@ pub(crate) struct Selection {
     pub cluster: Arc<[SocketAddr]>,
     /// For the traffic policy `Local`.
     pub local: Arc<[SocketAddr]>,
-    /// Those that are ready, or terminating but serving.
+    /// The endpoints that are ready, or terminating but serving.
     pub serving: Arc<[SocketAddr]>,
     /// Whether `limit` has cut a list.
     pub is_truncated: bool,
 }
 
-type Merged<'a> = BTreeMap<SocketAddr, &'a Endpoint>;
+/// The endpoints of one port and family, by address and target port.
+pub(crate) type Merged<'a> = BTreeMap<SocketAddr, &'a Endpoint>;
 
-/// The endpoints of a port in all slices, with the family of `cluster_ip`. Of duplicates, one that is not terminating wins.
-pub(crate) fn merge<'a>(slices: &[&'a Slice], port: &Port, cluster_ip: IpAddr) -> Merged<'a> {
+/// The endpoints of a port in all slices, with the family of `cluster_ip`. Of duplicates, one that is not terminating
+/// wins.
+pub(crate) fn merge<'a>(slices: &[&'a Slice], port: &PortSpec, cluster_ip: IpAddr) -> Merged<'a> {
     let mut merged = Merged::new();
     for slice in slices {
-        let is_same = |other: &&Port| other.name == port.name && other.protocol == port.protocol;
+        let is_same =
+            |other: &&PortSpec| other.name == port.name && other.protocol == port.protocol;
         let Some(target) = slice.ports.iter().find(is_same) else {
             continue;
         };
@@ -45,62 +48,94 @@ pub(crate) fn merge<'a>(slices: &[&'a Slice], port: &Port, cluster_ip: IpAddr) -
     merged
 }
 
-/// `limit` bounds the lists that become elements.
+/// Chooses the endpoints for both traffic policies. `limit` bounds the two lists that become elements.
 pub(crate) fn select(merged: &Merged, environment: &Environment, limit: usize) -> Selection {
-    let mut is_truncated = false;
-    let list = |is_wanted: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddr> {
-        merged
-            .iter()
-            .filter(|(_, endpoint)| is_wanted(endpoint))
-            .map(|(address, _)| *address)
-            .collect()
-    };
     let is_local = |endpoint: &Endpoint| endpoint.node.as_deref() == Some(&environment.node);
-    let serving: Arc<[SocketAddr]> =
-        list(&|endpoint| endpoint.is_ready || endpoint.is_draining()).into();
-    let mut first_of = |ready: Vec<SocketAddr>, draining: Vec<SocketAddr>| {
-        let mut chosen = if ready.is_empty() { draining } else { ready };
-        is_truncated |= chosen.len() > limit;
-        chosen.truncate(limit);
-        if *chosen == *serving {
+    let hints = usable_hints(merged, environment);
+    let is_near = |endpoint: &Endpoint| hints.is_none_or(|hints| hints.include(endpoint));
+
+    // Draining endpoints are used only while none is ready.
+    let mut cluster = addresses(merged, |endpoint| endpoint.is_ready && is_near(endpoint));
+    if cluster.is_empty() {
+        cluster = addresses(merged, Endpoint::is_draining);
+    }
+    let mut local = addresses(merged, |endpoint| endpoint.is_ready && is_local(endpoint));
+    if local.is_empty() {
+        local = addresses(merged, |endpoint| {
+            endpoint.is_draining() && is_local(endpoint)
+        });
+    }
+    let is_truncated = cluster.len() > limit || local.len() > limit;
+    cluster.truncate(limit);
+    local.truncate(limit);
+
+    let serving: Arc<[SocketAddr]> = addresses(merged, |endpoint| {
+        endpoint.is_ready || endpoint.is_draining()
+    })
+    .into();
+    // The lists are often equal, and then share their memory.
+    let shared = |list: Vec<SocketAddr>| {
+        if *list == *serving {
             Arc::clone(&serving)
         } else {
-            chosen.into()
+            list.into()
         }
     };
-    let is_near = topology(merged, environment);
-    let cluster = first_of(
-        list(&|endpoint| endpoint.is_ready && is_near(endpoint)),
-        list(&Endpoint::is_draining),
-    );
-    let local = first_of(
-        list(&|endpoint| endpoint.is_ready && is_local(endpoint)),
-        list(&|endpoint| endpoint.is_draining() && is_local(endpoint)),
-    );
     Selection {
-        cluster,
-        local,
+        cluster: shared(cluster),
+        local: shared(local),
         serving,
         is_truncated,
     }
 }
 
-/// Node hints, or else zone hints, apply only if each ready endpoint has some, and one of them is for this node.
-fn topology<'a>(
-    merged: &Merged,
-    environment: &'a Environment,
-) -> impl Fn(&Endpoint) -> bool + use<'a> {
-    type Hints = fn(&Endpoint) -> &[Box<str>];
-    let kinds: [(Hints, Option<&str>); 2] = [
-        (|endpoint| &endpoint.for_nodes, Some(&environment.node)),
-        (|endpoint| &endpoint.for_zones, environment.zone.as_deref()),
-    ];
-    let names =
-        |hints: &[Box<str>], name: Option<&str>| hints.iter().any(|hint| Some(&**hint) == name);
+/// The sorted addresses of the wanted endpoints.
+fn addresses(merged: &Merged, is_wanted: impl Fn(&Endpoint) -> bool) -> Vec<SocketAddr> {
+    merged
+        .iter()
+        .filter(|(_, endpoint)| is_wanted(endpoint))
+        .map(|(address, _)| *address)
+        .collect()
+}
+
+/// A kind of topology hints, with the name that this node has in them.
+#[derive(Clone, Copy)]
+enum Hints<'a> {
+    Node(&'a str),
+    Zone(&'a str),
+}
+
+impl Hints<'_> {
+    /// The endpoint's hints of this kind.
+    fn of(self, endpoint: &Endpoint) -> &[Box<str>] {
+        match self {
+            Self::Node(_) => &endpoint.for_nodes,
+            Self::Zone(_) => &endpoint.for_zones,
+        }
+    }
+
+    /// Whether the endpoint is meant for this node or its zone.
+    fn include(self, endpoint: &Endpoint) -> bool {
+        let (Self::Node(own_name) | Self::Zone(own_name)) = self;
+        self.of(endpoint).iter().any(|hint| **hint == *own_name)
+    }
+}
+
+/// The hints that apply: those for nodes, or else those for zones. A kind applies only if each ready endpoint has hints
+/// of it, and one of these endpoints is meant for this node.
+fn usable_hints<'a>(merged: &Merged, environment: &'a Environment) -> Option<Hints<'a>> {
     let ready = || merged.values().filter(|endpoint| endpoint.is_ready);
-    let usable = kinds.into_iter().find(|(hints, name)| {
-        ready().all(|endpoint| !hints(endpoint).is_empty())
-            && ready().any(|endpoint| names(hints(endpoint), *name))
-    });
-    move |endpoint| usable.is_none_or(|(hints, name)| names(hints(endpoint), name))
+    let is_usable = |hints: &Hints<'_>| {
+        ready().all(|endpoint| !hints.of(endpoint).is_empty())
+            && ready().any(|endpoint| hints.include(endpoint))
+    };
+    let for_node = Hints::Node(&environment.node);
+    if is_usable(&for_node) {
+        return Some(for_node);
+    }
+    environment
+        .zone
+        .as_deref()
+        .map(Hints::Zone)
+        .filter(is_usable)
 }

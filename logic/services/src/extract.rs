@@ -6,20 +6,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::endpoints;
-use crate::model::{Endpoint, Service, ServicePort, Slice, TrafficPolicy};
+use crate::model::{Endpoint, Protocol, Service, ServicePort, Slice, TrafficPolicy};
 use crate::problem::ServiceProblem;
 use crate::route::{Frontend, FrontendKind, Route};
 
-/// It shares the objects with the compiler, so its cost does not depend on the number of endpoints.
+/// One Service with its slices, routes and problems. The objects are shared with the compiler, so the cost of an
+/// extract does not depend on the number of endpoints.
 #[derive(Debug)]
 pub struct Extract {
-    /// The object.
+    /// The Service.
     pub service: Arc<Service>,
     /// What is not served.
     pub problems: Vec<ServiceProblem>,
     pub(crate) node: String,
     pub(crate) slices: Vec<Arc<Slice>>,
-    /// The frontends that it owns.
+    /// The frontends that the Service owns.
     pub(crate) routes: Vec<(Frontend, Route)>,
 }
 
@@ -28,24 +29,24 @@ pub struct Extract {
 pub struct PortUse<'a> {
     /// The port.
     pub port: &'a ServicePort,
-    /// Its frontends, by kind.
+    /// The port's frontends, sorted by kind.
     pub routes: Vec<&'a (Frontend, Route)>,
-    /// All its endpoints, with the reason if no frontend uses one.
+    /// All endpoints of the port, with the reason if no frontend uses one.
     pub endpoints: Vec<(SocketAddr, &'a Endpoint, Option<Unused>)>,
 }
 
 /// Why an endpoint gets no new connections from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unused {
-    /// It is neither ready, nor terminating but serving.
+    /// The endpoint is neither ready, nor terminating but serving.
     NotServing,
     /// Other Services own all frontends of its family.
     NoFrontend,
-    /// It is on another node.
+    /// The endpoint is on another node.
     LocalPolicy,
-    /// It is terminating.
+    /// The endpoint is terminating.
     OthersAreReady,
-    /// It is meant for another node or zone.
+    /// The endpoint is meant for another node or zone.
     Hints,
     /// See [`ServiceProblem::TooMany`].
     Limit,
@@ -64,43 +65,38 @@ impl fmt::Display for Unused {
     }
 }
 
+/// The part of a frontend that tells to which port of the Service it belongs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PortKey {
+    ServicePort(Protocol, u16),
+    NodePort(Protocol, u16),
+}
+
 impl Extract {
-    /// Each step costs time in proportion to the number of endpoints.
+    /// The ports of the Service, each with its frontends and endpoints. Each step of the iterator costs time in
+    /// proportion to the number of endpoints.
     pub fn ports(&self) -> impl Iterator<Item = PortUse<'_>> {
-        let mut by_port = BTreeMap::<_, Vec<_>>::new();
+        let mut by_port = BTreeMap::<PortKey, Vec<_>>::new();
         for entry @ (frontend, route) in &self.routes {
-            let is_node_port = route.kind == FrontendKind::NodePort;
-            let key = (is_node_port, frontend.protocol, Some(frontend.port));
+            let key = if route.kind == FrontendKind::NodePort {
+                PortKey::NodePort(frontend.protocol, frontend.port)
+            } else {
+                PortKey::ServicePort(frontend.protocol, frontend.port)
+            };
             by_port.entry(key).or_default().push(entry);
         }
         let slices: Vec<&Slice> = self.slices.iter().map(Arc::as_ref).collect();
         self.service.ports.iter().map(move |port| {
-            let mut routes: Vec<_> = [(false, Some(port.port.number)), (true, port.node_port)]
-                .into_iter()
-                .filter_map(|(is_node_port, number)| {
-                    by_port.remove(&(is_node_port, port.port.protocol, number))
-                })
-                .flatten()
-                .collect();
-            routes.sort_by_key(|(frontend, route)| (route.kind, *frontend));
-            let mut endpoints = Vec::new();
-            for cluster_ip in &self.service.cluster_ips {
-                // All frontends of a kind and family have the same endpoints.
-                let mut of_family: Vec<&Route> = routes
-                    .iter()
-                    .filter(|(frontend, _)| frontend.address.is_ipv4() == cluster_ip.is_ipv4())
-                    .map(|(_, route)| route)
-                    .collect();
-                of_family.dedup_by_key(|route| route.kind);
-                let merged = endpoints::merge(&slices, &port.port, *cluster_ip);
-                endpoints.extend(merged.into_iter().map(|(address, endpoint)| {
-                    (
-                        address,
-                        endpoint,
-                        self.unused(&of_family, address, endpoint),
-                    )
-                }));
+            let protocol = port.port.protocol;
+            let mut routes = by_port
+                .remove(&PortKey::ServicePort(protocol, port.port.number))
+                .unwrap_or_default();
+            if let Some(number) = port.node_port {
+                let at_node_port = by_port.remove(&PortKey::NodePort(protocol, number));
+                routes.extend(at_node_port.unwrap_or_default());
             }
+            routes.sort_by_key(|(frontend, route)| (route.kind, *frontend));
+            let endpoints = self.endpoints_of(port, &routes, &slices);
             PortUse {
                 port,
                 routes,
@@ -109,39 +105,71 @@ impl Extract {
         })
     }
 
-    fn unused(
+    /// The endpoints of a port in both families, each with the reason if none of the port's `routes` uses it. The
+    /// routes are sorted by kind.
+    fn endpoints_of<'a>(
+        &self,
+        port: &ServicePort,
+        routes: &[&(Frontend, Route)],
+        slices: &[&'a Slice],
+    ) -> Vec<(SocketAddr, &'a Endpoint, Option<Unused>)> {
+        let mut endpoints = Vec::new();
+        for cluster_ip in &self.service.cluster_ips {
+            let mut of_family: Vec<&Route> = routes
+                .iter()
+                .filter(|(frontend, _)| frontend.address.is_ipv4() == cluster_ip.is_ipv4())
+                .map(|(_, route)| route)
+                .collect();
+            // All frontends of a kind and family have the same endpoints.
+            of_family.dedup_by_key(|route| route.kind);
+            for (address, endpoint) in endpoints::merge(slices, &port.port, *cluster_ip) {
+                let reason = self.why_unused(&of_family, address, endpoint);
+                endpoints.push((address, endpoint, reason));
+            }
+        }
+        endpoints
+    }
+
+    /// Why none of the routes of a port and family sends new connections to an endpoint; `None` if one does.
+    fn why_unused(
         &self,
         routes: &[&Route],
         address: SocketAddr,
         endpoint: &Endpoint,
     ) -> Option<Unused> {
-        let mut lists = routes
-            .iter()
-            .flat_map(|route| [route.choices(true), route.choices(false)]);
-        if lists.any(|list| list.binary_search(&address).is_ok()) {
+        if routes.iter().any(|route| route.may_choose(address)) {
             return None;
         }
         let Some(first) = routes.first() else {
             return Some(Unused::NoFrontend);
         };
-        let is_local_only = |route: &&Route| {
+        let are_all_local_only = routes.iter().all(|route| {
             route.kind == FrontendKind::ClusterIp && route.policy == TrafficPolicy::Local
-        };
-        let is_beyond_limit = |problem: &ServiceProblem| {
-            matches!(problem, ServiceProblem::TooMany(_, limit) if routes.iter().any(|route| {
-                route.endpoints.len() == *limit && route.endpoints.last() < Some(&address)
-            }))
-        };
-        Some(if !first.is_serving(address) {
+        });
+        let is_on_other_node = endpoint.node.as_deref() != Some(&self.node);
+        let reason = if !first.is_serving(address) {
             Unused::NotServing
-        } else if routes.iter().all(is_local_only) && endpoint.node.as_deref() != Some(&self.node) {
+        } else if are_all_local_only && is_on_other_node {
             Unused::LocalPolicy
-        } else if self.problems.iter().any(is_beyond_limit) {
+        } else if self.is_beyond_limit(routes, address) {
             Unused::Limit
         } else if endpoint.is_ready {
             Unused::Hints
         } else {
             Unused::OthersAreReady
+        };
+        Some(reason)
+    }
+
+    /// Whether the sorted endpoints of a route were cut at the Service's limit, before this address.
+    fn is_beyond_limit(&self, routes: &[&Route], address: SocketAddr) -> bool {
+        self.problems.iter().any(|problem| {
+            let ServiceProblem::TooMany(_, limit) = problem else {
+                return false;
+            };
+            routes.iter().any(|route| {
+                route.endpoints.len() == *limit && route.endpoints.last() < Some(&address)
+            })
         })
     }
 }

@@ -1,4 +1,7 @@
 //! Compiles one Service, without regard to the others.
+//!
+//! Each valid address of the Service is combined with each of its ports to a frontend. The endpoints are selected once
+//! for each port and family, and all frontends of that port and family get their route from this selection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,12 +11,13 @@ use ipnetwork::IpNetwork;
 
 use crate::control_plane::{API_SERVICE, is_api_server, may_translate};
 use crate::element::MAX_ENDPOINTS;
-use crate::endpoints::{self, Selection};
+use crate::endpoints::{self, Merged, Selection};
 use crate::model::{Environment, Key, Service, ServicePort, Slice, TrafficPolicy, is_host, within};
 use crate::problem::ServiceProblem;
 use crate::route::{BASE_ELEMENTS, Frontend, FrontendKind, OtherPorts, Route};
 
-/// Bounds for one Service, which needs an element for each combination of a frontend with an endpoint or a source range.
+/// Bounds for one Service, which needs an element for each combination of a frontend with an endpoint or a source
+/// range.
 const MAX_FRONTENDS: usize = 10_000;
 const MAX_COMBINATIONS: usize = 200_000;
 /// Further problems of a Service are not kept.
@@ -36,12 +40,14 @@ pub(crate) fn size<'a>(
 ) -> usize {
     let node_addresses = environment.node_port_addresses(service).iter().copied();
     let addresses = service.addresses().chain(node_addresses);
-    let ranges = service
+    let range_count = service
         .source_ranges
         .as_ref()
         .map_or(0, |ranges| ranges.len());
-    let ports = service.ports.len();
-    let (mut elements, mut selections) = (0, 0);
+    let port_count = service.ports.len();
+    let mut elements = 0;
+    // The work to select the endpoints, which a Service with few elements can need too.
+    let mut selection_work = 0;
     for cluster_ip in &service.cluster_ips {
         let has_family = |address: &IpAddr| address.is_ipv4() == cluster_ip.is_ipv4();
         // Pairs of an endpoint and a port.
@@ -53,17 +59,19 @@ pub(crate) fn size<'a>(
                     .first()
                     .is_some_and(|endpoint| has_family(&endpoint.address))
             })
-            .map(|(_, slice)| slice.endpoints.len() * slice.ports.len().min(ports))
+            .map(|(_, slice)| slice.endpoints.len() * slice.ports.len().min(port_count))
             .sum();
-        elements += addresses.clone().filter(has_family).count()
-            * (ports * (BASE_ELEMENTS + ranges) + targets);
-        selections += targets + ports * slices.clone().count();
+        let address_count = addresses.clone().filter(has_family).count();
+        let elements_per_address = port_count * (BASE_ELEMENTS + range_count) + targets;
+        elements += address_count * elements_per_address;
+        selection_work += targets + port_count * slices.clone().count();
     }
-    elements
-        .min(MAX_COMBINATIONS + BASE_ELEMENTS * MAX_FRONTENDS)
-        .max(selections)
+    // `compile` cuts a larger Service.
+    let max_elements = MAX_COMBINATIONS + BASE_ELEMENTS * MAX_FRONTENDS;
+    elements.min(max_elements).max(selection_work)
 }
 
+/// The routes of all frontends of a Service, and the problems of what is left out.
 pub(crate) fn compile(
     key: &str,
     service: &Service,
@@ -73,11 +81,7 @@ pub(crate) fn compile(
     let mut problems = slice_problems(service, slices);
     let addresses = addresses(service, environment, &mut problems);
     problems.truncate(MAX_PROBLEMS);
-    let count = addresses
-        .len()
-        .saturating_mul(service.ports.len())
-        .clamp(1, MAX_FRONTENDS);
-    let limit = (MAX_COMBINATIONS / count).min(MAX_ENDPOINTS);
+    let limit = limit_per_frontend(addresses.len(), service.ports.len());
     if service
         .source_ranges
         .as_ref()
@@ -85,8 +89,15 @@ pub(crate) fn compile(
     {
         problems.push(ServiceProblem::TooMany("source ranges", limit));
     }
+    let builder = RouteBuilder {
+        key,
+        service,
+        environment,
+        limit,
+    };
     let slices: Vec<&Slice> = slices.iter().map(|(_, slice)| *slice).collect();
-    let (mut routes, mut local_pods) = (BTreeMap::new(), BTreeSet::new());
+    let mut routes = BTreeMap::new();
+    let mut local_pods = BTreeSet::new();
     let mut is_truncated = false;
     'ports: for port in &service.ports {
         for cluster_ip in &service.cluster_ips {
@@ -98,55 +109,126 @@ pub(crate) fn compile(
                 .iter()
                 .filter(|address| merged[address].is_ready);
             local_pods.extend(ready.map(|address| address.ip()));
-            for (kind, address) in addresses
+            let of_family = addresses
                 .iter()
-                .filter(|(_, address)| address.is_ipv4() == cluster_ip.is_ipv4())
-            {
+                .filter(|(_, address)| address.is_ipv4() == cluster_ip.is_ipv4());
+            for &(kind, address) in of_family {
                 if routes.len() == MAX_FRONTENDS {
                     problems.push(ServiceProblem::TooMany("frontends", MAX_FRONTENDS));
                     break 'ports;
                 }
-                if let Some(frontend) = frontend(*kind, *address, port) {
-                    let mut api_servers = None;
-                    if is_api_server(frontend, environment) && key != API_SERVICE {
-                        let mut allowed = merged.clone();
-                        allowed.retain(|target, _| {
-                            may_translate(*kind, frontend, *target, environment)
-                        });
-                        let allowed = endpoints::select(&allowed, environment, limit);
-                        if allowed.cluster.is_empty() {
-                            problems.push(ServiceProblem::ApiServer(frontend));
-                            continue;
-                        }
-                        api_servers = Some(allowed);
+                let Some(frontend) = frontend(kind, address, port) else {
+                    continue;
+                };
+                match builder.build(kind, frontend, &merged, &selection) {
+                    // If an address is of several kinds, the first kind counts.
+                    Ok(route) => {
+                        routes.entry(frontend).or_insert(route);
                     }
-                    let selection = api_servers.as_ref().unwrap_or(&selection);
-                    let sources = service
-                        .source_ranges
-                        .as_ref()
-                        .filter(|_| *kind == FrontendKind::LoadBalancer);
-                    routes.entry(frontend).or_insert_with(|| Route {
-                        sources: sources
-                            .map(|ranges| allowed_sources(ranges, *address, environment, limit)),
-                        other_ports: other_ports(*kind, *address, environment),
-                        ..route(service, *kind, selection)
-                    });
+                    Err(problem) => problems.push(problem),
                 }
             }
         }
     }
-    problems.extend(is_truncated.then_some(ServiceProblem::TooMany("endpoints", limit)));
-    let ipv4_pods = local_pods
-        .iter()
-        .filter(|address| address.is_ipv4())
-        .count();
+    if is_truncated {
+        problems.push(ServiceProblem::TooMany("endpoints", limit));
+    }
     Compiled {
         routes,
-        local_pods: ipv4_pods.max(local_pods.len() - ipv4_pods),
+        local_pods: count_pods(&local_pods),
         problems,
     }
 }
 
+/// How many endpoints and source ranges each frontend of a Service may have.
+fn limit_per_frontend(address_count: usize, port_count: usize) -> usize {
+    let frontend_count = address_count
+        .saturating_mul(port_count)
+        .clamp(1, MAX_FRONTENDS);
+    (MAX_COMBINATIONS / frontend_count).min(MAX_ENDPOINTS)
+}
+
+/// The number of pods with these addresses. A pod can have one of each family, so the larger family counts.
+fn count_pods(addresses: &BTreeSet<IpAddr>) -> usize {
+    let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
+    let ipv6_count = addresses.len() - ipv4_count;
+    ipv4_count.max(ipv6_count)
+}
+
+/// What the routes of one Service have in common.
+struct RouteBuilder<'a> {
+    key: &'a str,
+    service: &'a Service,
+    environment: &'a Environment,
+    /// The maximum number of endpoints and of source ranges in a route.
+    limit: usize,
+}
+
+impl RouteBuilder<'_> {
+    /// The route of a frontend whose port has the endpoints in `merged`, of which `selection` is the usual choice. A
+    /// frontend with the address of an API server gets only the endpoints that it may lead to, and fails without any.
+    fn build(
+        &self,
+        kind: FrontendKind,
+        frontend: Frontend,
+        merged: &Merged,
+        selection: &Selection,
+    ) -> Result<Route, ServiceProblem> {
+        let captures_api_server =
+            is_api_server(frontend, self.environment) && self.key != API_SERVICE;
+        if !captures_api_server {
+            return Ok(self.route(kind, frontend.address, selection));
+        }
+        let mut allowed = merged.clone();
+        allowed.retain(|target, _| may_translate(kind, frontend, *target, self.environment));
+        let api_servers = endpoints::select(&allowed, self.environment, self.limit);
+        if api_servers.cluster.is_empty() {
+            return Err(ServiceProblem::ApiServer(frontend));
+        }
+        Ok(self.route(kind, frontend.address, &api_servers))
+    }
+
+    /// The route for an address of this kind, with the endpoints that its traffic policy takes from `selection`.
+    fn route(&self, kind: FrontendKind, address: IpAddr, selection: &Selection) -> Route {
+        let is_cluster_ip = kind == FrontendKind::ClusterIp;
+        let policy = if is_cluster_ip {
+            self.service.internal_policy
+        } else {
+            self.service.external_policy
+        };
+        let mut endpoints = &selection.cluster;
+        let mut local = None;
+        if policy == TrafficPolicy::Local {
+            if is_cluster_ip {
+                endpoints = &selection.local;
+            } else {
+                // The external policy applies only to clients outside the cluster.
+                local = Some(Arc::clone(&selection.local));
+            }
+        }
+        let sources = match &self.service.source_ranges {
+            Some(ranges) if kind == FrontendKind::LoadBalancer => Some(allowed_sources(
+                ranges,
+                address,
+                self.environment,
+                self.limit,
+            )),
+            _ => None,
+        };
+        Route {
+            kind,
+            policy,
+            endpoints: Arc::clone(endpoints),
+            local,
+            serving: Arc::clone(&selection.serving),
+            affinity: self.service.affinity.map(rounded_up),
+            sources,
+            other_ports: other_ports(kind, address, self.environment),
+        }
+    }
+}
+
+/// What happens at the ports of an address that no Service names.
 fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -> OtherPorts {
     match kind {
         _ if environment.may_be_host(address) => OtherPorts::Untouched,
@@ -160,6 +242,7 @@ fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -
     }
 }
 
+/// One problem for each slice that has an invalid endpoint, or a family for which the Service has no ClusterIP.
 fn slice_problems(service: &Service, slices: &[(&Key, &Slice)]) -> Vec<ServiceProblem> {
     let problem = |(key, slice): &(&Key, &Slice)| {
         if let Some(address) = slice.invalid.clone() {
@@ -174,7 +257,7 @@ fn slice_problems(service: &Service, slices: &[(&Key, &Slice)]) -> Vec<ServicePr
     slices.iter().filter_map(problem).collect()
 }
 
-/// The valid addresses of a Service, in the order of their kinds.
+/// The valid addresses of a Service, in the order of their kinds. Each invalid one adds a problem.
 fn addresses(
     service: &Service,
     environment: &Environment,
@@ -189,12 +272,15 @@ fn addresses(
     ];
     let mut valid = Vec::new();
     for (kind, list) in lists {
+        // One address more than the limit is enough to exceed it, and to have that reported.
         for address in list.iter().take(MAX_FRONTENDS + 1) {
-            let is_external = kind >= FrontendKind::LoadBalancer;
-            match is_external
-                .then(|| external_problem(service, kind, *address, environment))
-                .flatten()
-            {
+            let problem = match kind {
+                FrontendKind::ClusterIp | FrontendKind::NodePort => None,
+                FrontendKind::LoadBalancer | FrontendKind::ExternalIp => {
+                    external_problem(service, kind, *address, environment)
+                }
+            };
+            match problem {
                 Some(problem) => problems.push(problem),
                 None => valid.push((kind, *address)),
             }
@@ -203,39 +289,49 @@ fn addresses(
     valid
 }
 
+/// Why the address of a load balancer or an `externalIP` is not served; `None` if it is.
 fn external_problem(
     service: &Service,
     kind: FrontendKind,
     address: IpAddr,
     environment: &Environment,
 ) -> Option<ServiceProblem> {
-    let reserved = [
-        (!is_host(address), "not the address of a host"),
-        (
-            within(&environment.cluster_cidrs, address),
-            "in the range of the pods",
-        ),
-        (
-            within(&environment.service_cidrs, address),
-            "in the range of the ClusterIPs",
-        ),
-    ];
-    if let Some((_, reason)) = reserved.into_iter().find(|(applies, _)| *applies) {
+    if let Some(reason) = why_reserved(address, environment) {
         return Some(ServiceProblem::ReservedAddress(address, reason));
     }
-    // Only controllers can assign an address, and no kubelet must take one away by reporting it as its own.
-    let is_chosen = kind == FrontendKind::ExternalIp;
-    match &environment.external_ip_ranges {
-        Some(ranges) if is_chosen && !within(ranges, address) => {
-            Some(ServiceProblem::OutsideRanges(address))
+    // These checks are only for the addresses that users choose. Only controllers can assign the address of a load
+    // balancer, and no kubelet must take one away by reporting it as its own.
+    if kind == FrontendKind::ExternalIp {
+        match &environment.external_ip_ranges {
+            Some(ranges) if !within(ranges, address) => {
+                return Some(ServiceProblem::OutsideRanges(address));
+            }
+            None if environment.all_node_addresses.contains(&address) => {
+                return Some(ServiceProblem::NodeAddress(address));
+            }
+            _ => {}
         }
-        None if is_chosen && environment.all_node_addresses.contains(&address) => {
-            Some(ServiceProblem::NodeAddress(address))
-        }
-        _ => (!has_family(service, address)).then_some(ServiceProblem::MissingFamily(address)),
+    }
+    if !has_family(service, address) {
+        return Some(ServiceProblem::MissingFamily(address));
+    }
+    None
+}
+
+/// Why no Service may have this external address, as the end of the sentence "it is …".
+fn why_reserved(address: IpAddr, environment: &Environment) -> Option<&'static str> {
+    if !is_host(address) {
+        Some("not the address of a host")
+    } else if within(&environment.cluster_cidrs, address) {
+        Some("in the range of the pods")
+    } else if within(&environment.service_cidrs, address) {
+        Some("in the range of the ClusterIPs")
+    } else {
+        None
     }
 }
 
+/// Whether the Service has a ClusterIP of the family of `address`.
 fn has_family(service: &Service, address: IpAddr) -> bool {
     service
         .cluster_ips
@@ -243,6 +339,7 @@ fn has_family(service: &Service, address: IpAddr) -> bool {
         .any(|ip| ip.is_ipv4() == address.is_ipv4())
 }
 
+/// The frontend of a port at an address; `None` at the address of a node if the port has no node port.
 fn frontend(kind: FrontendKind, address: IpAddr, port: &ServicePort) -> Option<Frontend> {
     Some(Frontend {
         address,
@@ -255,41 +352,16 @@ fn frontend(kind: FrontendKind, address: IpAddr, port: &ServicePort) -> Option<F
     })
 }
 
-fn route(service: &Service, kind: FrontendKind, selection: &Selection) -> Route {
-    let (policy, endpoints, local) = match (kind, service.internal_policy, service.external_policy)
-    {
-        (FrontendKind::ClusterIp, policy @ TrafficPolicy::Local, _) => {
-            (policy, &selection.local, None)
-        }
-        (FrontendKind::ClusterIp, policy, _) | (_, _, policy @ TrafficPolicy::Cluster) => {
-            (policy, &selection.cluster, None)
-        }
-        (_, _, policy) => (policy, &selection.cluster, Some(&selection.local)),
-    };
-    Route {
-        kind,
-        policy,
-        endpoints: Arc::clone(endpoints),
-        local: local.cloned(),
-        serving: Arc::clone(&selection.serving),
-        affinity: service.affinity.map(rounded_up),
-        sources: None,
-        other_ports: OtherPorts::Untouched,
-    }
-}
-
-/// Three significant digits, which bounds the number of rules for timeouts.
+/// Rounds a timeout up to three significant digits, which bounds the number of rules for timeouts.
 fn rounded_up(seconds: u32) -> u32 {
-    let step = 10_u32.pow(
-        seconds
-            .checked_ilog10()
-            .unwrap_or_default()
-            .saturating_sub(2),
-    );
+    const SIGNIFICANT_DIGITS: u32 = 3;
+    let digits = seconds.checked_ilog10().map_or(1, |exponent| exponent + 1);
+    let step = 10_u32.pow(digits.saturating_sub(SIGNIFICANT_DIGITS));
     seconds.next_multiple_of(step)
 }
 
-/// A family without a range allows no client. A node that has the address on an interface uses it as its own source.
+/// The clients that may use the load balancer's `address`: those of the first `limit` ranges that have its family. A
+/// family without a range allows no client.
 fn allowed_sources(
     ranges: &[IpNetwork],
     address: IpAddr,
@@ -302,12 +374,14 @@ fn allowed_sources(
         .copied()
         .filter(|range| range.is_ipv4() == address.is_ipv4())
         .collect();
-    if allowed.iter().any(|range| {
+    let allows_this_node = allowed.iter().any(|range| {
         environment
             .node_addresses
             .iter()
             .any(|own| range.contains(*own))
-    }) {
+    });
+    // A node that has the address on an interface uses it as its own source.
+    if allows_this_node {
         allowed.insert(address.into());
     }
     allowed.into_iter().collect()

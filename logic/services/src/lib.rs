@@ -5,8 +5,8 @@
 //!                   Environment ───────┘
 //! ```
 //!
-//! A change costs time in proportion to the Service that it affects. The elements depend on the current objects only, except that a
-//! frontend that two Services claim stays with the first one.
+//! A change costs time in proportion to the Service that it affects. The elements depend on the current objects only,
+//! except that a frontend that two Services claim stays with the first one.
 //!
 //! # Layout
 //! - [`api`], `model`: the objects as the API server sends them, and what is kept of them
@@ -42,7 +42,7 @@ pub use compiler::{Changes, Compiler, HealthCheck};
 pub use element::{Element, Group, MAX_ENDPOINTS, Parameter};
 pub use extract::{Extract, PortUse, Unused};
 pub use model::{
-    Endpoint, Environment, Key, Port, Protocol, Service, ServicePort, Slice, TrafficPolicy,
+    Endpoint, Environment, Key, PortSpec, Protocol, Service, ServicePort, Slice, TrafficPolicy,
     namespace_of, within,
 };
 pub use problem::ServiceProblem;

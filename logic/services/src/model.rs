@@ -1,4 +1,4 @@
-//! The inputs of the compiler. They can be read from the `proxy.json` of 8ead46c2.
+//! The inputs of the compiler. They can also be deserialized from the state file `proxy.json` of the release 8ead46c2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,12 +14,12 @@ pub type Key = Arc<str>;
 
 /// A port of a Service or of a slice. Name and protocol link the two.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Port {
-    /// Empty if the Service has only one.
+pub struct PortSpec {
+    /// The name; empty if the Service has only one port.
     pub name: Box<str>,
-    /// Its protocol.
+    /// The protocol.
     pub protocol: Protocol,
-    /// Its number.
+    /// The port number.
     pub number: u16,
 }
 
@@ -27,7 +27,7 @@ pub struct Port {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ServicePort {
     /// The port at the Service's addresses.
-    pub port: Port,
+    pub port: PortSpec,
     /// The port at the addresses of all nodes.
     pub node_port: Option<u16>,
 }
@@ -36,27 +36,27 @@ pub struct ServicePort {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Service {
-    /// `metadata.uid`, to which its Events refer.
+    /// `metadata.uid`, to which the Service's Events refer.
     pub uid: Box<str>,
-    /// Whether it has the label `service.kubernetes.io/service-proxy-name`.
+    /// Whether the Service has the label `service.kubernetes.io/service-proxy-name`.
     pub is_for_other_proxy: bool,
     /// `creationTimestamp`, whose text sorts by time.
     pub created: Box<str>,
-    /// At most one of each family.
+    /// The ClusterIPs, at most one of each family.
     pub cluster_ips: Box<[IpAddr]>,
     /// `externalIPs`.
     pub external_ips: Box<[IpAddr]>,
-    /// The addresses in its status, except those with `ipMode: Proxy`.
+    /// The addresses in the status, except those with `ipMode: Proxy`.
     pub load_balancer_ips: Box<[IpAddr]>,
     /// The addresses with `ipMode: Proxy`, which nodes do not translate.
     pub proxied_ips: Box<[IpAddr]>,
     /// `loadBalancerSourceRanges` without host bits; `None` if all clients are allowed.
     pub source_ranges: Option<Box<[IpNetwork]>>,
-    /// Its ports.
+    /// `spec.ports`.
     pub ports: Box<[ServicePort]>,
-    /// For ClusterIPs.
+    /// The traffic policy for ClusterIPs.
     pub internal_policy: TrafficPolicy,
-    /// For all other frontends.
+    /// The traffic policy for all other frontends.
     pub external_policy: TrafficPolicy,
     /// The timeout of `sessionAffinity: ClientIP` in seconds.
     pub affinity: Option<u32>,
@@ -86,11 +86,11 @@ impl Service {
 /// An EndpointSlice with IP addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Slice {
-    /// The Service to which it belongs.
+    /// The Service to which the slice belongs.
     pub service: Key,
-    /// The ports of all its endpoints.
-    pub ports: Box<[Port]>,
-    /// Its valid endpoints.
+    /// The ports of all endpoints of the slice.
+    pub ports: Box<[PortSpec]>,
+    /// The valid endpoints.
     pub endpoints: Box<[Endpoint]>,
     /// The first address that is malformed, not one of a host, or of another family than the slice.
     pub invalid: Option<Box<str>>,
@@ -99,7 +99,7 @@ pub struct Slice {
 /// An endpoint of a slice.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Endpoint {
-    /// The first of its addresses.
+    /// The first of the endpoint's addresses.
     pub address: IpAddr,
     /// `conditions.ready`.
     pub is_ready: bool,
@@ -118,7 +118,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Whether it is terminating but serving. Such endpoints are used while none is ready.
+    /// Whether the endpoint is terminating but serving. Such endpoints are used while none is ready.
     pub fn is_draining(&self) -> bool {
         self.is_serving && self.is_terminating
     }
@@ -130,15 +130,15 @@ impl Endpoint {
 pub struct Environment {
     /// The name of this node.
     pub node: String,
-    /// Its label `topology.kubernetes.io/zone`.
+    /// The node's label `topology.kubernetes.io/zone`.
     pub zone: Option<String>,
-    /// The first address of each type and family in its Node.
+    /// The first address of each type and family in the Node object.
     pub node_addresses: Vec<IpAddr>,
-    /// Its addresses at which NodePorts are served; `None` for `node_addresses`.
+    /// The node's addresses at which NodePorts are served; `None` for `node_addresses`.
     pub node_port_addresses: Option<Vec<IpAddr>>,
-    /// The subnets of its interfaces.
+    /// The subnets of the node's interfaces.
     pub subnets: Vec<IpNetwork>,
-    /// Its pod CIDRs.
+    /// The node's pod CIDRs.
     pub pod_cidrs: Vec<IpNetwork>,
     /// The ranges of all pods.
     pub cluster_cidrs: Vec<IpNetwork>,
@@ -157,7 +157,8 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Whether an address is that of a node or an API server, or in a subnet of this node. A ServiceCIDR can cover such addresses by mistake.
+    /// Whether an address is that of a node or an API server, or in a subnet of this node. A ServiceCIDR can cover such
+    /// addresses by mistake.
     pub fn may_be_host(&self, address: IpAddr) -> bool {
         self.all_node_addresses.contains(&address)
             || self.has_api_server_at(address)
@@ -185,7 +186,7 @@ impl Environment {
     }
 }
 
-/// The part of a key before the slash.
+/// The part of a key before the slash; empty without a slash.
 pub fn namespace_of(key: &str) -> &str {
     key.split_once('/').unwrap_or_default().0
 }

@@ -8,7 +8,8 @@ use ipnetwork::IpNetwork;
 
 use crate::model::TrafficPolicy;
 
-/// The origin of a frontend's address. In a conflict an earlier kind wins, because users can choose only the last one freely.
+/// The origin of a frontend's address. In a conflict an earlier kind wins, because users can choose only the last one
+/// freely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FrontendKind {
     /// `spec.clusterIPs`.
@@ -21,7 +22,7 @@ pub enum FrontendKind {
     ExternalIp,
 }
 
-/// The treatment of a frontend. Its lists are sorted.
+/// The treatment of a frontend. All lists are sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The origin of the address.
@@ -32,7 +33,8 @@ pub struct Route {
     pub endpoints: Arc<[SocketAddr]>,
     /// With `externalTrafficPolicy: Local`, the endpoints for clients outside the cluster.
     pub local: Option<Arc<[SocketAddr]>>,
-    /// The endpoints of all nodes that still answer, and may keep their UDP flows. Without any, clients are rejected and not dropped.
+    /// The endpoints of all nodes that still answer, and may keep their UDP flows. Without any, clients are rejected
+    /// and not dropped.
     pub serving: Arc<[SocketAddr]>,
     /// The seconds for which a client stays with its endpoint.
     pub affinity: Option<u32>,
@@ -53,23 +55,30 @@ pub enum OtherPorts {
     RefusedFromOutside,
 }
 
-/// What each frontend needs besides its endpoints and source ranges.
+/// The number of elements that each frontend needs besides its endpoints and source ranges.
 pub(crate) const BASE_ELEMENTS: usize = 3;
 
 impl Route {
-    /// About the number of its elements.
+    /// An estimate of the number of elements for this route.
     pub(crate) fn size(&self) -> usize {
         BASE_ELEMENTS
             + self.endpoints.len()
             + self.sources.as_ref().map_or(0, |ranges| ranges.len())
     }
 
-    /// The endpoints among which a new connection chooses. `is_inside`: see [`Environment::is_inside`](crate::Environment::is_inside).
+    /// The endpoints among which a new connection chooses. `is_inside`: see
+    /// [`Environment::is_inside`](crate::Environment::is_inside).
     pub fn choices(&self, is_inside: bool) -> &[SocketAddr] {
-        self.local
-            .as_ref()
-            .filter(|_| !is_inside)
-            .unwrap_or(&self.endpoints)
+        match &self.local {
+            Some(local) if !is_inside => local,
+            _ => &self.endpoints,
+        }
+    }
+
+    /// Whether a new connection of any client can get this endpoint.
+    pub(crate) fn may_choose(&self, endpoint: SocketAddr) -> bool {
+        let is_in = |list: &[SocketAddr]| list.binary_search(&endpoint).is_ok();
+        is_in(&self.endpoints) || self.local.as_deref().is_some_and(is_in)
     }
 
     /// Whether a flow or a client that already has this endpoint may keep it.

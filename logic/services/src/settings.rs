@@ -8,7 +8,7 @@ use crate::budget::Limits;
 use crate::compiler::Compiler;
 use crate::model::Environment;
 
-/// It ignores all other keys, which may be those of another version of Heddle.
+/// The settings for Services. All other keys are ignored, because they may be those of another version of Heddle.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the configuration describes its keys")]
@@ -30,7 +30,8 @@ pub struct Settings {
 impl Settings {
     /// A compiler with these values.
     pub fn compiler(&self) -> Compiler {
-        let (mut compiler, default) = (Compiler::default(), Limits::default());
+        let default = Limits::default();
+        let mut compiler = Compiler::default();
         compiler.set_limits(Limits {
             namespace: self
                 .max_service_elements_per_namespace

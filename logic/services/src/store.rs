@@ -64,16 +64,17 @@ impl Store {
         &self.slices
     }
 
-    /// The slices of a Service, by name.
+    /// The slices of a Service with their keys, in the order of the keys.
     pub fn slices_of(&self, service: &Key) -> impl Iterator<Item = (&Key, &Slice)> + Clone {
+        // The pairs of a Service are adjacent, and the empty key precedes all of its slices.
         self.members
             .range((service.clone(), Key::default())..)
             .take_while(move |(owner, _)| owner == service)
             .filter_map(|(_, key)| Some((key, &**self.slices.get(key)?)))
     }
 
-    /// The endpoints that should get new connections to an address of a Service: the ready ones of its family, or else those that are
-    /// terminating but serving.
+    /// The endpoints that should get new connections to an address of a Service: the ready ones of its family, or else
+    /// those that are terminating but serving.
     pub fn usable_endpoints(
         &self,
         service: &Key,
@@ -89,19 +90,25 @@ impl Store {
             })
             .filter(move |(_, endpoint)| endpoint.address.is_ipv4() == address.is_ipv4());
         let has_ready = all.clone().any(|(_, endpoint)| endpoint.is_ready);
-        all.filter(move |(_, endpoint)| endpoint.is_ready || !has_ready && endpoint.is_draining())
+        all.filter(move |(_, endpoint)| {
+            if has_ready {
+                endpoint.is_ready
+            } else {
+                endpoint.is_draining()
+            }
+        })
     }
 
     /// Whether `node` can serve an external address of a Service.
-    pub fn served(&self, service: &Key, address: IpAddr, node: &str) -> Served {
-        let mut usable = self.usable_endpoints(service, address).peekable();
-        let Some(service) = self
-            .services
-            .get(service)
-            .filter(|_| usable.peek().is_some())
-        else {
+    pub fn served(&self, key: &Key, address: IpAddr, node: &str) -> Served {
+        let Some(service) = self.services.get(key) else {
             return Served::Nowhere;
         };
+        let mut usable = self.usable_endpoints(key, address).peekable();
+        if usable.peek().is_none() {
+            return Served::Nowhere;
+        }
+        // With the policy `Cluster`, each node forwards to the endpoints of all nodes.
         if service.external_policy == TrafficPolicy::Cluster
             || usable.any(|(_, endpoint)| endpoint.node.as_deref() == Some(node))
         {
