@@ -1,4 +1,7 @@
-//! Follows the CNAME chain of one response.
+//! Reads the names and addresses in one DNS response, by following the CNAME chain from its question.
+//!
+//! The messages come from the network, so a damaged one is no error of the daemon: what cannot be read yields `None`,
+//! and grants nothing.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// Further records of the answer section are not read.
 const MAX_RECORDS: usize = 512;
-/// More than recursive resolvers follow.
+/// The maximum number of names in a CNAME chain: more than recursive resolvers follow.
 const MAX_CHAIN: usize = 17;
 
 /// The addresses of a name.
@@ -17,7 +20,7 @@ const MAX_CHAIN: usize = 17;
 pub struct Answer {
     /// The name of the question and its aliases, in lower case and without a final dot. There is at least one.
     pub names: Arc<[Arc<str>]>,
-    /// Each with its TTL.
+    /// The addresses at the end of the chain, each with its TTL in seconds.
     pub addresses: Vec<(IpAddr, u32)>,
 }
 
@@ -25,10 +28,10 @@ pub struct Answer {
 struct AnswerRecord {
     owner: Name,
     ttl: u32,
-    data: Data,
+    data: RecordData,
 }
 
-enum Data {
+enum RecordData {
     Address(IpAddr),
     Alias(Name),
     /// Another type or class, or damaged data.
@@ -36,10 +39,10 @@ enum Data {
 }
 
 impl Answer {
-    /// `None` if the message has no address for its question.
+    /// Reads a response; `None` if it is malformed, or has no address for its question.
     ///
-    /// glibc, musl and Go do not validate the records behind the answer section, and musl uses those before a damaged or cut one. So
-    /// the message is not decoded as a whole.
+    /// glibc, musl and Go do not validate the records behind the answer section, and musl uses those before a damaged
+    /// or cut one. So the message is not decoded as a whole.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut decoder = BinDecoder::new(bytes);
         let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
@@ -51,27 +54,38 @@ impl Answer {
         }
         let question = Query::read(&mut decoder).ok()?;
         let count = usize::from(counts.answers).min(MAX_RECORDS);
-        let records: Vec<_> = (0..count)
-            .map_while(|_| AnswerRecord::read(&mut decoder))
-            .collect();
+        let mut records = Vec::new();
+        for _ in 0..count {
+            let Some(record) = AnswerRecord::read(&mut decoder) else {
+                break;
+            };
+            records.push(record);
+        }
         Self::follow(question.name(), &records)
     }
 
+    /// Follows the aliases from `name` to a name without one, and returns the addresses of that name. `None` if it has
+    /// none, if no name of the chain could be in a rule, or if the chain is too long.
     fn follow<'a>(mut name: &'a Name, records: &'a [AnswerRecord]) -> Option<Self> {
         let mut names = Vec::new();
         for _ in 0..MAX_CHAIN {
-            names.extend(text(name));
+            if let Some(text) = plain_text(name) {
+                names.push(text);
+            }
             let mut alias = None;
             let mut addresses = Vec::new();
             for record in records.iter().filter(|record| record.owner == *name) {
                 match &record.data {
-                    Data::Alias(target) => alias = Some(target),
-                    Data::Address(address) => addresses.push((*address, record.ttl)),
-                    Data::Other => {}
+                    RecordData::Alias(target) => alias = Some(target),
+                    RecordData::Address(address) => addresses.push((*address, record.ttl)),
+                    RecordData::Other => {}
                 }
             }
             let Some(alias) = alias else {
-                return (!names.is_empty() && !addresses.is_empty()).then(|| Self {
+                if names.is_empty() || addresses.is_empty() {
+                    return None;
+                }
+                return Some(Self {
                     names: names.into(),
                     addresses,
                 });
@@ -83,7 +97,7 @@ impl Answer {
 }
 
 impl AnswerRecord {
-    /// `None` if the end of the record cannot be found (RFC 1035, section 4.1.3).
+    /// Reads the next record; `None` if its end cannot be found (RFC 1035, section 4.1.3).
     fn read(decoder: &mut BinDecoder) -> Option<Self> {
         let owner = Name::read(decoder).ok()?;
         let kind = RecordType::from(decoder.read_u16().ok()?.unverified());
@@ -102,35 +116,37 @@ impl AnswerRecord {
         Some(Self {
             owner,
             ttl,
-            data: data.unwrap_or(Data::Other),
+            data: data.unwrap_or(RecordData::Other),
         })
     }
 }
 
-fn address<const LENGTH: usize>(bytes: &[u8]) -> Option<Data>
+/// The address in the data of an A or AAAA record; `None` if the data has another length.
+fn address<const LENGTH: usize>(bytes: &[u8]) -> Option<RecordData>
 where
     IpAddr: From<[u8; LENGTH]>,
 {
     let octets: [u8; LENGTH] = bytes.try_into().ok()?;
-    Some(Data::Address(octets.into()))
+    Some(RecordData::Address(octets.into()))
 }
 
-/// `end` is the position of the next record.
-fn alias(mut decoder: BinDecoder, end: usize) -> Option<Data> {
+/// The target of a CNAME record, whose data the decoder points to; `None` if the name is damaged or reaches beyond
+/// `end`, the position of the next record.
+fn alias(mut decoder: BinDecoder, end: usize) -> Option<RecordData> {
     let target = Name::read(&mut decoder).ok()?;
-    (decoder.index() <= end).then_some(Data::Alias(target))
+    (decoder.index() <= end).then_some(RecordData::Alias(target))
 }
 
-/// `None` if a label has other characters than a rule can have. With a dot in it, the name would seem to be of another domain.
-fn text(name: &Name) -> Option<Arc<str>> {
+/// The name in lower case and without a final dot; `None` if a label has other characters than a rule can have. With a
+/// dot in a label, the name would seem to be of another domain.
+fn plain_text(name: &Name) -> Option<Arc<str>> {
     let labels: Vec<&[u8]> = name.iter().collect();
-    let is_plain = !labels.is_empty()
-        && labels
-            .iter()
-            .copied()
-            .flatten()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
-    is_plain.then(|| String::from_utf8_lossy(&labels.join(&b'.').to_ascii_lowercase()).into())
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    if labels.is_empty() || !labels.iter().all(|label| label.iter().all(is_allowed)) {
+        return None;
+    }
+    let bytes = labels.join(&b'.').to_ascii_lowercase();
+    Some(String::from_utf8_lossy(&bytes).into())
 }
 
 #[cfg(test)]

@@ -1,6 +1,12 @@
-//! The answers that the pods of a node have received.
+//! The DNS answers that the pods of a node have received, and the grants that follow from them.
 //!
-//! An expired answer stays, for open connections and for the names in flows, until its pod has used up its share of the memory.
+//! [`Book::learn`] stores each address of an answer as a *resolution* of the receiving pod. If a name of the resolution
+//! matches one of the pod's *lists*, the `domainNames` of its rules, the pod gets a [`Grant`] for the address. Each
+//! change marks the pair of pod and address, and [`Book::take_changes`] compares the grants of the marked pairs with
+//! those in the kernel. In the signatures, `own` is the address of a pod, and `address` one that it has resolved.
+//!
+//! An expired answer stays, for open connections and for the names in flows, until its pod has used up its share of the
+//! memory.
 
 mod entry;
 mod eviction;
@@ -15,73 +21,90 @@ use std::time::{Duration, Instant};
 
 use policy::{Domains, Lookup, Lookups};
 
-use self::entry::{Entry, Resolution};
+use self::entry::{Resolution, ResolvedAddress};
 use crate::answer::Answer;
 use crate::grant::{self, Grant, GrantChanges};
 
-/// The bytes for an address of a pod with rules, about 2,000 pairs of a name and an address, and for one whose names only flows need.
+/// The share of the memory, in bytes, for a pod with rules: about 2,000 pairs of a name and an address.
 const SHARE: usize = 512 << 10;
+/// The share for a pod without rules, whose names only flows need.
 const SMALL_SHARE: usize = 64 << 10;
 /// With this multiple of its share, a pod learns no further address. That happens if open connections use them all.
 const MAX_SHARES: usize = 4;
 /// How long a refusal mentions an untrusted resolver.
 const UNTRUSTED_PERIOD: Duration = Duration::from_secs(300);
 
-/// See the module. A pod with two addresses counts as two.
+/// The answers of all pods of a node. A pod with two addresses counts as two.
 #[derive(Debug, Default)]
 pub struct Book {
-    pods: BTreeMap<IpAddr, Pod>,
+    pods: BTreeMap<IpAddr, PodAnswers>,
     /// The pods and addresses whose grants may differ from the written ones.
     changed: BTreeSet<(IpAddr, IpAddr)>,
 }
 
+/// What is known about one address of a pod.
 #[derive(Debug, Default)]
-struct Pod {
+struct PodAnswers {
+    /// The domain names of each egress rule of the pod.
     lists: Vec<Arc<Domains>>,
-    /// Its address of the other family. A pod asks for the addresses of both families over one.
+    /// The pod's address of the other family. A pod asks for the addresses of both families over one.
     sibling: Option<IpAddr>,
+    /// An ended pod stays until its grants have been removed.
     has_ended: bool,
-    entries: BTreeMap<IpAddr, Entry>,
+    /// By the address in the answers.
+    entries: BTreeMap<IpAddr, ResolvedAddress>,
+    /// The estimated bytes of all resolutions.
     size: usize,
+    /// No resolution expires before this time.
     next_expiry: Option<Instant>,
+    /// The last untrusted resolver that has answered, and when.
     untrusted: Option<(IpAddr, Instant)>,
 }
 
 impl Book {
-    /// Continues with a grant of an earlier daemon, before [`Self::set_pods`]. Unless it has expired, its TTL begins again.
+    /// Continues with a grant of an earlier daemon, before [`Self::set_pods`]. Unless it has expired, its TTL begins
+    /// again.
     pub fn restore(&mut self, grant: &Grant, now: Instant) {
-        if let Some((ttl, name)) = grant.ttl_and_name() {
-            let expiry =
-                (!Domains::is_expired(grant.number)).then(|| now + Duration::from_secs(ttl.into()));
-            self.pods.entry(grant.pod).or_default().add(
-                grant.address,
-                Resolution {
-                    names: [name.into()].into(),
-                    ttl,
-                    received: now,
-                    expiry,
-                },
-            );
-        }
+        // Without a name, no rule could keep the grant.
+        let Some((ttl, name)) = grant.ttl_and_name() else {
+            return;
+        };
+        let expiry = if Domains::is_expired(grant.number) {
+            None
+        } else {
+            Some(now + Duration::from_secs(ttl.into()))
+        };
+        let resolution = Resolution {
+            names: [name.into()].into(),
+            ttl,
+            received: now,
+            expiry,
+        };
+        self.pods
+            .entry(grant.pod)
+            .or_default()
+            .add(grant.address, resolution);
     }
 
-    /// Sets the addresses of all pods, each with the names in its rules.
+    /// Replaces the list of pods, each given by its addresses. `lists_of` returns the domain names in the rules for an
+    /// address. Pods that are not listed have ended, and lose their answers.
     pub fn set_pods<'a>(
         &mut self,
         pods: impl Iterator<Item = &'a [IpAddr]>,
         lists_of: impl Fn(IpAddr) -> Vec<Arc<Domains>>,
     ) {
-        self.pods.values_mut().for_each(|pod| pod.has_ended = true);
+        for pod in self.pods.values_mut() {
+            pod.has_ended = true;
+        }
         for addresses in pods {
             for own in addresses {
-                let (pod, lists) = (self.pods.entry(*own).or_default(), lists_of(*own));
-                (pod.has_ended, pod.sibling) = (
-                    false,
-                    addresses
-                        .iter()
-                        .copied()
-                        .find(|other| other.is_ipv4() != own.is_ipv4()),
-                );
+                let pod = self.pods.entry(*own).or_default();
+                pod.has_ended = false;
+                pod.sibling = addresses
+                    .iter()
+                    .copied()
+                    .find(|other| other.is_ipv4() != own.is_ipv4());
+                let lists = lists_of(*own);
                 if pod.lists != lists {
                     self.changed
                         .extend(pod.entries.keys().map(|address| (*own, *address)));
@@ -89,6 +112,7 @@ impl Book {
                 pod.lists = lists;
             }
         }
+        // An ended pod with entries stays, so that `take_changes` can remove its grants.
         self.pods
             .retain(|_, pod| !pod.has_ended || !pod.entries.is_empty());
         for ended in self.pods_with(|pod| pod.has_ended) {
@@ -96,19 +120,20 @@ impl Book {
         }
     }
 
-    /// The address belongs to a new sandbox.
+    /// Forgets the answers of a pod, because it has ended or its address belongs to a new sandbox. Its grants end with
+    /// the next [`Self::take_changes`].
     pub fn forget_pod(&mut self, own: IpAddr) {
         if let Some(pod) = self.pods.get_mut(&own) {
-            (pod.size, pod.untrusted) = (0, None);
-            pod.entries
-                .values_mut()
-                .for_each(|entry| entry.resolutions.clear());
-            self.changed
-                .extend(pod.entries.keys().map(|address| (own, *address)));
+            pod.size = 0;
+            pod.untrusted = None;
+            for (address, entry) in &mut pod.entries {
+                entry.resolutions.clear();
+                self.changed.insert((own, *address));
+            }
         }
     }
 
-    /// Removes addresses for all pods.
+    /// Forgets the answers of all pods for the addresses that `is_meant` accepts.
     pub fn forget_addresses(&mut self, is_meant: impl Fn(IpAddr) -> bool) {
         for (own, pod) in &mut self.pods {
             for (address, entry) in pod
@@ -128,67 +153,71 @@ impl Book {
         self.pods_with(|pod| !pod.has_ended && !pod.lists.is_empty())
     }
 
-    /// Adds the answer of a trusted resolver. Returns false if the pod has no room for one of the addresses.
+    /// Adds the answer of a trusted resolver. Each address goes to the receiving pod's own address of the same family.
+    /// Returns false if a pod with rules has no room for one of the addresses.
     pub fn learn(&mut self, receiver: IpAddr, answer: &Answer, now: Instant) -> bool {
-        let (both, mut fits) = (self.addresses_of(receiver), true);
+        let own_addresses = self.addresses_of(receiver);
+        let mut fits = true;
         for (address, ttl) in answer.addresses.iter().copied() {
-            let Some(own) = both.iter().find(|own| own.is_ipv4() == address.is_ipv4()) else {
+            let Some(own) = own_addresses
+                .iter()
+                .find(|own| own.is_ipv4() == address.is_ipv4())
+            else {
                 continue;
             };
             let Some(pod) = self.pods.get_mut(own) else {
                 continue;
             };
-            let is_known = || {
-                pod.entries.get(&address).is_some_and(|entry| {
-                    entry
-                        .resolutions
-                        .iter()
-                        .any(|old| old.names == answer.names)
-                })
-            };
-            if pod.size > MAX_SHARES * pod.share() && !is_known() {
-                fits &= pod.lists.is_empty();
+            // Renewing a known resolution needs no room.
+            let is_full = pod.size > MAX_SHARES * pod.share();
+            if is_full && !pod.has_resolution(address, &answer.names) {
+                // A pod without rules loses only a name in its flows.
+                if !pod.lists.is_empty() {
+                    fits = false;
+                }
                 continue;
             }
-            pod.add(
-                address,
-                Resolution {
-                    names: Arc::clone(&answer.names),
-                    ttl,
-                    received: now,
-                    expiry: Some(now + Duration::from_secs(ttl.into())),
-                },
-            );
+            let resolution = Resolution {
+                names: Arc::clone(&answer.names),
+                ttl,
+                received: now,
+                expiry: Some(now + Duration::from_secs(ttl.into())),
+            };
+            pod.add(address, resolution);
             self.changed.insert((*own, address));
         }
         fits
     }
 
-    /// Notes the answer of another resolver.
+    /// Notes that an untrusted resolver has answered a pod, so that refusals can mention it.
     pub fn distrust(&mut self, receiver: IpAddr, resolver: IpAddr, now: Instant) {
         for own in self.addresses_of(receiver) {
-            self.pods
-                .entry(own)
-                .and_modify(|pod| pod.untrusted = Some((resolver, now)));
+            if let Some(pod) = self.pods.get_mut(&own) {
+                pod.untrusted = Some((resolver, now));
+            }
         }
     }
 
-    /// Ends the answers whose time is over.
+    /// Marks the answers whose TTL is over as expired, and forgets old untrusted resolvers.
     pub fn expire(&mut self, now: Instant) {
         for (own, pod) in &mut self.pods {
-            pod.untrusted
-                .take_if(|(_, time)| *time + UNTRUSTED_PERIOD <= now);
-            if pod.next_expiry.take_if(|time| *time <= now).is_none() {
+            if pod
+                .untrusted
+                .is_some_and(|(_, time)| time + UNTRUSTED_PERIOD <= now)
+            {
+                pod.untrusted = None;
+            }
+            if pod.next_expiry.is_none_or(|time| time > now) {
                 continue;
             }
+            pod.next_expiry = None;
             for (address, entry) in &mut pod.entries {
-                for Resolution { expiry, .. } in &mut entry.resolutions {
-                    self.changed.extend(
-                        expiry
-                            .take_if(|time| *time <= now)
-                            .map(|_| (*own, *address)),
-                    );
-                    pod.next_expiry = pod.next_expiry.into_iter().chain(*expiry).min();
+                for resolution in &mut entry.resolutions {
+                    if resolution.expiry.is_some_and(|time| time <= now) {
+                        resolution.expiry = None;
+                        self.changed.insert((*own, *address));
+                    }
+                    pod.next_expiry = earliest(pod.next_expiry, resolution.expiry);
                 }
             }
         }
@@ -199,12 +228,14 @@ impl Book {
         self.pods_with(|pod| pod.size > pod.share())
     }
 
-    /// Frees a quarter of a pod's share. Addresses with open connections keep their grants, and so do those that the pod is about to use.
+    /// Frees a quarter of a pod's share. Addresses with open connections keep their grants, and so do those that the
+    /// pod is about to use.
     pub fn evict(&mut self, own: IpAddr, now: Instant, is_open: impl Fn(IpAddr) -> bool) {
         let Some(pod) = self.pods.get_mut(&own) else {
             return;
         };
         let target = pod.share() / 4 * 3;
+        // The positions are collected first, because each removal shifts those behind it.
         let mut evicted: BTreeMap<IpAddr, BTreeSet<usize>> = BTreeMap::new();
         for candidate in eviction::candidates(&pod.entries, &pod.lists, now, is_open) {
             if pod.size <= target {
@@ -217,14 +248,14 @@ impl Book {
                 .insert(candidate.position);
         }
         for (address, positions) in evicted {
-            pod.entries
-                .entry(address)
-                .and_modify(|entry| entry.remove(&positions));
+            if let Some(entry) = pod.entries.get_mut(&address) {
+                entry.remove(&positions);
+            }
             self.changed.insert((own, address));
         }
     }
 
-    /// The difference since the last call.
+    /// Returns the grants to add and to remove since the last call, and regards them as written to the kernel.
     pub fn take_changes(&mut self) -> GrantChanges {
         let mut changes = GrantChanges::default();
         for (own, address) in mem::take(&mut self.changed) {
@@ -235,25 +266,25 @@ impl Book {
                 continue;
             };
             let wanted = entry.grants(&pod.lists);
-            let written = mem::replace(&mut entry.written, wanted.keys().copied().collect());
-            let grant = |number: &u64, comment| Grant {
+            let grant = |number: u64, comment| Grant {
                 pod: own,
                 address,
-                number: *number,
+                number,
                 comment,
             };
-            changes.removed.extend(
-                written
-                    .iter()
-                    .filter(|number| !wanted.contains_key(number))
-                    .map(|number| grant(number, String::new())),
-            );
-            changes.added.extend(
-                wanted
-                    .iter()
-                    .filter(|(number, _)| !written.contains(number))
-                    .map(|(number, (ttl, name))| grant(number, grant::comment(*ttl, name))),
-            );
+            for number in &entry.written {
+                if !wanted.contains_key(number) {
+                    changes.removed.push(grant(*number, String::new()));
+                }
+            }
+            for (number, (ttl, name)) in &wanted {
+                if !entry.written.contains(number) {
+                    changes
+                        .added
+                        .push(grant(*number, grant::comment(*ttl, name)));
+                }
+            }
+            entry.written = wanted.into_keys().collect();
             if entry.resolutions.is_empty() {
                 pod.entries.remove(&address);
             }
@@ -261,45 +292,44 @@ impl Book {
         changes
     }
 
-    /// The same for a kernel without any grant.
+    /// Returns all grants as added ones, for a kernel that has none, and regards them as written.
     pub fn take_all(&mut self) -> GrantChanges {
         for (own, pod) in &mut self.pods {
-            pod.entries
-                .values_mut()
-                .for_each(|entry| entry.written.clear());
-            self.changed
-                .extend(pod.entries.keys().map(|address| (*own, *address)));
+            for (address, entry) in &mut pod.entries {
+                entry.written.clear();
+                self.changed.insert((*own, *address));
+            }
         }
         self.take_changes()
     }
 
-    /// The names that count for an open connection.
+    /// The names that count for an open connection from a pod to an address: all that the pod has resolved to it,
+    /// including expired ones.
     pub fn names(&self, own: IpAddr, address: IpAddr) -> Vec<Arc<str>> {
-        self.pods
+        match self
+            .pods
             .get(&own)
             .and_then(|pod| pod.entries.get(&address))
-            .iter()
-            .flat_map(|entry| entry.names())
-            .cloned()
-            .collect()
+        {
+            Some(entry) => entry.names().cloned().collect(),
+            None => Vec::new(),
+        }
     }
 
-    /// What is known about a new connection.
+    /// The names under which a pod knows an address, for a new connection. Without a valid name, the result has the
+    /// untrusted resolver that may be the cause.
     pub fn lookup(&self, own: IpAddr, address: IpAddr) -> Lookup {
         let Some(pod) = self.pods.get(&own) else {
             return Lookup::default();
         };
-        let lookup = pod
-            .entries
-            .get(&address)
-            .map(|entry| entry.short_lookup(&pod.lists))
-            .unwrap_or_default();
-        Lookup {
-            untrusted_resolver: pod
-                .untrusted_resolver()
-                .filter(|_| lookup.names.is_empty() || lookup.is_expired),
-            ..lookup
+        let mut lookup = match pod.entries.get(&address) {
+            Some(entry) => entry.short_lookup(&pod.lists),
+            None => Lookup::default(),
+        };
+        if lookup.names.is_empty() || lookup.is_expired {
+            lookup.untrusted_resolver = pod.untrusted_resolver();
         }
+        lookup
     }
 
     /// All that a pod has resolved.
@@ -316,17 +346,16 @@ impl Book {
             })
     }
 
-    /// The addresses of the pod that has this one; none if it has ended.
+    /// All addresses of the pod that has the address `own`; none if the pod is unknown or has ended.
     pub fn addresses_of(&self, own: IpAddr) -> Vec<IpAddr> {
-        self.pods
-            .get(&own)
-            .filter(|pod| !pod.has_ended)
-            .iter()
-            .flat_map(|pod| pod.sibling.into_iter().chain([own]))
-            .collect()
+        match self.pods.get(&own) {
+            Some(pod) if !pod.has_ended => pod.sibling.into_iter().chain([own]).collect(),
+            _ => Vec::new(),
+        }
     }
 
-    fn pods_with(&self, is_meant: impl Fn(&Pod) -> bool) -> BTreeSet<IpAddr> {
+    /// The addresses of the pods that `is_meant` accepts.
+    fn pods_with(&self, is_meant: impl Fn(&PodAnswers) -> bool) -> BTreeSet<IpAddr> {
         self.pods
             .iter()
             .filter(|(_, pod)| is_meant(pod))
@@ -335,12 +364,25 @@ impl Book {
     }
 }
 
-impl Pod {
+/// The earlier of two times, of which either may be missing.
+fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    one.into_iter().chain(other).min()
+}
+
+impl PodAnswers {
     fn add(&mut self, address: IpAddr, resolution: Resolution) {
-        self.next_expiry = self.next_expiry.into_iter().chain(resolution.expiry).min();
-        self.size += self.entries.entry(address).or_default().add(resolution);
+        self.next_expiry = earliest(self.next_expiry, resolution.expiry);
+        let growth = self.entries.entry(address).or_default().add(resolution);
+        self.size += growth;
     }
 
+    /// Whether the pod has already received the address for this chain of names.
+    fn has_resolution(&self, address: IpAddr, names: &Arc<[Arc<str>]>) -> bool {
+        let entry = self.entries.get(&address);
+        entry.is_some_and(|entry| entry.resolutions.iter().any(|old| old.names == *names))
+    }
+
+    /// The bytes that the pod may use before resolutions are evicted.
     fn share(&self) -> usize {
         if self.lists.is_empty() {
             SMALL_SHARE
@@ -349,9 +391,11 @@ impl Pod {
         }
     }
 
+    /// The untrusted resolver that has recently answered. It matters only for a pod whose rules have domain names.
     fn untrusted_resolver(&self) -> Option<IpAddr> {
-        self.untrusted
-            .filter(|_| !self.lists.is_empty())
-            .map(|(resolver, _)| resolver)
+        if self.lists.is_empty() {
+            return None;
+        }
+        self.untrusted.map(|(resolver, _)| resolver)
     }
 }

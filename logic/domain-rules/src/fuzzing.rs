@@ -7,40 +7,53 @@ use etherparse::PacketBuilder;
 
 use crate::{Answer, PORT, Reply, Streams};
 
-/// As a packet and as a message. TCP segments in any order have the same result as a datagram, and none without their SYN.
+/// Reads the bytes as a packet and as a DNS message. Sent over TCP, in segments that are reversed and repeated, the
+/// message must have the same result as in a datagram, and none without the SYN.
 pub fn answer(bytes: &[u8]) {
-    let answers = |packet: &[u8], streams: &mut Streams| {
-        Reply::parse(packet)
-            .map(|reply| reply.answers(streams))
-            .unwrap_or_default()
-    };
-    let mut streams = Streams::default();
-    answers(bytes, &mut Streams::default());
+    const SEGMENTS: usize = 7;
+    answers_in(bytes, &mut Streams::default());
+    // A longer message cannot be sent over TCP.
     let Ok(length) = u16::try_from(bytes.len()) else {
         return;
     };
     let framed = [&length.to_be_bytes(), bytes].concat();
-    let mut send = |offset: usize, data: &[u8]| {
-        let sequence = (u32::MAX - 9).wrapping_add(offset as u32);
-        let (builder, mut packet) = (
-            PacketBuilder::ipv4([10, 0, 0, 1], [10, 0, 0, 2], 9).tcp(PORT, 1024, sequence, 1),
-            Vec::new(),
-        );
-        let builder = if offset == 0 { builder.syn() } else { builder };
-        builder
-            .write(&mut packet, data)
-            .map(|()| answers(&packet, &mut streams))
-            .unwrap_or_default()
-    };
-    assert_eq!(send(1, &framed), []);
-    let (mut found, size) = (send(0, &[]), framed.len().div_ceil(7));
-    for (number, data) in framed
-        .chunks(size)
-        .enumerate()
-        .rev()
-        .flat_map(|segment| [segment; 2])
-    {
-        found.extend(send(1 + number * size, data));
+    let mut streams = Streams::default();
+    assert_eq!(send_segment(1, &framed, &mut streams), []);
+
+    let mut found = send_segment(0, &[], &mut streams);
+    let size = framed.len().div_ceil(SEGMENTS);
+    for (number, data) in framed.chunks(size).enumerate().rev() {
+        let offset = 1 + number * size;
+        found.extend(send_segment(offset, data, &mut streams));
+        // A retransmission.
+        found.extend(send_segment(offset, data, &mut streams));
     }
     assert_eq!(found, Vec::from_iter(Answer::parse(bytes)));
+}
+
+/// The answers that a packet completes.
+fn answers_in(packet: &[u8], streams: &mut Streams) -> Vec<Answer> {
+    Reply::parse(packet).map_or_else(Vec::new, |reply| reply.answers(streams))
+}
+
+/// Passes a resolver's TCP segment to `streams`, and returns the answers that it completes. The segment at `offset` 0
+/// is the SYN.
+fn send_segment(offset: usize, data: &[u8], streams: &mut Streams) -> Vec<Answer> {
+    /// The sequence numbers wrap around within the message.
+    const FIRST_SEQUENCE: u32 = u32::MAX - 9;
+    const TTL: u8 = 9;
+    const POD_PORT: u16 = 1024;
+    const WINDOW: u16 = 1;
+    let sequence = FIRST_SEQUENCE.wrapping_add(offset as u32);
+    let mut builder = PacketBuilder::ipv4([10, 0, 0, 1], [10, 0, 0, 2], TTL)
+        .tcp(PORT, POD_PORT, sequence, WINDOW);
+    if offset == 0 {
+        builder = builder.syn();
+    }
+    let mut packet = Vec::new();
+    match builder.write(&mut packet, data) {
+        Ok(()) => answers_in(&packet, streams),
+        // The data does not fit into an IP packet, so no resolver could send it.
+        Err(_) => Vec::new(),
+    }
 }

@@ -23,23 +23,25 @@ pub struct Grant {
 pub struct GrantChanges {
     /// New grants.
     pub added: Vec<Grant>,
-    /// Those that have ended.
+    /// Grants that have ended.
     pub removed: Vec<Grant>,
 }
 
-/// A long name begins with the label `_` instead, which only a wildcard matches.
+/// The comment of a grant: `TTL NAME`, which the next daemon reads. If that is too long, the label `_` replaces as many
+/// leading labels as necessary; only a wildcard matches such a name. Empty if even the last label is too long.
 pub(crate) fn comment(ttl: u32, name: &str) -> String {
-    let shortened = name
-        .match_indices('.')
-        .map(|(dot, _)| format!("{ttl} _{}", &name[dot..]));
-    [format!("{ttl} {name}")]
-        .into_iter()
-        .chain(shortened)
+    let complete = format!("{ttl} {name}");
+    if complete.len() <= MAX_COMMENT {
+        return complete;
+    }
+    name.match_indices('.')
+        .map(|(dot, _)| format!("{ttl} _{}", &name[dot..]))
         .find(|text| text.len() <= MAX_COMMENT)
         .unwrap_or_default()
 }
 
 impl Grant {
+    /// Reads the [`comment`]; `None` if it is empty, or if another program has written it.
     pub(crate) fn ttl_and_name(&self) -> Option<(u32, &str)> {
         let (ttl, name) = self.comment.split_once(' ')?;
         Some((ttl.parse().ok()?, name))

@@ -1,4 +1,5 @@
-//! What pods have resolved, for egress rules with domain names. This crate is pure: the daemon passes it packets, rules and the time.
+//! What pods have resolved, for egress rules with domain names. This crate is pure: the daemon passes it packets, rules
+//! and the time.
 //!
 //! - `book`: [`Book`], the names of each pod's addresses, and the [`Grant`]s that follow from them
 //! - `grant`: what the kernel stores of them

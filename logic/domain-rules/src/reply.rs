@@ -1,4 +1,7 @@
 //! An IP packet from a resolver to a pod.
+//!
+//! A UDP datagram has one message. TCP segments go to the [`Stream`] of their connection, which returns each message
+//! when it is complete.
 
 use std::net::IpAddr;
 
@@ -7,7 +10,8 @@ use etherparse::{NetSlice, SlicedPacket, TcpSlice, TransportSlice};
 use crate::answer::Answer;
 use crate::stream::Stream;
 
-/// For one pod. Beyond these, the connections that have been idle for the longest time are forgotten.
+/// The limits for the TCP connections of one pod: their number, and the bytes of their incomplete messages. Beyond
+/// either, the connections that have been idle for the longest time are forgotten.
 const MAX_STREAMS: usize = 256;
 const MAX_BYTES: usize = 256 << 10;
 
@@ -21,13 +25,14 @@ pub struct Reply<'a> {
     transport: TransportSlice<'a>,
 }
 
-/// The TCP connections of one pod, by resolver and the pod's port. Each is followed from its SYN or not at all: from any other byte on, the
-/// pod could make the text of a record look like a message.
+/// The TCP connections of one pod, by resolver and the pod's port. Each is followed from its SYN or not at all: from
+/// any other byte on, the pod could make the text of a record look like a message. The most recently used connection is
+/// last.
 #[derive(Debug, Default)]
 pub struct Streams(Vec<((IpAddr, u16), Stream)>);
 
 impl<'a> Reply<'a> {
-    /// `None` for a fragment or a malformed packet.
+    /// Reads the headers of an IP packet; `None` for a fragment or a malformed packet, which grants nothing.
     pub fn parse(packet: &'a [u8]) -> Option<Self> {
         let packet = SlicedPacket::from_ip(packet).ok()?;
         let (resolver, pod) = match packet.net? {
@@ -52,50 +57,57 @@ impl<'a> Reply<'a> {
     pub fn answers(&self, streams: &mut Streams) -> Vec<Answer> {
         match &self.transport {
             TransportSlice::Udp(datagram) => Vec::from_iter(Answer::parse(datagram.payload())),
-            TransportSlice::Tcp(segment) => streams
-                .add(self.resolver, segment)
-                .iter()
-                .flatten()
-                .filter_map(|message| Answer::parse(message))
-                .collect(),
+            TransportSlice::Tcp(segment) => {
+                let messages = streams.add(self.resolver, segment).unwrap_or_default();
+                messages
+                    .iter()
+                    .filter_map(|message| Answer::parse(message))
+                    .collect()
+            }
             _ => Vec::new(),
         }
     }
 }
 
 impl Streams {
+    /// Adds a segment to its connection. Returns the messages that it completes, or `None` if the connection is not
+    /// followed (any more).
     fn add(&mut self, resolver: IpAddr, segment: &TcpSlice) -> Option<Vec<Vec<u8>>> {
-        let (key, sequence) = (
-            (resolver, segment.destination_port()),
-            segment.sequence_number(),
-        );
-        let known = self
-            .0
-            .iter()
-            .position(|(other, _)| *other == key)
-            .map(|position| self.0.remove(position).1);
+        let key = (resolver, segment.destination_port());
+        // The stream is put back only if it continues.
+        let known = self.take(key);
+        let mut sequence = segment.sequence_number();
         let mut stream = if segment.syn() {
-            Stream::new(sequence)
+            let stream = Stream::new(sequence);
+            // The SYN occupies one sequence number, before any data.
+            sequence = sequence.wrapping_add(1);
+            stream
+        } else if segment.rst() {
+            return None;
         } else {
-            known.filter(|_| !segment.rst())?
+            known?
         };
-        let messages = stream.add(
-            sequence.wrapping_add(segment.syn().into()),
-            segment.payload(),
-        )?;
-        if !segment.fin() || stream.size() > 0 {
+        let messages = stream.add(sequence, segment.payload())?;
+        // A FIN can overtake the segments that complete a message.
+        let has_ended = segment.fin() && stream.size() == 0;
+        if !has_ended {
             self.0.push((key, stream));
         }
-        while self.0.len() > MAX_STREAMS
-            || self
-                .0
-                .iter()
-                .map(|(_, stream)| stream.size())
-                .sum::<usize>()
-                > MAX_BYTES
-        {
+        while self.0.len() > MAX_STREAMS || self.size() > MAX_BYTES {
             self.0.remove(0);
         }
         Some(messages)
+    }
+
+    /// Removes the stream with this resolver and port, and returns it.
+    fn take(&mut self, key: (IpAddr, u16)) -> Option<Stream> {
+        let position = self.0.iter().position(|(other, _)| *other == key)?;
+        let (_, stream) = self.0.remove(position);
+        Some(stream)
+    }
+
+    /// The bytes of all incomplete messages.
+    fn size(&self) -> usize {
+        self.0.iter().map(|(_, stream)| stream.size()).sum()
     }
 }

@@ -1,21 +1,25 @@
 //! The messages in the segments of one TCP connection (RFC 1035, section 4.2.2).
+//!
+//! Segments are put in order by their sequence numbers. The resulting bytes are split into messages, each of which
+//! follows its length in two bytes.
 
-/// The longest message with its length.
+/// The size of the longest message, including its length.
 const MAX_BYTES: usize = 2 + u16::MAX as usize;
+/// The maximum number of segments that wait behind a gap.
 const MAX_EARLY: usize = 64;
 
 #[derive(Debug)]
 pub struct Stream {
     /// The sequence number of the byte after `bytes`.
     next: u32,
-    /// They begin with the length of a message.
+    /// The bytes without a gap that are no complete message yet. They begin with the length of a message.
     bytes: Vec<u8>,
-    /// Segments behind a gap.
+    /// Segments behind a gap, with their sequence numbers.
     early: Vec<(u32, Vec<u8>)>,
 }
 
 impl Stream {
-    /// `sequence` is that of the SYN.
+    /// A stream that begins after the SYN with this sequence number.
     pub fn new(sequence: u32) -> Self {
         Self {
             next: sequence.wrapping_add(1),
@@ -29,27 +33,38 @@ impl Stream {
         self.bytes.len() + self.early.iter().map(|(_, data)| data.len()).sum::<usize>()
     }
 
-    /// Returns the messages that the segment completes, or `None` if the stream cannot be followed any more.
+    /// Adds a segment. Returns the messages that it completes, or `None` if the stream cannot be followed any more.
     pub fn add(&mut self, sequence: u32, data: &[u8]) -> Option<Vec<Vec<u8>>> {
-        if self.overlap(sequence).unsigned_abs() as usize > MAX_BYTES
-            || self.early.len() == MAX_EARLY
-        {
+        let distance = self.overlap(sequence).unsigned_abs() as usize;
+        if distance > MAX_BYTES || self.early.len() == MAX_EARLY {
             return None;
         }
         self.early.push((sequence, data.to_vec()));
+        self.append_adjacent_segments();
+        Some(self.take_messages())
+    }
+
+    /// Moves each waiting segment to `bytes` as soon as no gap precedes it.
+    fn append_adjacent_segments(&mut self) {
         while let Some(position) = self
             .early
             .iter()
             .position(|(sequence, _)| self.overlap(*sequence) >= 0)
         {
             let (sequence, data) = self.early.swap_remove(position);
-            let new = data
-                .get(self.overlap(sequence).unsigned_abs() as usize..)
-                .unwrap_or_default();
-            self.next = self.next.wrapping_add(u32::try_from(new.len()).ok()?);
+            let repeated = self.overlap(sequence).unsigned_abs() as usize;
+            // A retransmission may have nothing new.
+            let new = data.get(repeated..).unwrap_or_default();
+            // Sequence numbers count modulo 2^32.
+            self.next = self.next.wrapping_add(new.len() as u32);
             self.bytes.extend(new);
         }
-        let (mut messages, mut rest) = (Vec::new(), &self.bytes[..]);
+    }
+
+    /// Removes the complete messages from `bytes`, and returns them without their lengths.
+    fn take_messages(&mut self) -> Vec<Vec<u8>> {
+        let mut messages = Vec::new();
+        let mut rest = &self.bytes[..];
         while let Some((length, body)) = rest.split_first_chunk()
             && let Some((message, behind)) =
                 body.split_at_checked(u16::from_be_bytes(*length).into())
@@ -60,7 +75,7 @@ impl Stream {
         if !messages.is_empty() {
             self.bytes = rest.to_vec();
         }
-        Some(messages)
+        messages
     }
 
     /// How many bytes from this sequence number on have been received; negative behind a gap.

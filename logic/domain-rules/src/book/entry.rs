@@ -1,4 +1,7 @@
 //! The names that one pod has received for one address.
+//!
+//! Each chain of names is one [`Resolution`]. A *list* is the `domainNames` of one egress rule of the pod. For each
+//! list, the matching resolution that expires last gives the pod its grant.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::mem;
@@ -8,43 +11,50 @@ use std::time::Instant;
 
 use policy::{Domains, Lookup};
 
-/// The latest resolutions, which a flow shows besides those on which grants depend.
+/// The number of latest resolutions that a flow shows, besides those on which grants depend.
 const RECENT_RESOLUTIONS: usize = 16;
 /// The estimated bytes of a resolution and of a name, besides their text.
 const RESOLUTION_SIZE: usize = 192;
 const NAME_SIZE: usize = 40;
 const SERVICE_SUFFIX: &str = ".svc.cluster.local";
 
+/// One answer that has led to the address.
 #[derive(Debug)]
 pub struct Resolution {
+    /// The name of the question, and then its aliases.
     pub names: Arc<[Arc<str>]>,
+    /// In seconds.
     pub ttl: u32,
     pub received: Instant,
-    /// `None` after that time.
+    /// When the answer expires; `None` if it has expired.
     pub expiry: Option<Instant>,
 }
 
+/// The resolutions of one pod for one address.
 #[derive(Debug, Default)]
-pub struct Entry {
-    /// The latest is last.
+pub struct ResolvedAddress {
+    /// In the order in which they were received.
     pub resolutions: Vec<Resolution>,
     /// The numbers of the grants in the kernel.
     pub written: Vec<u64>,
 }
 
-impl Entry {
-    /// Returns the bytes by which the entry has grown.
+impl ResolvedAddress {
+    /// Adds a resolution as the latest. It replaces one with the same names, but never shortens its validity. Returns
+    /// the bytes by which the entry has grown.
     pub fn add(&mut self, mut new: Resolution) -> usize {
         let same = self
             .resolutions
             .iter()
             .position(|old| old.names == new.names);
-        let mut growth = new.size();
-        if let Some(position) = same {
+        let growth = if let Some(position) = same {
             let old = self.resolutions.remove(position);
             new.expiry = new.expiry.max(old.expiry);
-            growth = 0;
-        }
+            0
+        } else {
+            new.size()
+        };
+        // Most addresses have one resolution, so spare capacity would waste the pod's share.
         self.resolutions.reserve_exact(1);
         self.resolutions.push(new);
         growth
@@ -54,23 +64,20 @@ impl Entry {
     pub fn remove(&mut self, positions: &BTreeSet<usize>) {
         let numbered = mem::take(&mut self.resolutions).into_iter().enumerate();
         let kept = numbered.filter(|(position, _)| !positions.contains(position));
-        self.resolutions = kept.map(|(_, one)| one).collect();
+        self.resolutions = kept.map(|(_, resolution)| resolution).collect();
         self.resolutions.shrink_to_fit();
     }
 
     /// The number of each grant, with the TTL and the name behind it.
     pub fn grants(&self, lists: &[Arc<Domains>]) -> BTreeMap<u64, (u32, Arc<str>)> {
-        lists
-            .iter()
-            .filter_map(|list| {
-                let (position, name) = self.best(list)?;
+        let mut grants = BTreeMap::new();
+        for list in lists {
+            if let Some((position, name)) = self.best(list) {
                 let best = &self.resolutions[position];
-                Some((
-                    list.number(best.expiry.is_none()),
-                    (best.ttl, Arc::clone(name)),
-                ))
-            })
-            .collect()
+                grants.insert(list.number(best.is_expired()), (best.ttl, Arc::clone(name)));
+            }
+        }
+        grants
     }
 
     /// The positions of the resolutions on which the grants depend.
@@ -79,20 +86,17 @@ impl Entry {
         best.map(|(position, _)| position).collect()
     }
 
-    /// The position and the matching name of the resolution that expires last.
+    /// Of the resolutions with a name in the list, the one that expires last: its position, and that name.
     fn best(&self, list: &Domains) -> Option<(usize, &Arc<str>)> {
-        let matching = self
-            .resolutions
+        let is_listed = |name: &&Arc<str>| list.match_any(slice::from_ref(*name));
+        self.resolutions
             .iter()
             .enumerate()
-            .filter_map(|(position, one)| {
-                let mut names = one.names.iter();
-                Some((
-                    position,
-                    names.find(|name| list.match_any(slice::from_ref(name)))?,
-                ))
-            });
-        matching.max_by_key(|(position, _)| self.resolutions[*position].expiry)
+            .filter_map(|(position, resolution)| {
+                let name = resolution.names.iter().find(is_listed)?;
+                Some((position, name))
+            })
+            .max_by_key(|(position, _)| self.resolutions[*position].expiry)
     }
 
     /// All names. Expired ones count only if there are no others.
@@ -100,27 +104,34 @@ impl Entry {
         self.lookup_of(|_| true)
     }
 
-    /// The same with a bounded number of names, for which the rules have the same result.
+    /// A [`Self::lookup`] with a bounded number of names, for which the rules have the same result: the recent
+    /// resolutions, and those on which grants depend.
     pub fn short_lookup(&self, lists: &[Arc<Domains>]) -> Lookup {
         let first_recent = self.resolutions.len().saturating_sub(RECENT_RESOLUTIONS);
         let granting = self.granting(lists);
         self.lookup_of(|position| position >= first_recent || granting.contains(&position))
     }
 
+    /// The names of the resolutions at the positions that `is_shown` accepts, the latest first.
     fn lookup_of(&self, is_shown: impl Fn(usize) -> bool) -> Lookup {
-        let numbered = self.resolutions.iter().enumerate();
-        let shown = numbered.filter(|(position, _)| is_shown(*position));
-        let shown: Vec<_> = shown.rev().map(|(_, one)| one).collect();
-        let is_expired = shown.iter().all(|one| one.expiry.is_none());
+        let mut shown: Vec<&Resolution> = self
+            .resolutions
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(position, _)| is_shown(*position))
+            .map(|(_, resolution)| resolution)
+            .collect();
+        let is_expired = shown.iter().all(|resolution| resolution.is_expired());
+        if !is_expired {
+            shown.retain(|resolution| !resolution.is_expired());
+        }
         let mut names = Vec::new();
         let mut aliases = Vec::new();
-        for one in shown
-            .iter()
-            .filter(|one| one.expiry.is_none() == is_expired)
-        {
-            let meant = one.meant();
-            for (position, name) in one.names.iter().enumerate() {
-                if position == meant {
+        for resolution in shown {
+            let requested = resolution.requested_position();
+            for (position, name) in resolution.names.iter().enumerate() {
+                if position == requested {
                     names.push(name);
                 } else {
                     aliases.push(name);
@@ -135,8 +146,11 @@ impl Entry {
         }
     }
 
+    /// The names of all resolutions, including expired ones.
     pub fn names(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.resolutions.iter().flat_map(|one| one.names.iter())
+        self.resolutions
+            .iter()
+            .flat_map(|resolution| resolution.names.iter())
     }
 
     pub fn size(&self) -> usize {
@@ -145,13 +159,18 @@ impl Entry {
 }
 
 impl Resolution {
+    pub fn is_expired(&self) -> bool {
+        self.expiry.is_none()
+    }
+
+    /// The estimated bytes.
     pub fn size(&self) -> usize {
         let names = self.names.iter().map(|name| NAME_SIZE + name.len());
         RESOLUTION_SIZE + names.sum::<usize>()
     }
 
     /// The position of the name that the pod has asked for, behind the names of the cluster that lead to it.
-    fn meant(&self) -> usize {
+    fn requested_position(&self) -> usize {
         let pairs = self.names.windows(2);
         pairs
             .take_while(|pair| is_of_cluster(&pair[0], &pair[1]))
@@ -159,8 +178,8 @@ impl Resolution {
     }
 }
 
-/// Whether `name` is that of an ExternalName Service, or is its `alias` with the first domain of the pod's search list, which CoreDNS's
-/// plugin `autopath` answers. The label `svc` alone does not tell, because public names have it, too.
+/// Whether `name` is that of an ExternalName Service, or is its `alias` with the first domain of the pod's search list,
+/// which CoreDNS's plugin `autopath` answers. The label `svc` alone does not tell, because public names have it, too.
 fn is_of_cluster(name: &str, alias: &str) -> bool {
     let search_domain = name
         .strip_prefix(alias)
@@ -169,11 +188,15 @@ fn is_of_cluster(name: &str, alias: &str) -> bool {
     is_searched || name.ends_with(SERVICE_SUFFIX)
 }
 
+/// The names in their order, without repetitions.
 fn unique(names: Vec<&Arc<str>>) -> Vec<Arc<str>> {
     let mut seen = HashSet::new();
-    names
-        .into_iter()
-        .filter(|name| seen.insert(*name))
-        .cloned()
-        .collect()
+    let mut unique = Vec::new();
+    for name in names {
+        let is_new = seen.insert(name);
+        if is_new {
+            unique.push(Arc::clone(name));
+        }
+    }
+    unique
 }

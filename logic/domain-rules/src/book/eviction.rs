@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use policy::Domains;
 
-use super::entry::Entry;
+use super::entry::ResolvedAddress;
 
 /// The time in which a pod connects after an answer.
 pub const MIN_AGE: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ pub struct Candidate {
     received: Instant,
 }
 
-/// In the order of eviction.
+/// The value of a resolution for its pod, in the order of eviction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
     Expired,
@@ -32,12 +32,14 @@ enum Worth {
     Unmatched,
     /// Another name keeps the address open for at least as long.
     Redundant,
+    /// A grant depends on the resolution.
     Granting,
 }
 
-/// The least valuable first, and among equal ones the oldest.
+/// The resolutions that may be evicted: the least valuable first, and among equal ones the oldest. Those that are
+/// younger than [`MIN_AGE`] stay, and so do those whose grant an open connection uses.
 pub fn candidates(
-    entries: &BTreeMap<IpAddr, Entry>,
+    entries: &BTreeMap<IpAddr, ResolvedAddress>,
     lists: &[Arc<Domains>],
     now: Instant,
     is_open: impl Fn(IpAddr) -> bool,
@@ -46,24 +48,26 @@ pub fn candidates(
     for (address, entry) in entries {
         let has_connection = is_open(*address);
         let granting = entry.granting(lists);
-        for (position, one) in entry.resolutions.iter().enumerate() {
+        for (position, resolution) in entry.resolutions.iter().enumerate() {
             let is_granting = granting.contains(&position);
-            if now < one.received + MIN_AGE || (has_connection && is_granting) {
+            if now < resolution.received + MIN_AGE || (has_connection && is_granting) {
                 continue;
             }
-            let worth = match one.expiry {
+            let worth = match resolution.expiry {
                 None if has_connection => Worth::ExpiredButOpen,
                 None => Worth::Expired,
                 Some(_) if is_granting => Worth::Granting,
-                Some(_) if lists.iter().any(|list| list.match_any(&one.names)) => Worth::Redundant,
+                Some(_) if lists.iter().any(|list| list.match_any(&resolution.names)) => {
+                    Worth::Redundant
+                }
                 Some(_) => Worth::Unmatched,
             };
             candidates.push(Candidate {
                 address: *address,
                 position,
-                size: one.size(),
+                size: resolution.size(),
                 worth,
-                received: one.received,
+                received: resolution.received,
             });
         }
     }
