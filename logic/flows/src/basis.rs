@@ -1,10 +1,14 @@
 //! How far conclusions from recorded flows can be trusted.
+//!
+//! The coverage that each node reports becomes two lists of messages: *problems*, which make a result invalid for the
+//! cluster, and *gaps* in the records. A gap is *decisive* if it can hide a connection that a policy would refuse.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
+use crate::end::End;
 use crate::flow::Verdict;
 use crate::listing::{Coverage, Listing};
 use crate::objects::Objects;
@@ -35,47 +39,57 @@ pub const MIN_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 /// Nodes that began to record within this time of each other count as having begun together.
 const SAME_START_SECONDS: i64 = 60;
 
+/// Something that is missing from the records.
+struct Omission {
+    text: String,
+    /// Whether it can hide a refusal.
+    is_decisive: bool,
+}
+
+impl Omission {
+    fn decisive(text: String) -> Self {
+        Self {
+            text,
+            is_decisive: true,
+        }
+    }
+
+    fn minor(text: String) -> Self {
+        Self {
+            text,
+            is_decisive: false,
+        }
+    }
+}
+
 impl Basis {
+    /// Assesses a listing. `min_period` is the time that the records should cover without a gap.
     pub(crate) fn new(objects: &Objects, listing: &Listing, min_period: SignedDuration) -> Self {
         let recording = || listing.nodes.iter().filter(|node| node.history);
         let since = recording().map(|node| node.since).min();
-        let mut gaps: Vec<_> = recording()
-            .flat_map(|node| gaps(node, since, min_period))
+        let mut omissions: Vec<Omission> = recording()
+            .flat_map(|node| omissions_of_node(node, since, min_period))
             .collect();
-        gaps.extend(
-            short_period(listing, min_period)
-                .into_iter()
-                .chain(departures(listing))
-                .map(|text| (text, true)),
-        );
-        let is_unknown = |end| matches!(Group::of(end), Group::UnknownPod(_));
-        let flows = listing
-            .flows
-            .iter()
-            .filter(|flow| flow.verdict == Verdict::Allowed && !flow.unanswered);
-        let unknown = flows.filter(|flow| {
-            let mut ends = [&flow.client, &flow.server].into_iter();
-            ends.any(|end| end.pod.is_none() && is_unknown(end))
-        });
-        if let unknown @ 1.. = unknown.count() {
-            let flows = count(unknown as u64, "flow");
-            gaps.push((
-                format!(
-                    "{flows} with an address whose pod is unknown, so that no selector matches it"
-                ),
-                false,
-            ));
+        if let Some(text) = short_period(listing, min_period) {
+            omissions.push(Omission::decisive(text));
+        }
+        omissions.extend(departures(listing).into_iter().map(Omission::decisive));
+        if let Some(text) = unknown_pods(listing) {
+            omissions.push(Omission::minor(text));
         }
         Self {
             since,
             until: recording().map(|node| node.until).max(),
             problems: problems(objects, listing),
-            decisive_gaps: gaps
+            decisive_gaps: omissions
                 .iter()
-                .filter(|(_, is_decisive)| *is_decisive)
-                .map(|(text, _)| text.clone())
+                .filter(|omission| omission.is_decisive)
+                .map(|omission| omission.text.clone())
                 .collect(),
-            gaps: gaps.into_iter().map(|(text, _)| text).collect(),
+            gaps: omissions
+                .into_iter()
+                .map(|omission| omission.text)
+                .collect(),
         }
     }
 
@@ -88,6 +102,7 @@ impl Basis {
     }
 }
 
+/// Why conclusions are not valid for the whole cluster, each with its remedy.
 fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
     let mut problems = Vec::new();
     for node in listing.nodes.iter().filter(|node| !node.history) {
@@ -111,18 +126,20 @@ fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
     if listing.nodes.is_empty() && listing.missing.is_empty() {
         problems.push("no node has reported its flows: see heddle cluster status".to_owned());
     }
-    let outdated = objects.outdated.iter();
-    problems.extend(outdated.map(|cause| format!("the current policies may be outdated: {cause}")));
+    if let Some(cause) = &objects.outdated {
+        problems.push(format!("the current policies may be outdated: {cause}"));
+    }
     problems
 }
 
-/// A short period misses nothing if no pod is older.
+/// A message if a node's records cover less than `min_period`. A short period misses nothing if no pod of the node is
+/// older.
 fn short_period(listing: &Listing, min_period: SignedDuration) -> Option<String> {
-    let late = listing
+    let with_older_pods = listing
         .nodes
         .iter()
         .filter(|node| node.history && node.oldest_pod.is_some_and(|start| start < node.since));
-    let period = late
+    let period = with_older_pods
         .map(|node| node.until.duration_since(node.since))
         .min()
         .filter(|period| *period < min_period)?;
@@ -132,89 +149,123 @@ fn short_period(listing: &Listing, min_period: SignedDuration) -> Option<String>
     ))
 }
 
-/// Without the nodes that have returned with their records.
-fn departures(listing: &Listing) -> Vec<String> {
-    let mut last = BTreeMap::new();
-    for departure in listing.nodes.iter().flat_map(|node| &node.departures) {
-        let time = last.entry(&departure.node).or_insert(departure.time);
-        *time = departure.time.max(*time);
+/// A message if allowed flows have an address in a pod CIDR whose pod is unknown.
+fn unknown_pods(listing: &Listing) -> Option<String> {
+    let is_unknown =
+        |end: &End| end.pod.is_none() && matches!(Group::of(end), Group::UnknownPod(_));
+    let affected = listing
+        .flows
+        .iter()
+        .filter(|flow| flow.verdict == Verdict::Allowed && !flow.unanswered)
+        .filter(|flow| is_unknown(&flow.client) || is_unknown(&flow.server))
+        .count();
+    if affected == 0 {
+        return None;
     }
-    last.retain(|name, left| {
-        !listing
-            .nodes
-            .iter()
-            .any(|node| node.node == **name && node.since < *left)
-    });
-    last.into_iter().map(|(name, left)| format!("node {name} was removed at {}, and its flows with it: --since selects a later period", time(left))).collect()
+    let flows = count(affected as u64, "flow");
+    Some(format!(
+        "{flows} with an address whose pod is unknown, so that no selector matches it"
+    ))
 }
 
-/// Each with whether it is decisive.
-fn gaps(
+/// A message for each node that has left the cluster with its flows, unless it has returned with its records.
+fn departures(listing: &Listing) -> Vec<String> {
+    let mut last_departures = BTreeMap::new();
+    for departure in listing.nodes.iter().flat_map(|node| &node.departures) {
+        let last = last_departures
+            .entry(&departure.node)
+            .or_insert(departure.time);
+        *last = departure.time.max(*last);
+    }
+    let mut messages = Vec::new();
+    for (name, left_at) in last_departures {
+        let has_returned = listing
+            .nodes
+            .iter()
+            .any(|node| node.node == *name && node.since < left_at);
+        if !has_returned {
+            messages.push(format!(
+                "node {name} was removed at {}, and its flows with it: --since selects a later period",
+                time(left_at)
+            ));
+        }
+    }
+    messages
+}
+
+/// What the records of one node lack. `cluster_start` is the time at which the first node began to record.
+fn omissions_of_node(
     coverage: &Coverage,
-    start: Option<Timestamp>,
+    cluster_start: Option<Timestamp>,
     min_period: SignedDuration,
-) -> Vec<(String, bool)> {
+) -> Vec<Omission> {
     let Coverage {
         node, since, until, ..
     } = coverage;
-    let mut gaps = Vec::new();
+    let mut omissions = Vec::new();
     if !coverage.open {
-        gaps.push((
-            format!(
-                "node {node} has not reported all open connections: upgrade it, or see its log"
-            ),
-            true,
-        ));
+        omissions.push(Omission::decisive(format!(
+            "node {node} has not reported all open connections: upgrade it, or see its log"
+        )));
     }
-    if start.is_some_and(|start| since.as_second() - start.as_second() > SAME_START_SECONDS) {
-        gaps.push((
-            format!("node {node} has no records before {}", time(*since)),
-            false,
-        ));
+    let has_begun_late = cluster_start
+        .is_some_and(|start| since.as_second() - start.as_second() > SAME_START_SECONDS);
+    if has_begun_late {
+        omissions.push(Omission::minor(format!(
+            "node {node} has no records before {}",
+            time(*since)
+        )));
     }
-    let starts = [*since]
-        .into_iter()
-        .chain(coverage.gaps.iter().map(|gap| gap.to));
-    let ends = coverage.gaps.iter().map(|gap| gap.from).chain([*until]);
-    let lacks_period = starts
-        .zip(ends)
-        .all(|(from, to)| to.duration_since(from) < min_period);
+    // A gap matters little if the node has recorded a whole period at another time, and has recorded again since.
+    let has_whole_period = has_period_without_gap(coverage, min_period);
     for gap in &coverage.gaps {
-        gaps.push((
-            format!(
+        omissions.push(Omission {
+            text: format!(
                 "node {node} has no records from {} to {}",
                 time(gap.from),
                 time(gap.to)
             ),
-            lacks_period || gap.to == *until,
-        ));
+            is_decisive: !has_whole_period || gap.to == *until,
+        });
     }
-    for (number, noun, fate, is_decisive) in [
-        (
+    let lacks = |number: u64, noun: &str, cause: &str| {
+        format!("node {node} lacks {} {cause}", count(number, noun))
+    };
+    if coverage.lost > 0 {
+        let text = lacks(
             coverage.lost,
             "connection",
             "that the kernel could not report",
-            true,
-        ),
-        (
+        );
+        omissions.push(Omission::decisive(text));
+    }
+    if coverage.evicted > 0 {
+        let text = lacks(
             coverage.evicted,
             "flow",
             "that did not fit into the history",
-            true,
-        ),
-        (
+        );
+        omissions.push(Omission::decisive(text));
+    }
+    if coverage.suppressed > 0 {
+        let text = lacks(
             coverage.suppressed,
             "refused packet",
             "above the rate limit",
-            false,
-        ),
-    ] {
-        if number > 0 {
-            gaps.push((
-                format!("node {node} lacks {} {fate}", count(number, noun)),
-                is_decisive,
-            ));
-        }
+        );
+        omissions.push(Omission::minor(text));
     }
-    gaps
+    omissions
+}
+
+/// Whether the node has recorded for `min_period` before, between or after its gaps.
+fn has_period_without_gap(coverage: &Coverage, min_period: SignedDuration) -> bool {
+    let mut start = coverage.since;
+    for gap in &coverage.gaps {
+        if gap.from.duration_since(start) >= min_period {
+            return true;
+        }
+        start = gap.to;
+    }
+    coverage.until.duration_since(start) >= min_period
 }

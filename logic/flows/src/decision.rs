@@ -1,35 +1,41 @@
-//! The policies in a decision of the rules.
+//! Converts a decision of the compiled rules to a flow's reason, which names the deciding policies.
 
-use policy::{Decision, Direction, Rule};
+use std::sync::Arc;
+
+use policy::{Decision, Direction};
 
 use crate::flow::Reason;
 
 impl From<&Decision> for Reason {
     fn from(decision: &Decision) -> Self {
-        let policy_of = |rule: &Option<Rule>| rule.as_ref().map(|rule| vec![rule.policy.clone()]);
-        let (direction, policies) = match decision {
-            Decision::Allowed { egress, ingress } => {
-                return Self {
-                    egress: policy_of(egress).unwrap_or_default(),
-                    ingress: policy_of(ingress).unwrap_or_default(),
-                    guard: None,
-                };
-            }
+        match decision {
+            Decision::Allowed { egress, ingress } => Self {
+                egress: egress.iter().map(|rule| rule.policy.clone()).collect(),
+                ingress: ingress.iter().map(|rule| rule.policy.clone()).collect(),
+                guard: None,
+            },
             Decision::Refused {
                 direction,
                 rule,
                 policies,
-            } => (
-                direction,
-                policy_of(rule).unwrap_or_else(|| policies.clone()),
-            ),
-            Decision::Pending { direction, policy } => (direction, vec![policy.clone()]),
-        };
-        let mut reason = Self::default();
-        match direction {
-            Direction::Egress => reason.egress = policies,
-            Direction::Ingress => reason.ingress = policies,
+            } => match rule {
+                Some(denying) => in_direction(*direction, vec![denying.policy.clone()]),
+                // No rule allows the connection, so all policies that isolate the pod are the reason.
+                None => in_direction(*direction, policies.clone()),
+            },
+            Decision::Pending { direction, policy } => {
+                in_direction(*direction, vec![policy.clone()])
+            }
         }
-        reason
     }
+}
+
+/// The reason that has only these policies.
+fn in_direction(direction: Direction, policies: Vec<Arc<str>>) -> Reason {
+    let mut reason = Reason::default();
+    match direction {
+        Direction::Egress => reason.egress = policies,
+        Direction::Ingress => reason.ingress = policies,
+    }
+    reason
 }

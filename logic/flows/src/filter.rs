@@ -5,7 +5,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::end::Pod;
+use crate::end::{End, Pod};
 use crate::flow::{Flow, Verdict};
 use crate::subject::Subject;
 
@@ -45,39 +45,43 @@ impl Filter {
     /// Whether the flow meets all conditions.
     pub fn matches(&self, flow: &Flow) -> bool {
         let service_port = flow.service.as_ref().map(|service| service.port);
-        (!self.refused || flow.verdict == Verdict::Refused)
-            && (self.port.is_none() || [flow.port, service_port].contains(&self.port))
-            && self.since.is_none_or(|since| since <= flow.last)
-            && self.until.is_none_or(|until| flow.first <= until)
+        let has_verdict = !self.refused || flow.verdict == Verdict::Refused;
+        let has_port = self.port.is_none() || self.port == flow.port || self.port == service_port;
+        let is_in_period = self.since.is_none_or(|since| since <= flow.last)
+            && self.until.is_none_or(|until| flow.first <= until);
+        let is_wanted = |end: &End| self.matches_pod(end.pod.as_deref());
+        has_verdict
+            && has_port
+            && is_in_period
             && self.matches_service(flow)
-            && [&flow.client, &flow.server]
-                .into_iter()
-                .any(|end| self.matches_pod(end.pod.as_deref()))
+            && (is_wanted(&flow.client) || is_wanted(&flow.server))
     }
 
+    /// Whether the flow has used the Service that `subject` names. True if `subject` is no Service.
     fn matches_service(&self, flow: &Flow) -> bool {
+        let Some(subject) = self.subject.as_ref().filter(|subject| subject.is_service()) else {
+            return true;
+        };
         let key = flow
             .service
             .as_ref()
             .and_then(|service| service.name.as_deref());
-        self.subject
-            .as_ref()
-            .filter(|subject| subject.is_service())
-            .is_none_or(|subject| key.is_some_and(|key| subject.has_key(key)))
+        key.is_some_and(|key| subject.has_key(key))
     }
 
-    /// Whether an end with this pod meets the conditions for names.
+    /// Whether an end with this pod meets the conditions `namespace`, `pod` and `subject`.
     pub fn matches_pod(&self, pod: Option<&Pod>) -> bool {
         let namespace = pod.and_then(|pod| pod.namespace.as_deref());
-        let is_named = |wanted: &str| {
-            let short = namespace.and_then(|name| wanted.strip_prefix(name)?.strip_prefix('/'));
-            pod.is_some_and(|pod| *pod.name == *short.unwrap_or(wanted))
-        };
-        (self.namespace.is_none() || self.namespace.as_deref() == namespace)
-            && self.pod.as_deref().is_none_or(is_named)
-            && self.subject.as_ref().is_none_or(|subject| {
-                subject.is_service() || pod.is_some_and(|pod| subject.has_pod(pod))
-            })
+        let has_namespace = self.namespace.is_none() || self.namespace.as_deref() == namespace;
+        let has_name = self
+            .pod
+            .as_deref()
+            .is_none_or(|wanted| pod.is_some_and(|pod| is_named(pod, wanted)));
+        // A Service is a condition for the flow, and not for one of its ends.
+        let is_subject = self.subject.as_ref().is_none_or(|subject| {
+            subject.is_service() || pod.is_some_and(|pod| subject.has_pod(pod))
+        });
+        has_namespace && has_name && is_subject
     }
 
     /// The query string of a URL, without `?`. [`str::parse`] reads it.
@@ -92,12 +96,17 @@ impl Filter {
             ("since", self.since.map(|time| time.to_string())),
             ("until", self.until.map(|time| time.to_string())),
         ];
-        let set = parameters.into_iter();
-        form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(set.filter_map(|(key, value)| Some((key, value?))))
-            .finish()
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        for (key, value) in parameters {
+            if let Some(value) = value {
+                query.append_pair(key, &value);
+            }
+        }
+        query.finish()
     }
 
+    /// Sets the condition of one query parameter; `None` if the key is unknown or the value invalid. The caller reports
+    /// both with the accepted forms, which say more than the error of a parser.
     fn set(&mut self, key: &str, value: &str) -> Option<()> {
         match key {
             "refused" => self.refused = value.parse().ok()?,
@@ -112,6 +121,14 @@ impl Filter {
         }
         Some(())
     }
+}
+
+/// Whether `wanted` is the pod's `NAME` or `NAMESPACE/NAME`.
+fn is_named(pod: &Pod, wanted: &str) -> bool {
+    let namespace = pod.namespace.as_deref();
+    let without_namespace =
+        namespace.and_then(|namespace| wanted.strip_prefix(namespace)?.strip_prefix('/'));
+    *pod.name == *without_namespace.unwrap_or(wanted)
 }
 
 impl FromStr for Filter {

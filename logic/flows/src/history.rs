@@ -5,12 +5,13 @@
 //! 1. the client that has the most flows with one verdict, if these are more than its [`SHARE`]; otherwise from
 //! 2. the largest of four pools: allowed or refused flows, of clients with or without a name.
 //!
-//! So a scanning client displaces its own flows, and a flood from many addresses those of the other nameless clients. Removing many flows
-//! at once amortises the search, so that no index by age is needed.
+//! So a scanning client displaces its own flows, and a flood from many addresses those of the other nameless clients.
+//! Removing many flows at once amortises the search, so that no index by age is needed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use policy::Lookup;
@@ -19,7 +20,7 @@ use crate::end::{End, Pod};
 use crate::filter::Filter;
 use crate::flow::{Flow, Reason, Verdict};
 
-/// The estimated bytes of all flows and their pods. A listing copies the flows, which takes less than this again.
+/// The estimated bytes of all flows and their pods. A listing copies the flows, so the peak is below twice this limit.
 const MAX_SIZE: usize = 7 << 20;
 /// The number of flows with one verdict up to which a client is not singled out.
 const SHARE: usize = 1024;
@@ -28,55 +29,59 @@ const EVICTED_AT_ONCE: usize = 256;
 /// One [`Flow`] for each client, server, protocol, port and verdict.
 #[derive(Debug, Default)]
 pub struct History {
-    flows: BTreeMap<Key, Arc<Flow>>,
+    flows: BTreeMap<FlowKey, Arc<Flow>>,
     /// The pods that the flows share, with the number of their uses.
     pods: HashMap<Arc<Pod>, usize>,
+    /// The estimated bytes of `flows` and `pods`.
     size: usize,
     evicted: u64,
     hasher: RandomState,
 }
 
-/// Ends are keyed hashes of address and UID. The order of the fields keeps the flows of a client together.
+/// Identifies a flow. Client and server are keyed hashes of address and UID. The order of the fields keeps the flows of
+/// a pool, and those of a client, together: eviction depends on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    source: Source,
+struct FlowKey {
+    source: FlowSource,
     server: u64,
     protocol: u8,
     port: Option<u16>,
 }
 
+/// A client with one verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+struct FlowSource {
     pool: Pool,
     client: u64,
 }
 
+/// One of the four groups of flows that eviction compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Pool {
     verdict: Verdict,
+    /// Whether the client is a node or a known pod.
     is_named: bool,
 }
 
 impl History {
-    /// Adds connections. Their labels, Service and reason replace those of earlier ones, unless they have no reason.
+    /// Adds connections to the flow with the same ends, port and verdict, or as a new flow. Their labels, Service and
+    /// reason replace those of earlier connections; only a refusal without a reason keeps the earlier one.
     pub fn record(&mut self, mut flow: Flow) {
         let key = self.key(&flow);
         if let Some(stored) = self.flows.get_mut(&key) {
-            flow.count = flow.count.saturating_add(stored.count);
-            flow.unanswered &= stored.unanswered;
-            Lookup::add_earlier(&mut flow.dns, stored.dns.as_deref());
-            flow.first = flow.first.min(stored.first);
-            flow.last = flow.last.max(stored.last);
-            // The policy was changed between the refusal and its evaluation.
-            if flow.verdict == Verdict::Refused && flow.reason == Reason::default() {
-                flow.reason.clone_from(&stored.reason);
-            }
-            if (&flow.client, &flow.server, &flow.reason, &flow.dns)
-                == (&stored.client, &stored.server, &stored.reason, &stored.dns)
-            {
+            add_earlier(&mut flow, stored);
+            let has_same_size = flow.client == stored.client
+                && flow.server == stored.server
+                && flow.reason == stored.reason
+                && flow.dns == stored.dns;
+            if has_same_size {
+                // The sizes and the shared pods need no update, so the flow is changed in place.
                 let stored = Arc::make_mut(stored);
-                (stored.count, stored.first, stored.last) = (flow.count, flow.first, flow.last);
-                (stored.service, stored.unanswered) = (flow.service, flow.unanswered);
+                stored.count = flow.count;
+                stored.first = flow.first;
+                stored.last = flow.last;
+                stored.service = flow.service;
+                stored.unanswered = flow.unanswered;
                 return;
             }
             self.remove(&key);
@@ -89,33 +94,49 @@ impl History {
 
     /// Notes that the server has accepted a recorded attempt, at which the node may not have known one of the pods yet.
     pub fn accept(&mut self, flow: &Flow) {
-        for (has_client, has_server) in [(true, true), (false, true), (true, false)] {
-            let mut attempt = flow.clone();
-            attempt.client.pod.take_if(|_| !has_client);
-            attempt.server.pod.take_if(|_| !has_server);
-            if let Some(stored) = self.flows.get_mut(&self.key(&attempt)) {
-                Arc::make_mut(stored).unanswered = false;
-                return;
-            }
+        if let Some(key) = self.key_of_attempt(flow)
+            && let Some(stored) = self.flows.get_mut(&key)
+        {
+            Arc::make_mut(stored).unanswered = false;
         }
+    }
+
+    /// The key under which the attempt of a flow is stored: with both pods, or else without the client's or the
+    /// server's.
+    fn key_of_attempt(&self, flow: &Flow) -> Option<FlowKey> {
+        let stored_key = |attempt: &Flow| {
+            let key = self.key(attempt);
+            self.flows.contains_key(&key).then_some(key)
+        };
+        if let Some(key) = stored_key(flow) {
+            return Some(key);
+        }
+        let mut without_client = flow.clone();
+        without_client.client.pod = None;
+        let mut without_server = flow.clone();
+        without_server.server.pod = None;
+        stored_key(&without_client).or_else(|| stored_key(&without_server))
     }
 
     /// Removes flows, which do not count as evicted.
     pub fn discard(&mut self, is_meant: impl Fn(&Flow) -> bool) {
-        let keys: Vec<Key> = self
+        let keys: Vec<FlowKey> = self
             .flows
             .iter()
             .filter(|(_, flow)| is_meant(flow))
             .map(|(key, _)| *key)
             .collect();
-        keys.iter().for_each(|key| self.remove(key));
+        for key in &keys {
+            self.remove(key);
+        }
     }
 
     /// The flows that match, in the order of their last connections.
     pub fn flows(&self, filter: &Filter) -> Vec<Arc<Flow>> {
         let matching = self.flows.values().filter(|flow| filter.matches(flow));
         let mut flows: Vec<_> = matching.cloned().collect();
-        // The connections of a batch have the same time, and the order of the keys differs from one history to the next.
+        // The connections of a batch have the same time, and the order of the keys differs from one history to the
+        // next.
         flows.sort_unstable_by_key(|flow| {
             let ends = (flow.client.address, flow.server.address);
             (flow.last, ends, flow.protocol, flow.port, flow.verdict)
@@ -136,19 +157,23 @@ impl History {
     /// Adds the names of Services that were unknown at the time of their flows.
     pub fn name_services(&mut self, name: impl Fn(&Flow) -> Option<Arc<str>>) {
         for flow in self.flows.values_mut() {
-            if flow
+            let lacks_name = flow
                 .service
                 .as_ref()
-                .is_some_and(|service| service.name.is_none())
-                && let Some(name) = name(flow)
-                && let Some(service) = &mut Arc::make_mut(flow).service
-            {
-                service.name = Some(name);
+                .is_some_and(|service| service.name.is_none());
+            if !lacks_name {
+                continue;
+            }
+            let Some(found) = name(flow) else {
+                continue;
+            };
+            if let Some(service) = &mut Arc::make_mut(flow).service {
+                service.name = Some(found);
             }
         }
     }
 
-    fn key(&self, flow: &Flow) -> Key {
+    fn key(&self, flow: &Flow) -> FlowKey {
         let hash = |end: &End| {
             let identity: (IpAddr, _) = (end.address, end.pod.as_ref().map(|pod| &pod.uid));
             self.hasher.hash_one(identity)
@@ -157,8 +182,8 @@ impl History {
             verdict: flow.verdict,
             is_named: flow.client.is_node || flow.client.pod.is_some(),
         };
-        Key {
-            source: Source {
+        FlowKey {
+            source: FlowSource {
                 pool,
                 client: hash(&flow.client),
             },
@@ -168,11 +193,13 @@ impl History {
         }
     }
 
-    fn insert(&mut self, key: Key, mut flow: Flow) {
+    /// Stores a flow whose key is not in the history, and adds its size.
+    fn insert(&mut self, key: FlowKey, mut flow: Flow) {
         for pod in [&mut flow.client.pod, &mut flow.server.pod]
             .into_iter()
             .flatten()
         {
+            // If an equal pod is stored, the flow shares that one.
             let entry = self.pods.entry(pod.clone());
             pod.clone_from(entry.key());
             let uses = entry.or_default();
@@ -187,7 +214,8 @@ impl History {
         self.flows.insert(key, Arc::new(flow));
     }
 
-    fn remove(&mut self, key: &Key) {
+    /// Removes a flow, and each pod that no other flow uses.
+    fn remove(&mut self, key: &FlowKey) {
         let Some(flow) = self.flows.remove(key) else {
             return;
         };
@@ -203,56 +231,91 @@ impl History {
         }
     }
 
+    /// Removes the [`EVICTED_AT_ONCE`] oldest flows of the largest client or pool, as the module's comment describes.
     fn evict(&mut self) {
-        let keys: Vec<&Key> = self.flows.keys().collect();
-        let largest = |are_together: fn(&&Key, &&Key) -> bool| {
-            let groups = keys.chunk_by(are_together);
-            groups.max_by_key(|group| group.len()).unwrap_or_default()
-        };
-        let mut group = largest(|a, b| a.source == b.source);
-        if group.len() <= SHARE {
-            group = largest(|a, b| a.source.pool == b.source.pool);
-        }
-        let (Some(first), Some(last)) = (group.first(), group.last()) else {
+        let Some(group) = self.group_to_evict() else {
             return;
         };
-        let candidates = self.flows.range(**first..=**last);
-        let mut oldest: Vec<_> = candidates.map(|(key, flow)| (flow.last, key)).collect();
+        let mut oldest: Vec<_> = self
+            .flows
+            .range(group)
+            .map(|(key, flow)| (flow.last, key))
+            .collect();
         if oldest.len() > EVICTED_AT_ONCE {
             oldest.select_nth_unstable(EVICTED_AT_ONCE);
+            oldest.truncate(EVICTED_AT_ONCE);
         }
-        let oldest = oldest.iter().take(EVICTED_AT_ONCE);
-        for key in oldest.map(|(_, key)| **key).collect::<Vec<_>>() {
+        let keys: Vec<FlowKey> = oldest.into_iter().map(|(_, key)| *key).collect();
+        for key in keys {
             self.remove(&key);
             self.evicted += 1;
         }
+    }
+
+    /// The keys of the client with the most flows if these exceed [`SHARE`], and otherwise those of the largest pool.
+    /// `None` if the history is empty.
+    fn group_to_evict(&self) -> Option<RangeInclusive<FlowKey>> {
+        let keys: Vec<&FlowKey> = self.flows.keys().collect();
+        let clients = keys.chunk_by(|one, next| one.source == next.source);
+        let mut group = clients.max_by_key(|group| group.len())?;
+        if group.len() <= SHARE {
+            let pools = keys.chunk_by(|one, next| one.source.pool == next.source.pool);
+            group = pools.max_by_key(|group| group.len())?;
+        }
+        let first = **group.first()?;
+        let last = **group.last()?;
+        Some(first..=last)
+    }
+}
+
+/// Adds the connections of an earlier record of the same flow to `flow`.
+fn add_earlier(flow: &mut Flow, earlier: &Flow) {
+    flow.count = flow.count.saturating_add(earlier.count);
+    flow.unanswered &= earlier.unanswered;
+    Lookup::add_earlier(&mut flow.dns, earlier.dns.as_deref());
+    flow.first = flow.first.min(earlier.first);
+    flow.last = flow.last.max(earlier.last);
+    // A refusal has no reason if the policy was changed between the refusal and its evaluation.
+    if flow.verdict == Verdict::Refused && flow.reason == Reason::default() {
+        flow.reason.clone_from(&earlier.reason);
     }
 }
 
 /// What an allocator adds to an allocation, on average.
 const OVERHEAD: usize = 24;
 
-/// The nodes of a B-tree are half full at worst.
+/// The estimated bytes of a stored flow, without its pods.
 fn flow_size(flow: &Flow) -> usize {
-    let list =
-        |policies: &Vec<Arc<str>>| size_of_val(&policies[..]) + policies.len().min(1) * OVERHEAD;
+    let list_size = |policies: &[Arc<str>]| {
+        // An empty list has no allocation.
+        if policies.is_empty() {
+            0
+        } else {
+            size_of_val(policies) + OVERHEAD
+        }
+    };
+    // The nodes of a B-tree are half full at worst.
+    let in_tree = 2 * size_of::<(FlowKey, Arc<Flow>)>();
     size_of::<Flow>()
         + OVERHEAD
-        + 2 * size_of::<(Key, Arc<Flow>)>()
-        + list(&flow.reason.egress)
-        + list(&flow.reason.ingress)
+        + in_tree
+        + list_size(&flow.reason.egress)
+        + list_size(&flow.reason.ingress)
         + flow.dns.as_deref().map_or(0, lookup_size)
 }
 
+/// The estimated bytes of a lookup with its names.
 fn lookup_size(lookup: &Lookup) -> usize {
+    /// The lookup itself and its two lists.
+    const ALLOCATIONS: usize = 3;
     let names = lookup.names.iter().chain(&lookup.aliases);
-    size_of::<Lookup>()
-        + 3 * OVERHEAD
-        + names
-            .map(|name| name.len() + size_of_val(name) + OVERHEAD)
-            .sum::<usize>()
+    let names_size: usize = names
+        .map(|name| name.len() + size_of_val(name) + OVERHEAD)
+        .sum();
+    size_of::<Lookup>() + ALLOCATIONS * OVERHEAD + names_size
 }
 
+/// The estimated bytes of a pod with its labels and ports.
 fn pod_size(pod: &Pod) -> usize {
     /// The pod with its UID, namespace and workload, and the first node of its labels.
     const FIXED: usize = 1024;

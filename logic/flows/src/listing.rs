@@ -58,7 +58,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Leaves out what does not concern a period.
+    /// Narrows the coverage to a period, and leaves out the gaps, departures and losses that do not concern it.
     pub fn limit(&mut self, since: Option<Timestamp>, until: Option<Timestamp>) {
         self.since = self.since.max(since.unwrap_or(self.since));
         self.until = self.until.min(until.unwrap_or(self.until));
@@ -67,7 +67,8 @@ impl Coverage {
         self.departures
             .retain(|departure| departure.time >= self.since);
         if self.last_omission.is_some_and(|time| time < self.since) {
-            (self.lost, self.evicted) = (0, 0);
+            self.lost = 0;
+            self.evicted = 0;
         }
     }
 }

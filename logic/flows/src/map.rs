@@ -1,4 +1,8 @@
-//! The flows of a cluster by workload, for the map of the status page. Its size is bounded, whatever the number of flows.
+//! The flows of a cluster by workload, for the map of the status page. Its size is bounded, whatever the number of
+//! flows.
+//!
+//! Each end of a flow becomes a *vertex*: a box on the map. The flows with the same two vertices and verdict become one
+//! *connection*, which lists its most recent ports.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -14,9 +18,10 @@ use crate::listing::{Coverage, Listing, MissingNode};
 use crate::workload::Group;
 
 const MAX_CONNECTIONS: usize = 5000;
-/// For each connection.
+/// The maximum number of ports of one connection.
 const MAX_PORTS: usize = 16;
-/// For each role without names. Further addresses share a box, so that a crawler or a public server does not fill the map.
+/// The maximum number of vertices for each role without names. Further addresses share a box, so that a crawler or a
+/// public server does not fill the map.
 const MAX_ADDRESSES: usize = 100;
 const DNS_PORT: u16 = 53;
 const OTHER_ADDRESSES: &str = "other addresses";
@@ -40,7 +45,7 @@ struct Vertex {
     namespace: Option<Arc<str>>,
     kind: Option<Arc<str>>,
     name: Arc<str>,
-    /// The number of its pods in the flows, including deleted ones.
+    /// The number of the vertex's pods in the flows, including deleted ones.
     pods: usize,
 }
 
@@ -64,22 +69,22 @@ struct Connection {
     verdict: Verdict,
     count: u64,
     last: Timestamp,
-    /// The most recent ones.
-    ports: Vec<Port>,
+    /// The most recently used ports.
+    ports: Vec<PortSummary>,
     /// The number of ports beyond [`MAX_PORTS`].
     more_ports: usize,
 }
 
 /// The flows of a connection to one port. Service, masquerading and reason are those of the most recent one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Port {
+struct PortSummary {
     protocol: u8,
     port: Option<u16>,
     service: Option<String>,
     /// The node whose address the server saw instead of the client's.
     masqueraded_by: Option<String>,
     reason: Reason,
-    /// Whether all are allowed probes of kubelet or DNS queries.
+    /// Whether all flows are allowed probes of kubelet or DNS queries.
     routine: bool,
     count: u64,
     first: Timestamp,
@@ -89,51 +94,73 @@ struct Port {
 impl Map {
     /// Aggregates the flows by [`Group`].
     pub fn of(listing: &Listing) -> Self {
-        let mut flows: Vec<_> = listing.flows.iter().collect();
-        flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
-        let endpoint = |flow: &Flow| (flow.server.address, flow.port);
-        let api_servers: HashSet<_> = listing
-            .flows
-            .iter()
-            .filter(|flow| flow.is_to_api_service())
-            .map(endpoint)
-            .collect();
         let mut vertices = Vertices::default();
-        let mut positions = HashMap::new();
-        let mut groups: Vec<(usize, usize, Vec<&Flow>)> = Vec::new();
-        for flow in flows {
-            let client = vertices.index(Group::of(&flow.client), &flow.client);
-            let server = if api_servers.contains(&endpoint(flow)) {
-                vertices.api_server()
-            } else {
-                vertices.index(Group::of_server(flow), &flow.server)
-            };
-            let position = *positions
-                .entry((client, server, flow.verdict))
-                .or_insert(groups.len());
-            if let Some((.., flows)) = groups.get_mut(position) {
-                flows.push(flow);
-            } else {
-                groups.push((client, server, vec![flow]));
-            }
-        }
-        groups.truncate(MAX_CONNECTIONS);
-        // Vertices are numbered in the order of the groups, so those of the omitted ones are last.
-        let used = groups
-            .iter()
-            .map(|(client, server, _)| client.max(server) + 1);
-        vertices.all.truncate(used.max().unwrap_or(0));
-        let connections = groups.iter();
+        let mut edges = group_flows(listing, &mut vertices);
+        let omitted = edges.len().saturating_sub(MAX_CONNECTIONS);
+        edges.truncate(MAX_CONNECTIONS);
+        // Vertices are numbered in the order of the edges, so those that only omitted edges use are last.
+        let last_used = edges.iter().map(|edge| edge.client.max(edge.server)).max();
+        vertices
+            .all
+            .truncate(last_used.map_or(0, |index| index + 1));
         Self {
             workloads: vertices.all,
-            connections: connections
-                .filter_map(|(client, server, flows)| Connection::new(*client, *server, flows))
+            connections: edges
+                .iter()
+                .filter_map(|edge| Connection::new(edge.client, edge.server, &edge.flows))
                 .collect(),
-            omitted: positions.len() - groups.len(),
+            omitted,
             nodes: listing.nodes.clone(),
             missing: listing.missing.clone(),
         }
     }
+}
+
+/// The flows that become one [`Connection`].
+struct Edge<'a> {
+    /// The index of the client's vertex.
+    client: usize,
+    /// The index of the server's vertex.
+    server: usize,
+    /// The most recent first.
+    flows: Vec<&'a Flow>,
+}
+
+/// Groups the flows by their vertices and their verdict, and adds the vertices. Refused edges come first, and then the
+/// most recent.
+fn group_flows<'a>(listing: &'a Listing, vertices: &mut Vertices<'a>) -> Vec<Edge<'a>> {
+    let mut flows: Vec<_> = listing.flows.iter().collect();
+    flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
+    // An endpoint behind the Service of the API servers is an API server also for the clients that connect directly.
+    let endpoint = |flow: &Flow| (flow.server.address, flow.port);
+    let api_servers: HashSet<_> = listing
+        .flows
+        .iter()
+        .filter(|flow| flow.is_to_api_service())
+        .map(endpoint)
+        .collect();
+    let mut positions: HashMap<_, usize> = HashMap::new();
+    let mut edges: Vec<Edge<'a>> = Vec::new();
+    for flow in flows {
+        let client = vertices.add_end(Group::of(&flow.client), &flow.client);
+        let server = if api_servers.contains(&endpoint(flow)) {
+            vertices.add_api_server()
+        } else {
+            vertices.add_end(Group::of_server(flow), &flow.server)
+        };
+        let key = (client, server, flow.verdict);
+        if let Some(&position) = positions.get(&key) {
+            edges[position].flows.push(flow);
+        } else {
+            positions.insert(key, edges.len());
+            edges.push(Edge {
+                client,
+                server,
+                flows: vec![flow],
+            });
+        }
+    }
+    edges
 }
 
 /// The vertices in the order of their first use.
@@ -145,40 +172,53 @@ struct Vertices<'a> {
     counts: HashMap<Role, usize>,
     /// The indices of the vertices for [`OTHER_ADDRESSES`] and for the API server.
     others: HashMap<Role, usize>,
+    /// The pods that have been counted: the index of the vertex, and the UID.
     pods: HashSet<(usize, &'a str)>,
 }
 
 impl<'a> Vertices<'a> {
-    fn index(&mut self, group: Group, end: &'a End) -> usize {
-        let known = self.indices.get(&group).copied();
-        let index = known.unwrap_or_else(|| self.add(group));
-        if let Some(pod) = &end.pod
-            && self.pods.insert((index, &pod.uid))
-        {
-            self.all[index].pods += 1;
+    /// Returns the index of the vertex for an end's group, which is added if it is new. Counts the end's pod once.
+    fn add_end(&mut self, group: Group, end: &'a End) -> usize {
+        let index = match self.indices.get(&group) {
+            Some(index) => *index,
+            None => self.add_group(group),
+        };
+        if let Some(pod) = &end.pod {
+            let is_new = self.pods.insert((index, &pod.uid));
+            if is_new {
+                self.all[index].pods += 1;
+            }
         }
         index
     }
 
-    fn api_server(&mut self) -> usize {
-        *self.others.entry(Role::Api).or_insert_with(|| {
-            self.all.push(Vertex::named(Role::Api, "API server".into()));
-            self.all.len() - 1
-        })
+    /// Returns the index of the one vertex for all API servers, which is added if it is new.
+    fn add_api_server(&mut self) -> usize {
+        self.add_shared(Role::Api, "API server")
     }
 
-    fn add(&mut self, group: Group) -> usize {
-        let (mut vertex, index) = (Vertex::of(&group), self.all.len());
-        let count = self.counts.entry(vertex.role).or_default();
-        if matches!(vertex.role, Role::Pods | Role::Node) || *count < MAX_ADDRESSES {
-            *count += 1;
-            self.indices.insert(group, index);
-        } else if let Some(others) = self.others.get(&vertex.role) {
-            return *others;
-        } else {
-            vertex.name = OTHER_ADDRESSES.into();
-            self.others.insert(vertex.role, index);
+    /// Returns the index of the vertex that several groups with this role share, which is added if it is new.
+    fn add_shared(&mut self, role: Role, name: &str) -> usize {
+        if let Some(index) = self.others.get(&role) {
+            return *index;
         }
+        let index = self.all.len();
+        self.all.push(Vertex::named(role, name.into()));
+        self.others.insert(role, index);
+        index
+    }
+
+    /// Adds the vertex for a new group, and returns its index. Addresses beyond [`MAX_ADDRESSES`] share one vertex.
+    fn add_group(&mut self, group: Group) -> usize {
+        let vertex = Vertex::of(&group);
+        let count = self.counts.entry(vertex.role).or_default();
+        let is_unlimited = matches!(vertex.role, Role::Pods | Role::Node);
+        if !is_unlimited && *count >= MAX_ADDRESSES {
+            return self.add_shared(vertex.role, OTHER_ADDRESSES);
+        }
+        *count += 1;
+        let index = self.all.len();
+        self.indices.insert(group, index);
         self.all.push(vertex);
         index
     }
@@ -215,18 +255,19 @@ impl Vertex {
 }
 
 impl Connection {
-    /// `flows` begins with the most recent one.
+    /// Sums up flows between two vertices; `None` without any. `flows` begins with the most recent one.
     fn new(client: usize, server: usize, flows: &[&Flow]) -> Option<Self> {
         let latest = flows.first()?;
         let mut ports = BTreeMap::new();
         for flow in flows {
             ports
                 .entry((flow.port, flow.protocol))
-                .and_modify(|port: &mut Port| port.add(flow))
-                .or_insert_with(|| Port::of(flow));
+                .and_modify(|port: &mut PortSummary| port.add(flow))
+                .or_insert_with(|| PortSummary::of(flow));
         }
         let mut ports: Vec<_> = ports.into_values().collect();
         let more_ports = ports.len().saturating_sub(MAX_PORTS);
+        // The most recent ports are kept, and shown in the order of their numbers.
         ports.sort_by_key(|port| Reverse(port.last));
         ports.truncate(MAX_PORTS);
         ports.shrink_to_fit();
@@ -244,7 +285,7 @@ impl Connection {
     }
 }
 
-impl Port {
+impl PortSummary {
     fn of(flow: &Flow) -> Self {
         let service = flow.service.as_ref().map(|service| match &service.name {
             Some(name) => format!("{name}:{}", service.port),
@@ -270,17 +311,17 @@ impl Port {
     }
 }
 
+/// Whether the flow is an allowed probe of kubelet or an allowed DNS query.
 fn is_routine(flow: &Flow) -> bool {
-    let requested = flow.service.as_ref().map(|service| service.port);
-    let is_probe = flow.is_from_own_node()
-        && requested.is_none()
-        && flow
-            .server
-            .pod
-            .as_ref()
-            .is_some_and(|pod| pod.namespace.is_some());
-    flow.verdict == Verdict::Allowed
-        && (is_probe || [flow.port, requested].contains(&Some(DNS_PORT)))
+    let service_port = flow.service.as_ref().map(|service| service.port);
+    let is_to_kubernetes_pod = flow
+        .server
+        .pod
+        .as_ref()
+        .is_some_and(|pod| pod.namespace.is_some());
+    let is_probe = flow.is_from_own_node() && flow.service.is_none() && is_to_kubernetes_pod;
+    let is_dns = flow.port == Some(DNS_PORT) || service_port == Some(DNS_PORT);
+    flow.verdict == Verdict::Allowed && (is_probe || is_dns)
 }
 
 #[cfg(test)]

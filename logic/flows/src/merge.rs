@@ -19,6 +19,8 @@ use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use jiff::Timestamp;
+
 pub use self::naming::Tenancies;
 use crate::end::End;
 use crate::flow::{Flow, Verdict};
@@ -28,50 +30,35 @@ use crate::node_report::NodeReport;
 /// The flows of all reports, whose clocks must agree within [`CLOCK_TOLERANCE`](crate::CLOCK_TOLERANCE). The order of the reports
 /// does not matter.
 pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
-    reports.sort_by(|a, b| a.coverage.node.cmp(&b.coverage.node));
-    let (mut nodes, mut flows, mut tenancies) = (Vec::new(), Vec::new(), Tenancies::default());
+    reports.sort_by(|one, other| one.coverage.node.cmp(&other.coverage.node));
+    // Without a report, there is no flow that needs this time.
     let now = reports
         .iter()
         .map(|report| report.coverage.until)
         .max()
         .unwrap_or_default();
-    let (mut present, mut open) = (Vec::new(), Vec::new());
+    // Each of the three lists has one element for each report.
+    let mut nodes = Vec::new();
+    let mut recorded = Vec::new();
+    let mut open = Vec::new();
+    let mut tenancies = Tenancies::default();
     for report in reports {
-        // No later report completes an open connection.
-        present.push(Coverage {
-            node: report.coverage.node.clone(),
-            ..Coverage::default()
-        });
-        open.push(
-            report
-                .open
-                .into_iter()
-                .map(|flow| Flow {
-                    first: now,
-                    last: now,
-                    ..flow
-                })
-                .collect(),
-        );
         tenancies.add(&report.coverage.node, report.tenancies);
-        flows.push(report.flows);
         nodes.push(report.coverage);
+        recorded.push(report.flows);
+        open.push(report.open);
     }
-    let mut rows = BTreeMap::new();
-    pairing::pair(nodes.iter().zip(flows), |mut flow| {
+    let mut rows = Rows::new();
+    pairing::pair(nodes.iter().zip(recorded), |mut flow| {
         tenancies.name(&mut flow);
         match rows.entry(RowKey::of(&flow)) {
-            Entry::Vacant(entry) => _ = entry.insert(Box::new(flow)),
+            Entry::Vacant(entry) => {
+                entry.insert(Box::new(flow));
+            }
             Entry::Occupied(mut entry) => add(entry.get_mut(), flow),
         }
     });
-    pairing::pair(present.iter().zip(open), |mut flow| {
-        tenancies.name(&mut flow);
-        let row = rows
-            .entry(RowKey::of(&flow))
-            .or_insert_with(|| Box::new(flow));
-        (row.last, row.unanswered) = (now, false);
-    });
+    add_open_connections(&mut rows, &nodes, open, &tenancies, now);
     let mut flows: Vec<Flow> = rows.into_values().map(|flow| *flow).collect();
     flows.sort_by_key(|flow| flow.last);
     Listing {
@@ -81,6 +68,42 @@ pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
     }
 }
 
+/// Adds the connections that are open on each of the `nodes`, as flows of the moment `now`. If a flow has been recorded
+/// too, it keeps its count, and lasts until `now`.
+fn add_open_connections(
+    rows: &mut Rows,
+    nodes: &[Coverage],
+    mut open: Vec<Vec<Flow>>,
+    tenancies: &Tenancies,
+    now: Timestamp,
+) {
+    for flow in open.iter_mut().flatten() {
+        flow.first = now;
+        flow.last = now;
+    }
+    // No later report completes an open connection, so the pairing must not wait for one: each node counts as one
+    // without history.
+    let reporters: Vec<Coverage> = nodes
+        .iter()
+        .map(|coverage| Coverage {
+            node: coverage.node.clone(),
+            ..Coverage::default()
+        })
+        .collect();
+    pairing::pair(reporters.iter().zip(open), |mut flow| {
+        tenancies.name(&mut flow);
+        let row = rows
+            .entry(RowKey::of(&flow))
+            .or_insert_with(|| Box::new(flow));
+        row.last = now;
+        row.unanswered = false;
+    });
+}
+
+/// The merged flows.
+type Rows = BTreeMap<RowKey, Box<Flow>>;
+
+/// What the connections of one merged flow have in common.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RowKey {
     /// Addresses and UIDs of client and server.
@@ -95,7 +118,7 @@ impl RowKey {
     fn of(flow: &Flow) -> Self {
         let identity = |end: &End| (end.address, end.pod.as_ref().map(|pod| pod.uid.clone()));
         Self {
-            ends: [&flow.client, &flow.server].map(identity),
+            ends: [identity(&flow.client), identity(&flow.server)],
             masqueraded_by: flow.masqueraded_by.as_ref().map(|node| node.address),
             protocol: flow.protocol,
             port: flow.port,
@@ -104,7 +127,7 @@ impl RowKey {
     }
 }
 
-/// Names and reason are those of the last connection.
+/// Adds the connections of `other` to `row`. Names and reason are those of the last connection.
 fn add(row: &mut Flow, mut other: Flow) {
     if other.last > row.last {
         std::mem::swap(row, &mut other);

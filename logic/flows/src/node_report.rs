@@ -12,53 +12,52 @@ pub const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
 /// The flows and pods of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
-    /// The node.
+    /// The node, and how complete its flows are.
     pub coverage: Coverage,
-    /// What it has recorded.
+    /// What the node has recorded.
     pub flows: Vec<Flow>,
-    /// Its open connections, on request.
+    /// The node's open connections, on request.
     pub open: Vec<Flow>,
-    /// Its pods, for the flows of nodes that have no names for them.
+    /// The node's pods, for the flows of nodes that have no names for them.
     pub tenancies: Vec<Tenancy>,
 }
 
 impl NodeReport {
-    /// Adds an offset to all times.
+    /// Adds an offset to the times of the coverage, the recorded flows and the tenancies. Open connections get their
+    /// time when reports are merged.
     pub fn shift(&mut self, offset: SignedDuration) {
-        let Coverage {
-            since,
-            until,
-            gaps,
-            last_omission,
-            departures,
-            oldest_pod,
-            ..
-        } = &mut self.coverage;
-        let gaps = gaps.iter_mut().flat_map(|gap| [&mut gap.from, &mut gap.to]);
-        let flows = self
-            .flows
-            .iter_mut()
-            .flat_map(|flow| [&mut flow.first, &mut flow.last]);
-        let tenancies = self.tenancies.iter_mut();
-        let tenancies =
-            tenancies.flat_map(|tenancy| tenancy.until.iter_mut().chain([&mut tenancy.from]));
-        let others = departures
-            .iter_mut()
-            .map(|departure| &mut departure.time)
-            .chain(last_omission)
-            .chain(oldest_pod);
-        for time in gaps
-            .chain(others)
-            .chain([since, until])
-            .chain(flows)
-            .chain(tenancies)
-        {
-            *time = shifted(*time, offset);
+        let shift = |time: &mut Timestamp| *time = shifted(*time, offset);
+        let coverage = &mut self.coverage;
+        shift(&mut coverage.since);
+        shift(&mut coverage.until);
+        for gap in &mut coverage.gaps {
+            shift(&mut gap.from);
+            shift(&mut gap.to);
+        }
+        for departure in &mut coverage.departures {
+            shift(&mut departure.time);
+        }
+        if let Some(time) = &mut coverage.last_omission {
+            shift(time);
+        }
+        if let Some(time) = &mut coverage.oldest_pod {
+            shift(time);
+        }
+        for flow in &mut self.flows {
+            shift(&mut flow.first);
+            shift(&mut flow.last);
+        }
+        for tenancy in &mut self.tenancies {
+            shift(&mut tenancy.from);
+            if let Some(time) = &mut tenancy.until {
+                shift(time);
+            }
         }
     }
 }
 
-/// The sum, within the range of times.
+/// The sum of a time and an offset, limited to the range of times.
 pub fn shifted(time: Timestamp, offset: SignedDuration) -> Timestamp {
+    // The addition fails only for spans with calendar units, which a duration never has.
     time.saturating_add(offset).unwrap_or(time)
 }

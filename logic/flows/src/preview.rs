@@ -1,4 +1,7 @@
 //! The recorded connections whose verdict a proposal would change.
+//!
+//! Each flow is replayed twice, with the current policies and with the proposed ones. Where the results differ, flows
+//! with the same ends and port are summed up to one [`Change`].
 
 mod selectors;
 
@@ -7,6 +10,7 @@ use std::collections::hash_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use policy::Decision;
 use serde::Serialize;
 
 use crate::basis::Basis;
@@ -57,66 +61,37 @@ impl Preview {
         pods: &[Arc<Pod>],
         listing: &Listing,
     ) -> Self {
-        let (mut warnings, mut unanswered) =
-            (selectors::unmatched(proposal, objects, pods, listing), 0);
+        let mut warnings = selectors::unmatched(proposal, objects, pods, listing);
         let pods = CurrentPods::new(pods);
         let mut current = Replay::new(objects, &pods);
         let mut proposed = Replay::new(&proposal.result(objects), &pods);
-        let mut changes: Vec<Change> = Vec::new();
-        let mut positions = HashMap::new();
+        let mut changes = ChangeList::default();
+        let mut unanswered = 0;
         for flow in listing
             .flows
             .iter()
             .filter(|flow| depends_on_policies(flow))
         {
-            let (before, after) = (current.decide(flow), proposed.decide(flow));
+            let before = current.decide(flow);
+            let after = proposed.decide(flow);
             if before.is_allowed() == after.is_allowed() {
                 continue;
             }
+            // Refusing an attempt that no server has accepted breaks nothing.
             if flow.unanswered && before.is_allowed() {
                 unanswered += 1;
                 continue;
             }
-            let ends = [identity(&flow.client), identity(&flow.server)];
-            let key = (
-                ends,
-                flow.masqueraded_by.as_deref().map(identity),
-                flow.protocol,
-                flow.port,
-                after.is_allowed(),
-            );
-            match positions.entry(key) {
-                Entry::Occupied(position) => {
-                    let Change { flow: sum, .. } = &mut changes[*position.get()];
-                    sum.count = sum.count.saturating_add(flow.count);
-                    (sum.first, sum.last) = (sum.first.min(flow.first), sum.last.max(flow.last));
-                }
-                Entry::Vacant(position) => {
-                    position.insert(changes.len());
-                    let verdict = if after.is_allowed() {
-                        Verdict::Allowed
-                    } else {
-                        Verdict::Refused
-                    };
-                    changes.push(Change {
-                        flow: Flow {
-                            verdict,
-                            reason: Reason::from(&after),
-                            ..flow.clone()
-                        },
-                        current_reason: Reason::from(&before),
-                    });
-                }
-            }
+            changes.add(flow, &before, &after);
         }
-        warnings.extend((unanswered > 0).then(|| {
-            format!(
+        if unanswered > 0 {
+            warnings.push(format!(
                 "also refused, but never accepted by the server: {}",
                 count(unanswered, "flow")
-            )
-        }));
+            ));
+        }
         let is_refused = |change: &Change| change.flow.verdict == Verdict::Refused;
-        let (refused, allowed) = changes.into_iter().partition(is_refused);
+        let (refused, allowed) = changes.all.into_iter().partition(is_refused);
         Self {
             applied: proposal.applied.keys().cloned().collect(),
             deleted: proposal.deleted.iter().cloned().collect(),
@@ -129,11 +104,72 @@ impl Preview {
     }
 }
 
-/// No policy allows what a guard drops, or refuses what a node sends to its own pods.
+/// The changes in the order of their first flows.
+#[derive(Default)]
+struct ChangeList<'a> {
+    all: Vec<Change>,
+    /// The position of each change in `all`.
+    positions: HashMap<ChangeKey<'a>, usize>,
+}
+
+/// What the flows of one [`Change`] have in common.
+#[derive(PartialEq, Eq, Hash)]
+struct ChangeKey<'a> {
+    client: Identity<'a>,
+    server: Identity<'a>,
+    masqueraded_by: Option<Identity<'a>>,
+    protocol: u8,
+    port: Option<u16>,
+    new_verdict: Verdict,
+}
+
+/// The address of an end, and the UID of its pod.
+type Identity<'a> = (IpAddr, Option<&'a str>);
+
+impl<'a> ChangeList<'a> {
+    /// Adds a flow about which the current policies decide `before`, and the proposed ones `after`.
+    fn add(&mut self, flow: &'a Flow, before: &Decision, after: &Decision) {
+        let new_verdict = if after.is_allowed() {
+            Verdict::Allowed
+        } else {
+            Verdict::Refused
+        };
+        let key = ChangeKey {
+            client: identity(&flow.client),
+            server: identity(&flow.server),
+            masqueraded_by: flow.masqueraded_by.as_deref().map(identity),
+            protocol: flow.protocol,
+            port: flow.port,
+            new_verdict,
+        };
+        match self.positions.entry(key) {
+            Entry::Occupied(position) => {
+                let sum = &mut self.all[*position.get()].flow;
+                sum.count = sum.count.saturating_add(flow.count);
+                sum.first = sum.first.min(flow.first);
+                sum.last = sum.last.max(flow.last);
+            }
+            Entry::Vacant(position) => {
+                position.insert(self.all.len());
+                self.all.push(Change {
+                    flow: Flow {
+                        verdict: new_verdict,
+                        reason: Reason::from(after),
+                        ..flow.clone()
+                    },
+                    current_reason: Reason::from(before),
+                });
+            }
+        }
+    }
+}
+
+/// Whether policies can change the verdict of a flow. No policy allows what a guard drops, or refuses what a node sends
+/// to its own pods.
 pub(crate) fn depends_on_policies(flow: &Flow) -> bool {
     flow.reason.guard.is_none() && !flow.is_from_own_node()
 }
 
-fn identity(end: &End) -> (IpAddr, Option<&str>) {
+fn identity(end: &End) -> Identity<'_> {
     (end.address, end.pod.as_ref().map(|pod| &*pod.uid))
 }

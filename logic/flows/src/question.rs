@@ -15,7 +15,7 @@ pub struct Question {
     pub server: IpAddr,
     /// The number of the IP protocol.
     pub protocol: u8,
-    /// Without it, only rules for all ports match.
+    /// The destination port. Without one, only rules for all ports match.
     pub port: Option<u16>,
     /// Whether the server's node sees the client's node as the source.
     pub is_masqueraded: bool,
@@ -25,9 +25,9 @@ pub struct Question {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// By these policies, if any apply.
+    /// The connection is allowed, by these policies if any apply.
     Allowed(Reason),
-    /// By these policies.
+    /// These policies refuse the connection.
     Refused(Reason),
     /// The node drops the packets of this address, because it knows no pod with it.
     NotAdmitted(IpAddr),

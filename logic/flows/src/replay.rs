@@ -1,7 +1,8 @@
 //! Decides about recorded flows with the compiler that the daemons use.
 //!
-//! One rule set stands for all nodes: every pod is local in it. It knows pods by their addresses, which are reused, so each flow first
-//! makes its own ends the owners of their addresses. In the order of time, this changes an owner only as often as the cluster did.
+//! One rule set stands for all nodes: every pod is local in it. It knows pods by their addresses, which are reused, so
+//! each flow first makes its own ends the owners of their addresses. In the order of time, this changes an owner only
+//! as often as the cluster did.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -16,11 +17,14 @@ use crate::objects::{CurrentPods, Objects};
 /// The API server gives each namespace this label with its name.
 pub(crate) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
+/// The compiled rules of a set of policies, with the pods of the flows that were decided last.
 #[derive(Debug)]
 pub(crate) struct Replay<'a> {
     compiler: Compiler,
     pods: &'a CurrentPods<'a>,
+    /// The namespaces that the compiler has been given.
     namespaces: HashSet<String>,
+    /// The pod that the compiler has for each address.
     owners: HashMap<IpAddr, &'a Pod>,
 }
 
@@ -36,7 +40,8 @@ impl<'a> Replay<'a> {
         for policy in &objects.cluster_policies {
             compiler.set_cluster_policy(policy);
         }
-        // No `set_nodes`: flows have the underlay addresses of nodes, which are those that an `ipBlock` is compared with.
+        // No `set_nodes`: flows have the underlay addresses of nodes, which are those that an `ipBlock` is compared
+        // with.
         compiler.set_labeled_nodes(objects.nodes.clone());
         let names = objects.namespaces.iter().map(|found| found.name.clone());
         Self {
@@ -47,28 +52,31 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Decides about a flow, after making its ends the owners of their addresses.
     pub fn decide(&mut self, flow: &'a Flow) -> Decision {
         for end in [&flow.client, &flow.server] {
             self.set_owner(end.address, self.pods.of(end).map(Arc::as_ref));
         }
         let direct = self.decide_from(&flow.client, flow);
-        match (flow.masqueraded_by.as_deref(), direct) {
-            (None, direct)
-            | (
-                _,
-                direct @ Decision::Refused {
-                    direction: Direction::Egress,
-                    ..
-                },
-            ) => direct,
-            // The ingress rules see the node instead of the client.
-            (Some(node), _) => {
-                self.set_owner(node.address, None);
-                self.decide_from(node, flow)
+        let Some(node) = flow.masqueraded_by.as_deref() else {
+            return direct;
+        };
+        // The egress rules apply before masquerading.
+        if matches!(
+            direct,
+            Decision::Refused {
+                direction: Direction::Egress,
+                ..
             }
+        ) {
+            return direct;
         }
+        // The ingress rules see the node instead of the client.
+        self.set_owner(node.address, None);
+        self.decide_from(node, flow)
     }
 
+    /// Decides about a connection from `source` to the flow's server and port.
     fn decide_from(&self, source: &End, flow: &Flow) -> Decision {
         let protocol = Protocol::from_number(flow.protocol);
         let names = flow
@@ -85,11 +93,12 @@ impl<'a> Replay<'a> {
         )
     }
 
+    /// Makes `pod` the owner of an address in the rules; with `None`, the address belongs to no pod.
     fn set_owner(&mut self, address: IpAddr, pod: Option<&'a Pod>) {
         let is_unchanged = match (self.owners.get(&address), pod) {
             (Some(old), Some(new)) => {
-                (&old.namespace, &old.labels, &old.ports)
-                    == (&new.namespace, &new.labels, &new.ports)
+                // Policies depend on nothing else of a pod.
+                old.namespace == new.namespace && old.labels == new.labels && old.ports == new.ports
             }
             (old, new) => old.is_none() && new.is_none(),
         };
@@ -100,7 +109,7 @@ impl<'a> Replay<'a> {
         let uid = address.to_string();
         if let Some(pod) = pod {
             let namespace = pod.namespace.clone().unwrap_or_default();
-            self.add_if_deleted(&namespace);
+            self.add_missing_namespace(&namespace);
             self.owners.insert(address, pod);
             self.compiler.set_pod(policy::Pod {
                 uid: uid.into(),
@@ -118,12 +127,15 @@ impl<'a> Replay<'a> {
             self.owners.remove(&address);
             self.compiler.remove_pod(&uid);
         }
+        // This updates the chains. No kernel needs the difference.
         self.compiler.take_changes();
     }
 
-    /// Of the labels of a deleted namespace, only its name is known.
-    fn add_if_deleted(&mut self, name: &str) {
-        if self.namespaces.insert(name.to_owned()) {
+    /// Gives the compiler a namespace that has been deleted since the flow. Of its labels, only the one with its name
+    /// is known.
+    fn add_missing_namespace(&mut self, name: &str) {
+        let is_missing = self.namespaces.insert(name.to_owned());
+        if is_missing {
             self.compiler.set_namespace(Namespace {
                 name: name.to_owned(),
                 labels: Labels::from([(NAMESPACE_NAME.to_owned(), name.to_owned())]),

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 /// Connections or refused packets with the same addresses, before they get names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// When the kernel saw them.
+    /// When the kernel saw the packets.
     pub time: Timestamp,
     /// The source, before masquerading.
     pub client: IpAddr,
@@ -21,19 +21,19 @@ pub struct Sighting {
     pub original: Option<SocketAddr>,
     /// What the kernel did.
     pub outcome: Outcome,
-    /// How many they are.
+    /// The number of connections or refused packets.
     pub count: u64,
 }
 
 /// What the kernel did with a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It has passed.
+    /// The packet was allowed.
     Allowed,
     /// The server has accepted a TCP connection that was sighted before.
     Accepted,
-    /// A policy has rejected or dropped it.
+    /// A policy has rejected or dropped the packet.
     Policy,
-    /// The guard with this name has dropped it.
+    /// The guard with this name has dropped the packet.
     Guard(&'static str),
 }

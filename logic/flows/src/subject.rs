@@ -9,7 +9,7 @@ use crate::end::{Pod, Workload};
 
 const POD: &str = "Pod";
 const SERVICE: &str = "Service";
-/// With their short names.
+/// The supported kinds, with the short names that kubectl has for them.
 const KINDS: [(&str, &str); 8] = [
     (POD, "po"),
     (SERVICE, "svc"),
@@ -25,7 +25,7 @@ const KINDS: [(&str, &str); 8] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
     kind: String,
-    /// That of `TYPE/NAMESPACE/NAME`.
+    /// The namespace in `TYPE/NAMESPACE/NAME`.
     pub namespace: Option<String>,
     name: String,
 }
@@ -38,7 +38,7 @@ pub struct Subject {
 pub struct InvalidSubject;
 
 impl Subject {
-    /// Whether it creates pods.
+    /// Whether the object creates pods.
     pub fn is_workload(&self) -> bool {
         self.kind != POD && !self.is_service()
     }
@@ -47,23 +47,24 @@ impl Subject {
         self.kind == SERVICE
     }
 
-    /// Whether it has the kind and the name of a workload.
+    /// Whether the object has the kind and the name of a workload.
     pub fn names(&self, workload: &Workload) -> bool {
         self.kind == *workload.kind && self.name == *workload.name
     }
 
+    /// Whether the object is this pod, or its workload.
     pub(crate) fn has_pod(&self, pod: &Pod) -> bool {
-        self.namespace
-            .as_deref()
-            .is_none_or(|own| Some(own) == pod.namespace.as_deref())
-            && (self.kind == POD && self.name == *pod.name
-                || pod
-                    .workload
-                    .as_ref()
-                    .is_some_and(|workload| self.names(workload)))
+        let has_namespace =
+            self.namespace.is_none() || self.namespace.as_deref() == pod.namespace.as_deref();
+        let is_the_pod = self.kind == POD && self.name == *pod.name;
+        let is_its_workload = pod
+            .workload
+            .as_ref()
+            .is_some_and(|workload| self.names(workload));
+        has_namespace && (is_the_pod || is_its_workload)
     }
 
-    /// `key` is `namespace/name`.
+    /// Whether the object has this `namespace/name`. Without a namespace of its own, any namespace matches.
     pub(crate) fn has_key(&self, key: &str) -> bool {
         key.split_once('/').is_some_and(|(namespace, name)| {
             name == self.name && self.namespace.as_ref().is_none_or(|own| own == namespace)
@@ -74,21 +75,22 @@ impl Subject {
 impl FromStr for Subject {
     type Err = InvalidSubject;
 
-    /// `kubectl get -o name` adds the group to the type.
+    /// Reads `TYPE/NAME` or `TYPE/NAMESPACE/NAME`. The type is a short name, or a kind in singular or plural.
     fn from_str(text: &str) -> Result<Self, InvalidSubject> {
-        let (word, rest) = text.split_once('/').ok_or(InvalidSubject)?;
-        let word = word.split('.').next().unwrap_or(word);
+        let (type_with_group, rest) = text.split_once('/').ok_or(InvalidSubject)?;
+        // `kubectl get -o name` adds the group to the type, as in `deployment.apps`.
+        let word = type_with_group
+            .split_once('.')
+            .map_or(type_with_group, |(word, _)| word);
+        let singular = word.trim_end_matches('s');
         let (kind, _) = KINDS
             .into_iter()
-            .find(|(kind, short)| {
-                word == *short || kind.eq_ignore_ascii_case(word.trim_end_matches('s'))
-            })
+            .find(|(kind, short)| word == *short || kind.eq_ignore_ascii_case(singular))
             .ok_or(InvalidSubject)?;
-        let (namespace, name) = rest
-            .split_once('/')
-            .map_or((None, rest), |(namespace, name)| {
-                (Some(namespace.to_owned()), name)
-            });
+        let (namespace, name) = match rest.split_once('/') {
+            Some((namespace, name)) => (Some(namespace.to_owned()), name),
+            None => (None, rest),
+        };
         Ok(Self {
             kind: kind.into(),
             namespace,
@@ -100,9 +102,9 @@ impl FromStr for Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/", self.kind.to_lowercase())?;
-        self.namespace
-            .iter()
-            .try_for_each(|namespace| write!(f, "{namespace}/"))?;
+        if let Some(namespace) = &self.namespace {
+            write!(f, "{namespace}/")?;
+        }
         f.write_str(&self.name)
     }
 }

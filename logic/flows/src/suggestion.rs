@@ -1,7 +1,11 @@
 //! NetworkPolicies that allow what a namespace has been observed to do, and DNS.
 //!
-//! Each workload gets one policy with all that it needs. The last policy isolates the rest, so that nothing is interrupted while the
-//! policies are created in their order.
+//! Each workload gets one policy with all that it needs. The last policy isolates the rest, so that nothing is
+//! interrupted while the policies are created in their order.
+//!
+//! The `Learner` of `needs` turns each allowed flow into a permission of a workload. `catalog` chooses the selector for
+//! each workload, and `hosts` the peers for ends that are no pods. The `Writer` then names the policies and assembles
+//! them.
 
 mod blocks;
 mod catalog;
@@ -33,9 +37,9 @@ use crate::wording::count;
 /// The policies for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suggestion {
-    /// For the flows that have domain names. They are to be created first.
+    /// The policies for the flows that have domain names. These policies are to be created first.
     pub cluster_policies: Vec<SuggestedPolicy<ClusterNetworkPolicy>>,
-    /// In the order in which they are to be created.
+    /// The NetworkPolicies, in the order in which they are to be created.
     pub policies: Vec<SuggestedPolicy>,
     /// The number of allowed flows of the namespace.
     pub flows: usize,
@@ -46,7 +50,7 @@ pub struct Suggestion {
 }
 
 impl Suggestion {
-    /// `pods` are those that exist.
+    /// Suggests the policies for a namespace from the flows in `listing`. `pods` are those that exist.
     pub fn new(
         namespace: &str,
         objects: &Objects,
@@ -64,7 +68,7 @@ impl Suggestion {
             .flows
             .iter()
             .filter(|flow| is_own(&flow.client) || is_own(&flow.server));
-        let (allowed, refused): (Vec<&Flow>, Vec<_>) =
+        let (allowed, left_out): (Vec<&Flow>, Vec<_>) =
             flows.partition(|flow| flow.verdict == Verdict::Allowed && !flow.unanswered);
 
         // A selector must also exclude the workloads that are idle, and those that run only at times.
@@ -72,7 +76,7 @@ impl Suggestion {
             .flows
             .iter()
             .flat_map(|flow| [&flow.client, &flow.server]);
-        let known = || {
+        let known_pods = || {
             pods.iter()
                 .chain(ends.clone().filter_map(|end| current.of(end)))
         };
@@ -80,12 +84,12 @@ impl Suggestion {
             namespace,
             &current,
             Hosts::new(objects, surroundings),
-            Catalog::new(known(), surroundings),
+            Catalog::new(known_pods(), surroundings),
         );
         for flow in &allowed {
             learner.learn(flow);
         }
-        for server in known().filter(|pod| is_dns_server(pod)) {
+        for server in known_pods().filter(|pod| is_dns_server(pod)) {
             learner.learn_dns_server(server);
         }
         let (needs, mut notes) = learner.finish();
@@ -96,6 +100,7 @@ impl Suggestion {
             needs::dns(&surroundings.dns_caches),
             &mut notes,
         );
+        // The policies are listed by the names of their workloads.
         let mut needs = Vec::from_iter(needs);
         needs.sort_by_cached_key(|(_, needs)| {
             needs
@@ -103,21 +108,22 @@ impl Suggestion {
                 .first()
                 .map(|first| (first.name.clone(), first.kind.clone()))
         });
-        let cluster_policies = needs
-            .into_iter()
-            .flat_map(|(selector, needs)| writer.add_workload(selector.to_api(), needs))
-            .collect();
+        let mut cluster_policies = Vec::new();
+        for (selector, needs) in needs {
+            let for_domains = writer.add_workload(selector.to_api(), needs);
+            cluster_policies.extend(for_domains);
+        }
         let policies = writer.finish();
-        if !known().any(|pod| is_dns_server(pod)) {
+        if !known_pods().any(|pod| is_dns_server(pod)) {
             let (key, value) = DNS_LABEL;
             notes.push(format!(
                 "no pod in {DNS_NAMESPACE} has the label {key}={value}: adapt the rules for port 53 to the cluster's DNS server"
             ));
         }
-        if !refused.is_empty() {
+        if !left_out.is_empty() {
             notes.push(format!(
                 "left out: {}",
-                count(refused.len() as u64, "refused or unanswered flow")
+                count(left_out.len() as u64, "refused or unanswered flow")
             ));
         }
         let mut basis = Basis::new(objects, listing, MIN_PERIOD);

@@ -1,4 +1,5 @@
-//! What the objects of a cluster declare, and no flow shows. With it, suggestions hold for other pods, clients and nodes.
+//! What the objects of a cluster declare, and no flow shows. With it, suggestions hold for other pods, clients and
+//! nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::end::{Pod, Workload};
 
-/// See the module.
+/// What suggestions need to know about a cluster besides its flows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Surroundings {
     /// Namespace, workload and `spec.selector`, which cannot change.
@@ -26,29 +27,33 @@ pub struct Surroundings {
 /// The target of a node port, a load balancer, an external address or an Ingress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Entrance {
-    /// That of the Service.
+    /// The namespace of the Service.
     pub namespace: Arc<str>,
-    /// Its selector.
+    /// The selector of the Service.
     pub labels: Labels,
-    /// Its `targetPort`.
+    /// The `targetPort` of the Service.
     pub port: PortValue,
-    /// Whether only an Ingress leads to it.
+    /// Whether only an Ingress leads to the port.
     pub is_behind_ingress: bool,
 }
 
 impl Entrance {
+    /// Whether the Service forwards to this port of this pod.
     pub(crate) fn leads_to(&self, pod: &Pod, port: u16) -> bool {
-        pod.namespace.as_ref() == Some(&self.namespace)
+        let is_selected = pod.namespace.as_ref() == Some(&self.namespace)
             && self
                 .labels
                 .iter()
-                .all(|(key, value)| pod.labels.get(key) == Some(value))
-            && match &self.port {
-                PortValue::Number(number) => *number == i64::from(port),
-                PortValue::Name(name) => pod
-                    .ports
-                    .iter()
-                    .any(|named| named.name == *name && named.number == port),
-            }
+                .all(|(key, value)| pod.labels.get(key) == Some(value));
+        if !is_selected {
+            return false;
+        }
+        match &self.port {
+            PortValue::Number(number) => *number == i64::from(port),
+            PortValue::Name(name) => pod
+                .ports
+                .iter()
+                .any(|named| named.name == *name && named.number == port),
+        }
     }
 }

@@ -15,8 +15,8 @@ pub struct Tenancy {
     pub address: IpAddr,
     /// The pod.
     pub pod: Arc<Pod>,
-    /// Not earlier than the time at which it got the address.
+    /// The start of the period: not earlier than the time at which the pod got the address.
     pub from: Timestamp,
-    /// When it gave up the address; `None` if it still has it.
+    /// When the pod gave up the address; `None` if it still has it.
     pub until: Option<Timestamp>,
 }

@@ -3,19 +3,22 @@
 use std::fmt;
 
 use policy::Protocol;
-
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
 use crate::end::End;
 use crate::flow::{Flow, Reason, Verdict};
+
+/// The numbers of the IP protocols.
+const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;
 
 impl Flow {
     /// Port and protocol, such as `80/TCP` or `ICMP`.
     pub fn destination(&self) -> String {
         let protocol = match (Protocol::from_number(self.protocol), self.protocol) {
             (Some(protocol), _) => protocol.to_string(),
-            (None, 1) => "ICMP".to_owned(),
-            (None, 58) => "ICMPv6".to_owned(),
+            (None, ICMP) => "ICMP".to_owned(),
+            (None, ICMPV6) => "ICMPv6".to_owned(),
             (None, number) => format!("protocol-{number}"),
         };
         match self.port {
@@ -51,6 +54,7 @@ impl fmt::Display for Verdict {
 /// For example `egress shop/dns; ingress shop/a, shop/b`. Empty without a policy or a guard.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The reasons of networks are in the field of the guards, but are shown without that word.
         if let Some(reason @ (NO_COMMON_NETWORK | INTERNAL_NETWORK)) = self.guard.as_deref() {
             return f.write_str(reason);
         }

@@ -7,12 +7,12 @@ use jiff::Timestamp;
 /// The length from which a list is cut.
 const MAX_LISTED: usize = 8;
 
-/// `1 flow`, `2 flows`.
+/// A number with its noun: `1 flow`, `2 flows`.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// In whole seconds.
+/// A time in whole seconds.
 pub(crate) fn time(time: Timestamp) -> String {
     format!("{time:.0}")
 }

@@ -9,7 +9,8 @@ use policy::Labels;
 use crate::end::{End, Pod, Workload};
 use crate::flow::Flow;
 
-/// A CronJob names a Job after its scheduled time, in minutes since 1970. That number has eight digits until the year 2160.
+/// A CronJob names a Job after its scheduled time, in minutes since 1970. That number has eight digits until the year
+/// 2160.
 const SCHEDULE_DIGITS: usize = 8;
 
 /// The ends that an operator regards as one.
@@ -28,16 +29,17 @@ pub enum Group {
     UnknownPod(IpAddr),
     /// A host outside of the cluster.
     Outside(IpAddr),
-    /// Those with one name.
+    /// The hosts outside of the cluster that have this domain name.
     Domain(Arc<str>),
 }
 
 impl Group {
-    /// The group of the server of a flow.
+    /// The group of the server of a flow: its domain name, if the client has resolved one.
     pub fn of_server(flow: &Flow) -> Self {
-        flow.domain()
-            .cloned()
-            .map_or_else(|| Self::of(&flow.server), Self::Domain)
+        match flow.domain() {
+            Some(name) => Self::Domain(name.clone()),
+            None => Self::of(&flow.server),
+        }
     }
 
     /// The group of an end.
@@ -70,8 +72,8 @@ impl fmt::Display for Group {
 }
 
 impl Workload {
-    /// The workload of a pod with this controller and these labels. Deployments and CronJobs are recognised by the names that they give
-    /// to their ReplicaSets and Jobs, which needs no right to read those.
+    /// The workload of a pod with this controller and these labels. Deployments and CronJobs are recognised by the
+    /// names that they give to their ReplicaSets and Jobs, which needs no right to read those.
     pub fn of_owner(kind: &str, name: &str, labels: &Labels) -> Self {
         let is_schedule = |text: &str| {
             text.len() == SCHEDULE_DIGITS && text.bytes().all(|byte| byte.is_ascii_digit())
@@ -90,13 +92,22 @@ impl Workload {
         }
     }
 
-    /// A pod without a controller is its own workload. So is a static pod, which its Node owns.
+    /// The workload of a pod. A pod without a controller is its own workload. So is a static pod, which its Node owns.
     pub(crate) fn of_pod(pod: &Pod) -> Self {
-        let controller = pod.workload.as_ref().filter(|owner| &*owner.kind != "Node");
-        controller.cloned().unwrap_or_else(|| Self {
-            kind: pod.namespace.as_ref().map_or("Container", |_| "Pod").into(),
+        if let Some(controller) = &pod.workload
+            && &*controller.kind != "Node"
+        {
+            return controller.clone();
+        }
+        let kind = if pod.namespace.is_some() {
+            "Pod"
+        } else {
+            "Container"
+        };
+        Self {
+            kind: kind.into(),
             name: pod.name.clone(),
-        })
+        }
     }
 }
 

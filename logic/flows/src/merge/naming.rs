@@ -11,7 +11,7 @@ use crate::flow::Flow;
 use crate::node_report::{CLOCK_TOLERANCE, shifted};
 use crate::tenancy::Tenancy;
 
-/// By node and address.
+/// The periods in which pods had addresses, by node and address.
 #[derive(Debug, Default)]
 pub struct Tenancies(HashMap<(Arc<str>, IpAddr), Vec<Tenancy>>);
 
@@ -33,9 +33,11 @@ impl Tenancies {
         }
     }
 
-    /// The pod that had the address during the whole period, unless the difference of the clocks may hide another one.
+    /// The pod that had the address of `end` during the whole period from `first` to `last`; `None` if there is none,
+    /// or if the difference of the clocks may hide another one.
     fn only_pod(&self, end: &End, first: Timestamp, last: Timestamp) -> Option<Arc<Pod>> {
         let tenancies = self.0.get(&(end.node.clone()?, end.address))?;
+        // Both tests give the tenancy the benefit of the doubt about the clocks.
         let has_begun = |tenancy: &Tenancy, time| tenancy.from <= shifted(time, CLOCK_TOLERANCE);
         let has_ended = |tenancy: &Tenancy, time| {
             tenancy

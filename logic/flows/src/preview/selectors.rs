@@ -3,61 +3,50 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use policy::{ClusterPolicySpec, LabelSelector, Labels, NetworkPolicy, PodPeer};
+use policy::{ClusterPolicySpec, LabelSelector, Labels, Namespace, NetworkPolicy, PodPeer};
 
 use crate::end::Pod;
 use crate::listing::Listing;
 use crate::objects::Objects;
 use crate::proposal::{AnyPolicy, Proposal};
 
+/// A place in a policy that selects pods.
 struct Selection<'a> {
+    /// The path below `spec`.
     field: String,
     /// `None` for the namespace of the policy.
     namespaces: Option<&'a LabelSelector>,
+    /// `None` for all pods of the namespaces.
     pods: Option<&'a LabelSelector>,
 }
 
+/// The distinct labels of pods, by namespace.
+type LabelsByNamespace<'a> = HashMap<&'a str, HashSet<&'a Labels>>;
+
+/// A warning for each selector of the proposed policies that matches neither one of `pods` nor a pod in the listing.
 pub fn unmatched(
     proposal: &Proposal,
     objects: &Objects,
     pods: &[Arc<Pod>],
     listing: &Listing,
 ) -> Vec<String> {
-    let recorded = listing
-        .flows
-        .iter()
-        .flat_map(|flow| [&flow.client.pod, &flow.server.pod])
-        .flatten();
-    let mut known: HashMap<&str, HashSet<&Labels>> = HashMap::new();
-    for pod in pods.iter().chain(recorded) {
-        known
-            .entry(pod.namespace.as_deref().unwrap_or_default())
-            .or_default()
-            .insert(&pod.labels);
-    }
+    let known = known_labels(pods, listing);
     let mut warnings = Vec::new();
     for (name, policy) in &proposal.applied {
-        let (own, selections) = match policy {
-            AnyPolicy::Namespaced(policy) => (policy.namespace.as_str(), of_policy(policy)),
-            AnyPolicy::Cluster(policy) => ("", of_cluster_policy(&policy.spec)),
+        let selections = match policy {
+            AnyPolicy::Namespaced(policy) => of_policy(policy),
+            AnyPolicy::Cluster(policy) => of_cluster_policy(&policy.spec),
         };
-        for Selection {
-            field,
-            namespaces,
-            pods,
-        } in selections
-        {
-            let selected = objects.namespaces.iter().filter(|found| {
-                namespaces.map_or(found.name == own, |selector| {
-                    selector.matches(&found.labels)
-                })
-            });
-            let mut labels = selected
-                .filter_map(|found| known.get(found.name.as_str()))
-                .flatten();
-            if !labels.any(|labels| pods.is_none_or(|selector| selector.matches(labels))) {
+        let own_namespace = match policy {
+            AnyPolicy::Namespaced(policy) => policy.namespace.as_str(),
+            // Each selection of such a policy has a selector of namespaces.
+            AnyPolicy::Cluster(_) => "",
+        };
+        for selection in selections {
+            if !selection.matches_any(own_namespace, &objects.namespaces, &known) {
                 warnings.push(format!(
-                    "{name}: the selector spec.{field} matches no pod: check its labels"
+                    "{name}: the selector spec.{} matches no pod: check its labels",
+                    selection.field
                 ));
             }
         }
@@ -65,51 +54,95 @@ pub fn unmatched(
     warnings
 }
 
+/// The labels of the current pods and of those in the flows.
+fn known_labels<'a>(pods: &'a [Arc<Pod>], listing: &'a Listing) -> LabelsByNamespace<'a> {
+    let recorded = listing
+        .flows
+        .iter()
+        .flat_map(|flow| [&flow.client.pod, &flow.server.pod])
+        .flatten();
+    let mut known = LabelsByNamespace::new();
+    for pod in pods.iter().chain(recorded) {
+        let namespace = pod.namespace.as_deref().unwrap_or_default();
+        known.entry(namespace).or_default().insert(&pod.labels);
+    }
+    known
+}
+
+impl Selection<'_> {
+    /// Whether a pod with `known` labels is selected. `own_namespace` is that of the policy.
+    fn matches_any(
+        &self,
+        own_namespace: &str,
+        namespaces: &[Namespace],
+        known: &LabelsByNamespace<'_>,
+    ) -> bool {
+        let is_selected = |namespace: &&Namespace| match self.namespaces {
+            Some(selector) => selector.matches(&namespace.labels),
+            None => namespace.name == own_namespace,
+        };
+        namespaces
+            .iter()
+            .filter(is_selected)
+            .filter_map(|namespace| known.get(namespace.name.as_str()))
+            .flatten()
+            .any(|labels| self.pods.is_none_or(|selector| selector.matches(labels)))
+    }
+}
+
+/// The selections of a NetworkPolicy: its `podSelector`, and each peer that is no `ipBlock`.
 fn of_policy(NetworkPolicy { spec, .. }: &NetworkPolicy) -> Vec<Selection<'_>> {
-    let ingress = numbered("ingress", &spec.ingress)
-        .flat_map(|(path, rule)| numbered(&format!("{path}.from"), &rule.from));
-    let egress = numbered("egress", &spec.egress)
-        .flat_map(|(path, rule)| numbered(&format!("{path}.to"), &rule.to));
-    let peers = ingress
-        .chain(egress)
-        .filter(|(_, peer)| peer.ip_block.is_none());
-    let peers = peers.map(|(field, peer)| Selection {
-        field,
-        namespaces: peer.namespace_selector.as_ref(),
-        pods: peer.pod_selector.as_ref(),
-    });
-    [Selection {
+    let mut selections = vec![Selection {
         field: "podSelector".into(),
         namespaces: None,
         pods: spec.pod_selector.as_ref(),
-    }]
-    .into_iter()
-    .chain(peers)
-    .collect()
+    }];
+    let sources = numbered("ingress", &spec.ingress)
+        .flat_map(|(path, rule)| numbered(&format!("{path}.from"), &rule.from));
+    let destinations = numbered("egress", &spec.egress)
+        .flat_map(|(path, rule)| numbered(&format!("{path}.to"), &rule.to));
+    for (field, peer) in sources.chain(destinations) {
+        if peer.ip_block.is_none() {
+            selections.push(Selection {
+                field,
+                namespaces: peer.namespace_selector.as_ref(),
+                pods: peer.pod_selector.as_ref(),
+            });
+        }
+    }
+    selections
 }
 
+/// The selections of a ClusterNetworkPolicy: its subject, and each peer with pods or namespaces.
 fn of_cluster_policy(spec: &ClusterPolicySpec) -> Vec<Selection<'_>> {
-    let rules = numbered("ingress", &spec.ingress).chain(numbered("egress", &spec.egress));
-    let peers = rules.flat_map(|(path, rule)| {
-        numbered(&format!("{path}.from"), &rule.from)
-            .chain(numbered(&format!("{path}.to"), &rule.to))
-    });
-    let all = [("subject".into(), &spec.subject)]
+    let mut places = vec![("subject".to_owned(), &spec.subject)];
+    for (path, rule) in numbered("ingress", &spec.ingress).chain(numbered("egress", &spec.egress)) {
+        let sources = numbered(&format!("{path}.from"), &rule.from);
+        let destinations = numbered(&format!("{path}.to"), &rule.to);
+        for (field, peer) in sources.chain(destinations) {
+            places.push((field, &peer.pods));
+        }
+    }
+    places
         .into_iter()
-        .chain(peers.map(|(field, peer)| (field, &peer.pods)));
-    all.filter_map(|(field, PodPeer { namespaces, pods })| {
-        let namespaces = namespaces
-            .as_ref()
-            .or(pods.as_ref().map(|pods| &pods.namespace_selector))?;
-        Some(Selection {
-            field,
-            namespaces: Some(namespaces),
-            pods: pods.as_ref().map(|pods| &pods.pod_selector),
-        })
-    })
-    .collect()
+        .filter_map(|(field, peer)| of_pod_peer(field, peer))
+        .collect()
 }
 
+/// The selection of a subject or peer; `None` if it has neither `namespaces` nor `pods`.
+fn of_pod_peer(field: String, peer: &PodPeer) -> Option<Selection<'_>> {
+    let namespaces = match &peer.namespaces {
+        Some(selector) => selector,
+        None => &peer.pods.as_ref()?.namespace_selector,
+    };
+    Some(Selection {
+        field,
+        namespaces: Some(namespaces),
+        pods: peer.pods.as_ref().map(|pods| &pods.pod_selector),
+    })
+}
+
+/// The items of an optional list, each with its path, such as `ingress[0]`.
 fn numbered<'a, T>(
     path: &str,
     items: &'a Option<Vec<T>>,

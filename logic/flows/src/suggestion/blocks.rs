@@ -1,19 +1,22 @@
-//! Addresses as `ipBlock`s.
+//! Expresses observed addresses as `ipBlock`s: exactly and with the fewest CIDRs, or as all public addresses if there
+//! are too many.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use policy::IpBlock;
 
-/// With more public addresses of one family, a rule allows all of them: they are the Internet's clients, or the servers of a CDN.
+/// With more public addresses of one family, a rule allows all of them: they are the Internet's clients, or the servers
+/// of a CDN.
 pub const MAX_PUBLIC: usize = 32;
 
-/// Contain the public addresses.
+/// For each family, the range that contains the public addresses.
 const GLOBAL: [(IpAddr, u8); 2] = [
     (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
     (IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0)), 3),
 ];
-/// RFC 1918, RFC 6598, and the link-local addresses, which include the metadata services of clouds.
+/// The IPv4 ranges that are not public: RFC 1918, RFC 6598, and the link-local addresses, which include the metadata
+/// services of clouds.
 const PRIVATE: [([u8; 4], u8); 5] = [
     ([10, 0, 0, 0], 8),
     ([100, 64, 0, 0], 10),
@@ -25,46 +28,36 @@ const PRIVATE: [([u8; 4], u8); 5] = [
 #[derive(Debug)]
 pub struct Blocks {
     pub blocks: Vec<IpBlock>,
-    /// Whether they contain further addresses. Those of pods are never among them.
+    /// Whether the blocks contain more than the observed addresses. Addresses of pods are never added.
     pub is_widened: bool,
 }
 
 impl Blocks {
+    /// All addresses outside of the pod network, for each family that the pod network has.
     pub fn outside(pod_cidrs: &[IpNetwork]) -> Self {
-        let blocks = [("0.0.0.0/0", true), ("::/0", false)]
-            .into_iter()
-            .filter_map(|(cidr, is_ipv4)| {
-                let except: Vec<_> = pod_cidrs
-                    .iter()
-                    .filter(|pods| pods.is_ipv4() == is_ipv4)
-                    .map(ToString::to_string)
-                    .collect();
-                (!except.is_empty()).then(|| IpBlock {
-                    cidr: cidr.into(),
-                    except: Some(except),
-                })
-            });
+        let (ipv4, ipv6): (Vec<&IpNetwork>, Vec<_>) =
+            pod_cidrs.iter().partition(|cidr| cidr.is_ipv4());
+        let mut blocks = Vec::new();
+        for (everything, pods) in [("0.0.0.0/0", ipv4), ("::/0", ipv6)] {
+            if !pods.is_empty() {
+                blocks.push(IpBlock {
+                    cidr: everything.into(),
+                    except: Some(pods.iter().map(ToString::to_string).collect()),
+                });
+            }
+        }
         Self {
-            blocks: blocks.collect(),
+            blocks,
             is_widened: false,
         }
     }
 
-    /// `addresses` are sorted.
+    /// The blocks for sorted addresses. More than [`MAX_PUBLIC`] public addresses of a family are replaced by one block
+    /// for all public ones.
     pub fn new(mut addresses: Vec<IpAddr>, pod_cidrs: &[IpNetwork]) -> Self {
-        let private = PRIVATE.into_iter();
-        let private = private.flat_map(|(address, prefix)| IpNetwork::new(address.into(), prefix));
-        let mut excluded: Vec<_> = private.collect();
-        for cidr in pod_cidrs {
-            if !excluded.iter().any(|known| is_within(*cidr, *known)) {
-                excluded.push(*cidr);
-            }
-        }
+        let excluded = non_public(pod_cidrs);
         let mut wide = Vec::new();
-        for global in GLOBAL
-            .into_iter()
-            .flat_map(|(address, prefix)| IpNetwork::new(address, prefix))
-        {
+        for global in networks(GLOBAL) {
             let is_public = |address: &IpAddr| {
                 global.contains(*address) && !excluded.iter().any(|cidr| cidr.contains(*address))
             };
@@ -90,11 +83,31 @@ impl Blocks {
     }
 }
 
+/// The private ranges and the pod network.
+fn non_public(pod_cidrs: &[IpNetwork]) -> Vec<IpNetwork> {
+    let mut ranges: Vec<IpNetwork> = networks(PRIVATE).collect();
+    for cidr in pod_cidrs {
+        if !ranges.iter().any(|known| is_within(*cidr, *known)) {
+            ranges.push(*cidr);
+        }
+    }
+    ranges
+}
+
+/// Converts [`GLOBAL`] or [`PRIVATE`]. Their prefixes are valid, so there is no error.
+fn networks<A: Into<IpAddr>>(
+    constants: impl IntoIterator<Item = (A, u8)>,
+) -> impl Iterator<Item = IpNetwork> {
+    constants
+        .into_iter()
+        .flat_map(|(address, prefix)| IpNetwork::new(address.into(), prefix))
+}
+
 fn is_within(inner: IpNetwork, outer: IpNetwork) -> bool {
     outer.contains(inner.network()) && outer.prefix() <= inner.prefix()
 }
 
-/// The fewest CIDRs that contain exactly these addresses.
+/// The fewest CIDRs that contain exactly these sorted addresses.
 fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
     let mut cidrs: Vec<IpNetwork> = Vec::new();
     for address in addresses {
@@ -108,8 +121,9 @@ fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
     cidrs
 }
 
-/// The CIDR of which these are the two halves.
+/// The CIDR of which these are the two halves, if there is one.
 fn join(lower: IpNetwork, upper: IpNetwork) -> Option<IpNetwork> {
+    // A shorter prefix is always valid, so `new` cannot fail.
     let both = IpNetwork::new(lower.ip(), lower.prefix().checked_sub(1)?).ok()?;
     (lower.prefix() == upper.prefix() && both.contains(upper.ip())).then_some(both)
 }

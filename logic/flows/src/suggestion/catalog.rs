@@ -1,4 +1,7 @@
 //! The workloads of the cluster, current and recorded, and their selectors.
+//!
+//! A workload's own `spec.selector` is used if it is known. Any other workload gets a selector from its *variants*: the
+//! distinct sets of stable labels that its pods have.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,11 +19,11 @@ type Variants = BTreeSet<Labels>;
 
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// By namespace.
+    /// The variants of each workload, by namespace.
     workloads: HashMap<Arc<str>, BTreeMap<Workload, Variants>>,
-    /// By namespace and labels, which thousands of pods without a controller may share.
+    /// The derived selectors by namespace and labels, which thousands of pods without a controller may share.
     selectors: HashMap<(Arc<str>, Variants), Arc<Selector>>,
-    /// The same by namespace and workload.
+    /// The selectors that have been chosen, by namespace and workload.
     chosen: HashMap<(Arc<str>, Workload), Arc<Selector>>,
     /// The own selectors of workloads, until they are asked for.
     declared: HashMap<(Arc<str>, Workload), Selector>,
@@ -29,6 +32,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// A catalog of the workloads of these pods, which may be repeated.
     pub fn new<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>, surroundings: &Surroundings) -> Self {
         let mut catalog = Self::default();
         for (namespace, workload, selector) in &surroundings.selectors {
@@ -38,7 +42,11 @@ impl Catalog {
             );
         }
         let mut seen = BTreeSet::new();
-        for pod in pods.filter(|pod| seen.insert((&pod.uid, &pod.labels))) {
+        for pod in pods {
+            let is_new = seen.insert((&pod.uid, &pod.labels));
+            if !is_new {
+                continue;
+            }
             let namespace = pod.namespace.clone().unwrap_or_default();
             let workloads = catalog.workloads.entry(namespace).or_default();
             let variants = workloads.entry(Workload::of_pod(pod)).or_default();
@@ -47,53 +55,72 @@ impl Catalog {
         catalog
     }
 
-    /// The selector for the workload of a pod of the catalog.
-    pub fn selector(&mut self, pod: &Pod) -> Arc<Selector> {
-        let key = (
-            pod.namespace.clone().unwrap_or_default(),
-            Workload::of_pod(pod),
-        );
+    /// Returns the selector for the workload of a pod of the catalog. The first call for a workload chooses it, and
+    /// notes its weaknesses.
+    pub fn choose_selector(&mut self, pod: &Pod) -> Arc<Selector> {
+        let namespace = pod.namespace.clone().unwrap_or_default();
+        let key = (namespace, Workload::of_pod(pod));
         if let Some(selector) = self.chosen.get(&key) {
             return selector.clone();
         }
         let (namespace, workload) = &key;
-        let workloads = self.workloads.entry(namespace.clone()).or_default();
-        if let Some(selector) = self.declared.remove(&key) {
-            self.notes.extend(shared(&selector, namespace, workloads));
-            return self.chosen.entry(key).or_insert(Arc::new(selector)).clone();
-        }
-        let own = workloads.get(workload).cloned().unwrap_or_default();
-        let selector = self.selectors.entry((namespace.clone(), own));
-        let selector = selector.or_insert_with_key(|(_, own)| {
-            let others = workloads.values().flatten();
-            let selector = Selector::new(
-                own,
-                others.filter(|labels| !own.contains(labels)).collect(),
-                workload.kind.ends_with("Job"),
-            );
-            self.notes
-                .extend(weaknesses(&selector, namespace, workloads));
-            Arc::new(selector)
-        });
+        let selector = match self.declared.remove(&key) {
+            Some(declared) => {
+                let workloads = self.workloads.entry(namespace.clone()).or_default();
+                if let Some(note) = note_if_shared(&declared, namespace, workloads) {
+                    self.notes.insert(note);
+                }
+                Arc::new(declared)
+            }
+            None => self.derive_selector(namespace, workload),
+        };
         self.chosen.insert(key, selector.clone());
-        selector.clone()
+        selector
+    }
+
+    /// Derives a selector from the labels of a workload's pods, unless a workload with the same labels already has one.
+    fn derive_selector(&mut self, namespace: &Arc<str>, workload: &Workload) -> Arc<Selector> {
+        let workloads = self.workloads.entry(namespace.clone()).or_default();
+        let own = workloads.get(workload).cloned().unwrap_or_default();
+        let key = (namespace.clone(), own);
+        if let Some(selector) = self.selectors.get(&key) {
+            return selector.clone();
+        }
+        let (_, own) = &key;
+        let others = workloads
+            .values()
+            .flatten()
+            .filter(|labels| !own.contains(labels))
+            .collect();
+        let is_job = workload.kind.ends_with("Job");
+        let selector = Arc::new(Selector::new(own, others, is_job));
+        self.notes
+            .extend(weaknesses(&selector, namespace, workloads));
+        self.selectors.insert(key, selector.clone());
+        selector
     }
 }
 
-/// The stable labels. The name of a Job is one, and for a CronJob, that there is such a name.
+/// The stable labels of a pod. For a Job, they include the label with its name. A CronJob's runs have different names,
+/// so that label gets an empty value, which stands for "present".
 fn variant(pod: &Pod) -> Labels {
     let mut labels = stable(&pod.labels);
-    let key = JOB_NAMES
+    let Some(key) = JOB_NAMES
         .into_iter()
-        .find(|key| pod.labels.contains_key(*key));
-    match (key, pod.workload.as_ref().map(|workload| &*workload.kind)) {
-        (Some(key), Some("Job")) => labels.insert(key.into(), pod.labels[key].clone()),
-        (Some(key), Some("CronJob")) => labels.insert(key.into(), String::new()),
-        _ => None,
+        .find(|key| pod.labels.contains_key(*key))
+    else {
+        return labels;
     };
+    let value = match pod.workload.as_ref().map(|workload| &*workload.kind) {
+        Some("Job") => pod.labels[key].clone(),
+        Some("CronJob") => String::new(),
+        _ => return labels,
+    };
+    labels.insert(key.into(), value);
     labels
 }
 
+/// The workloads with a pod that the selector matches, as `KIND NAMESPACE/NAME`.
 fn matched(
     selector: &Selector,
     namespace: &str,
@@ -107,7 +134,8 @@ fn matched(
         .collect()
 }
 
-fn shared(
+/// A note if the selector matches several workloads.
+fn note_if_shared(
     selector: &Selector,
     namespace: &str,
     workloads: &BTreeMap<Workload, Variants>,
@@ -121,13 +149,14 @@ fn shared(
     })
 }
 
+/// Notes on why a derived selector may match too much, now or in the future.
 fn weaknesses(
     selector: &Selector,
     namespace: &str,
     workloads: &BTreeMap<Workload, Variants>,
 ) -> Vec<String> {
     let names = list(matched(selector, namespace, workloads));
-    let mut notes = Vec::from_iter(shared(selector, namespace, workloads));
+    let mut notes = Vec::from_iter(note_if_shared(selector, namespace, workloads));
     if selector.matches_unlabeled() {
         notes.push(format!(
             "{names}: without a stable label, the selector may be wrong for future pods: add a label to the pod template"

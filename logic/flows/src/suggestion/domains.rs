@@ -19,6 +19,8 @@ const PRIORITY: i64 = 1000;
 /// The names by port. `None` stands for a protocol without ports.
 pub type Names = BTreeMap<Option<(Protocol, u16)>, BTreeSet<Arc<str>>>;
 
+/// The policies that let the selected pods reach the names. The API limits each list to [`MAX_ITEMS`], so names are
+/// split into several peers, peers into several rules, and rules into several policies.
 pub fn specs(namespace: &str, pods: &LabelSelector, names: &Names) -> Vec<ClusterPolicySpec> {
     let mut rules = Vec::new();
     for (port, names) in names {
@@ -56,19 +58,19 @@ pub fn specs(namespace: &str, pods: &LabelSelector, names: &Names) -> Vec<Cluste
         .collect()
 }
 
+/// The element of `protocols` for one port.
 fn protocol((protocol, port): (Protocol, u16)) -> ClusterProtocol {
-    let of = |own| {
-        (protocol == own).then(|| ProtocolMatch {
-            destination_port: Some(DestinationPort {
-                number: Some(port.into()),
-                range: None,
-            }),
-        })
-    };
-    ClusterProtocol {
-        tcp: of(Protocol::Tcp),
-        udp: of(Protocol::Udp),
-        sctp: of(Protocol::Sctp),
-        destination_named_port: None,
+    let ports = Some(ProtocolMatch {
+        destination_port: Some(DestinationPort {
+            number: Some(port.into()),
+            range: None,
+        }),
+    });
+    let mut element = ClusterProtocol::default();
+    match protocol {
+        Protocol::Tcp => element.tcp = ports,
+        Protocol::Udp => element.udp = ports,
+        Protocol::Sctp => element.sctp = ports,
     }
+    element
 }

@@ -1,7 +1,7 @@
 //! The peers for an end that is no pod. The observed address is often one of many that can take its place.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
@@ -18,90 +18,98 @@ pub struct Hosts<'a> {
     /// The addresses of all nodes outside of the pod network.
     nodes: Peer,
     api_servers: Peer,
+    /// Where the returned peers allow more than was observed.
     pub notes: BTreeSet<&'static str>,
 }
 
 impl<'a> Hosts<'a> {
     pub fn new(objects: &'a Objects, surroundings: &'a Surroundings) -> Self {
+        let is_in_pod_network =
+            |address: &IpAddr| objects.pod_cidrs.iter().any(|cidr| cidr.contains(*address));
         let nodes = objects
             .nodes
             .iter()
-            .flat_map(|node| node.addresses.iter().copied());
+            .flat_map(|node| node.addresses.iter().copied())
+            .filter(|address| !is_in_pod_network(address));
+        let api_servers = surroundings.api_servers.iter().map(SocketAddr::ip);
         Self {
             pod_cidrs: &objects.pod_cidrs,
             surroundings,
-            nodes: Peer::Addresses(
-                nodes
-                    .filter(|address| !objects.pod_cidrs.iter().any(|cidr| cidr.contains(*address)))
-                    .collect(),
-            ),
-            api_servers: Peer::Addresses(
-                surroundings
-                    .api_servers
-                    .iter()
-                    .map(SocketAddr::ip)
-                    .collect(),
-            ),
+            nodes: Peer::Addresses(nodes.collect()),
+            api_servers: Peer::Addresses(api_servers.collect()),
             notes: BTreeSet::new(),
         }
     }
 
+    /// Whether the end has the address of a pod, also if that pod is unknown.
     pub fn is_in_pod_network(&self, end: &End) -> bool {
         !end.is_node
             && (end.node.is_some() || self.pod_cidrs.iter().any(|cidr| cidr.contains(end.address)))
     }
 
-    pub fn servers(&mut self, flow: &Flow) -> Vec<Peer> {
-        let End {
-            address, is_node, ..
-        } = flow.server;
-        let is_api = flow.is_to_api_service()
-            || flow.port.is_some_and(|port| {
-                self.surroundings
-                    .api_servers
-                    .contains(&(address, port).into())
-            });
-        let others = if is_api {
-            Some(self.api_servers.clone())
-        } else {
-            is_node.then(|| self.all_nodes())
+    /// The peers of an egress rule for the server of a flow: its address, and all API servers or all nodes if it is one
+    /// of them. May add a note.
+    pub fn choose_servers(&mut self, flow: &Flow) -> Vec<Peer> {
+        let address = flow.server.address;
+        let is_api_endpoint = |port| {
+            self.surroundings
+                .api_servers
+                .contains(&SocketAddr::new(address, port))
         };
-        others.into_iter().chain([Peer::at(address)]).collect()
+        let is_api_server = flow.is_to_api_service() || flow.port.is_some_and(is_api_endpoint);
+        let mut peers = Vec::new();
+        if is_api_server {
+            peers.push(self.api_servers.clone());
+        } else if flow.server.is_node {
+            peers.push(self.use_all_nodes());
+        }
+        peers.push(Peer::at(address));
+        peers
     }
 
-    /// `source` is the client as `server` sees it.
-    pub fn clients(&mut self, flow: &Flow, source: &End, server: &Pod) -> Vec<Peer> {
-        let entrances = self.surroundings.entrances.iter().filter(|entrance| {
-            flow.port
-                .is_some_and(|port| entrance.leads_to(server, port))
-        });
-        let is_behind_ingress = entrances.map(|entrance| entrance.is_behind_ingress).min();
-        if is_behind_ingress == Some(false)
-            || !source.is_node && (is_behind_ingress.is_some() || flow.service.is_some())
-        {
+    /// The peers of an ingress rule for the client of a flow. `source` is the client as the pod `server` sees it. May
+    /// add a note.
+    pub fn choose_clients(&mut self, flow: &Flow, source: &End, server: &Pod) -> Vec<Peer> {
+        let entrances = || {
+            self.surroundings.entrances.iter().filter(|entrance| {
+                flow.port
+                    .is_some_and(|port| entrance.leads_to(server, port))
+            })
+        };
+        // A node port, a load balancer or an external address leads to the port.
+        let is_exposed = entrances().any(|entrance| !entrance.is_behind_ingress);
+        // A Service, a host port or an Ingress leads to the port.
+        let is_published = flow.service.is_some() || entrances().next().is_some();
+        if is_exposed || (is_published && !source.is_node) {
             self.notes.insert("the ports of NodePorts, load balancers, host ports and Ingresses are open to all clients outside of the pod network");
             return vec![Peer::Outside];
         }
         if flow.is_from_own_node() {
-            // Unlike kubelet, these clients do not move with the pod.
-            return Vec::from_iter(
-                (flow.service.is_some() || is_behind_ingress.is_some()).then(|| self.all_nodes()),
-            );
+            // A node may always reach its own pods, so kubelet needs no rule. But the clients of a published port do
+            // not move with the pod.
+            return if is_published {
+                vec![self.use_all_nodes()]
+            } else {
+                Vec::new()
+            };
         }
-        let is_api = self
+        let mut peers = vec![Peer::at(source.address)];
+        if source.is_node {
+            peers.push(self.use_all_nodes());
+        }
+        let is_api_server = self
             .surroundings
             .api_servers
             .iter()
             .any(|server| server.ip() == source.address);
-        let peers = [
-            Some(Peer::at(source.address)),
-            source.is_node.then(|| self.all_nodes()),
-            is_api.then(|| self.api_servers.clone()),
-        ];
-        peers.into_iter().flatten().collect()
+        if is_api_server {
+            peers.push(self.api_servers.clone());
+        }
+        peers
     }
 
-    fn all_nodes(&mut self) -> Peer {
+    /// Returns the peer for all nodes, and notes its limit.
+    fn use_all_nodes(&mut self) -> Peer {
         self.notes.insert("a rule for a node has the addresses of all present nodes: use their network if you will add nodes");
         self.nodes.clone()
     }

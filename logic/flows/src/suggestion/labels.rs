@@ -25,7 +25,7 @@ const VOLATILE: [&str; 7] = [
     "pod-template-generation",
     "rev",
 ];
-/// The same by the end of the name, as in `pod-template-hash` and `controller-revision-hash`.
+/// Further volatile labels, by the end of their name, as in `pod-template-hash` and `controller-revision-hash`.
 const VOLATILE_ENDINGS: [&str; 9] = [
     "commit",
     "sha",
@@ -39,7 +39,7 @@ const VOLATILE_ENDINGS: [&str; 9] = [
 ];
 /// Labels that a release may change.
 const OF_RELEASES: [&str; 2] = ["version", "chart"];
-/// Kubernetes copies these from the node to its pods.
+/// The prefix of the labels that Kubernetes copies from the node to its pods.
 const TOPOLOGY: &str = "topology.kubernetes.io/";
 
 /// The pods of a Job have one of these labels, or both, with its name.
@@ -57,11 +57,14 @@ pub fn stable(labels: &Labels) -> Labels {
     stable
 }
 
-/// A commit, a checksum or a time.
+/// Whether a value looks like a commit, a checksum or a time.
 fn is_serial(value: &str) -> bool {
-    value.len() >= 7 && value.bytes().all(|byte| byte.is_ascii_hexdigit())
+    /// The length of an abbreviated commit.
+    const MIN_LENGTH: usize = 7;
+    value.len() >= MIN_LENGTH && value.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Whether the label differs between the pods, revisions or runs of a workload.
 fn is_volatile(key: &str) -> bool {
     let name = name(key);
     VOLATILE.contains(&name)
@@ -74,12 +77,13 @@ pub fn is_of_release(key: &str) -> bool {
     OF_RELEASES.iter().any(|ending| key.ends_with(ending))
 }
 
-/// Lower for the keys that a reader recognises better.
+/// The rank of a key for a selector: lower for the keys that a reader recognises better.
 pub fn rank(key: &str) -> usize {
     let position = IDENTIFYING.iter().position(|known| *known == key);
     position.unwrap_or(IDENTIFYING.len())
 }
 
+/// The key of a label without its prefix.
 fn name(key: &str) -> &str {
     key.rsplit('/').next().unwrap_or(key)
 }

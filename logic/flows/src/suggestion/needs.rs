@@ -1,4 +1,7 @@
 //! Learns from allowed flows what the workloads of a namespace need.
+//!
+//! A flow gives its client an egress permission and its server an ingress permission, each only if that pod is in the
+//! namespace. A server with a domain name is recorded by that name instead of its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,11 +30,12 @@ const DNS_PORT: u16 = 53;
 pub struct Needs {
     pub workloads: BTreeSet<Workload>,
     pub ingress: Permissions,
-    /// Without the cluster's DNS server.
+    /// The egress permissions, without the one for the cluster's DNS server.
     pub egress: Permissions,
     pub domains: Names,
 }
 
+/// Collects the needs of the workloads of one namespace.
 #[derive(Debug)]
 pub struct Learner<'a> {
     namespace: &'a str,
@@ -39,7 +43,7 @@ pub struct Learner<'a> {
     hosts: Hosts<'a>,
     catalog: Catalog,
     needs: BTreeMap<Arc<Selector>, Needs>,
-    /// Pairs with a protocol that has no ports.
+    /// Clients and servers of flows with a protocol that has no ports.
     without_ports: BTreeSet<(Group, Group)>,
     /// Addresses in the pod network that no selector matches.
     left_out: BTreeSet<IpAddr>,
@@ -63,52 +67,59 @@ impl<'a> Learner<'a> {
         }
     }
 
-    /// The cluster's DNS server must also answer the pods that have not asked it yet.
+    /// Opens the DNS port of a DNS server in the namespace to all clients: it must also answer the pods that have not
+    /// asked it yet.
     pub fn learn_dns_server(&mut self, pod: &Pod) {
         if self.is_own(pod) {
-            self.needs_of(pod)
+            self.register_workload(pod)
                 .ingress
                 .allow(Peer::Any, Ports::dns(DNS_PORT));
         }
     }
 
+    /// Adds the permissions that an allowed flow needs.
     pub fn learn(&mut self, flow: &'a Flow) {
         let Some(ports) = ports(flow) else {
             return;
         };
+        // All pods may use the cluster's DNS server anyway.
         let server = self.pods.of(&flow.server);
         if server.is_some_and(|pod| is_dns_server(pod)) && ports == Ports::dns(DNS_PORT) {
             return;
         }
+        // The server's rules see the node that masquerades, and not the client.
         let source = flow.masqueraded_by.as_deref().unwrap_or(&flow.client);
-        for (direction, own, other) in [
-            (Direction::Egress, &flow.client, &flow.server),
-            (Direction::Ingress, &flow.server, source),
-        ] {
-            let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
-                continue;
-            };
-            if let Some(dns) = flow.dns.as_ref().filter(|dns| {
-                !dns.names.is_empty() && dns.names.iter().all(|name| domain_name(name).is_some())
-            }) {
-                let port = Protocol::from_number(flow.protocol).zip(flow.port);
-                self.needs_of(pod)
-                    .domains
-                    .entry(port)
-                    .or_default()
-                    .extend(dns.names.iter().cloned());
-                continue;
+        self.learn_direction(flow, Direction::Egress, &flow.client, &flow.server, &ports);
+        self.learn_direction(flow, Direction::Ingress, &flow.server, source, &ports);
+    }
+
+    /// Lets the end `own` of a flow exchange it with `other`, if `own` is a pod of the namespace.
+    fn learn_direction(
+        &mut self,
+        flow: &Flow,
+        direction: Direction,
+        own: &'a End,
+        other: &'a End,
+        ports: &Ports,
+    ) {
+        let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
+            return;
+        };
+        if let Some(names) = usable_domain_names(flow) {
+            let port = Protocol::from_number(flow.protocol).zip(flow.port);
+            let at_port = self.register_workload(pod).domains.entry(port).or_default();
+            at_port.extend(names.iter().cloned());
+            return;
+        }
+        for peer in self.choose_peers(flow, direction, pod, other) {
+            if *ports == Ports::All {
+                self.without_ports
+                    .insert((Group::of(&flow.client), Group::of(&flow.server)));
             }
-            for peer in self.peers(flow, direction, pod, other) {
-                if ports == Ports::All {
-                    self.without_ports
-                        .insert((Group::of(&flow.client), Group::of(&flow.server)));
-                }
-                let needs = self.needs_of(pod);
-                match direction {
-                    Direction::Ingress => needs.ingress.allow(peer, ports.clone()),
-                    Direction::Egress => needs.egress.allow(peer, ports.clone()),
-                }
+            let needs = self.register_workload(pod);
+            match direction {
+                Direction::Ingress => needs.ingress.allow(peer, ports.clone()),
+                Direction::Egress => needs.egress.allow(peer, ports.clone()),
             }
         }
     }
@@ -137,17 +148,29 @@ impl<'a> Learner<'a> {
         pod.namespace.as_deref() == Some(self.namespace)
     }
 
-    fn needs_of(&mut self, pod: &Pod) -> &mut Needs {
-        let needs = self.needs.entry(self.catalog.selector(pod)).or_default();
+    /// Registers the workload of a pod, and returns the needs of its selector.
+    fn register_workload(&mut self, pod: &Pod) -> &mut Needs {
+        let needs = self
+            .needs
+            .entry(self.catalog.choose_selector(pod))
+            .or_default();
         needs.workloads.insert(Workload::of_pod(pod));
         needs
     }
 
-    fn peers(&mut self, flow: &Flow, direction: Direction, own: &Pod, other: &'a End) -> Vec<Peer> {
+    /// The peers that stand for the end `other` in a rule of the pod `own`. An address of an unknown pod gets none, and
+    /// is noted as left out.
+    fn choose_peers(
+        &mut self,
+        flow: &Flow,
+        direction: Direction,
+        own: &Pod,
+        other: &'a End,
+    ) -> Vec<Peer> {
         if let Some(pod) = self.pods.of(other) {
             return vec![Peer::Pods {
                 namespace: pod.namespace.clone().unwrap_or_default(),
-                selector: self.catalog.selector(pod),
+                selector: self.catalog.choose_selector(pod),
             }];
         }
         if self.hosts.is_in_pod_network(other) {
@@ -155,17 +178,25 @@ impl<'a> Learner<'a> {
             return Vec::new();
         }
         match direction {
-            Direction::Ingress => self.hosts.clients(flow, other, own),
-            Direction::Egress => self.hosts.servers(flow),
+            Direction::Ingress => self.hosts.choose_clients(flow, other, own),
+            Direction::Egress => self.hosts.choose_servers(flow),
         }
     }
 }
 
+/// The names under which the client has resolved the server, if there are any and a rule can have all of them.
+fn usable_domain_names(flow: &Flow) -> Option<&[Arc<str>]> {
+    let names = flow.dns.as_ref()?.names.as_slice();
+    let are_usable = !names.is_empty() && names.iter().all(|name| domain_name(name).is_some());
+    are_usable.then_some(names)
+}
+
 /// What each pod needs for DNS. `caches` are the addresses of a node-local cache.
 pub fn dns(caches: &[IpAddr]) -> Permissions {
+    let (key, value) = DNS_LABEL;
     let server = Peer::Pods {
         namespace: DNS_NAMESPACE.into(),
-        selector: Arc::new(Selector::of_label(DNS_LABEL.0, DNS_LABEL.1)),
+        selector: Arc::new(Selector::of_label(key, value)),
     };
     let mut permissions = Permissions::default();
     for peer in caches.iter().copied().map(Peer::at).chain([server]) {
@@ -174,15 +205,14 @@ pub fn dns(caches: &[IpAddr]) -> Permissions {
     permissions
 }
 
+/// Whether the pod is one of the cluster's DNS servers.
 pub fn is_dns_server(pod: &Pod) -> bool {
+    let (key, value) = DNS_LABEL;
     pod.namespace.as_deref() == Some(DNS_NAMESPACE)
-        && pod
-            .labels
-            .get(DNS_LABEL.0)
-            .is_some_and(|value| value == DNS_LABEL.1)
+        && pod.labels.get(key).is_some_and(|found| found == value)
 }
 
-/// `None` for port 0, on which nothing can listen.
+/// The ports that a rule must allow for a flow; `None` for port 0, on which nothing can listen.
 fn ports(flow: &Flow) -> Option<Ports> {
     let Some(protocol) = Protocol::from_number(flow.protocol) else {
         return Some(Ports::All);

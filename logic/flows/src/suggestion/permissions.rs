@@ -39,12 +39,13 @@ pub enum Ports {
     All,
 }
 
+/// The allowed ports of each peer.
 #[derive(Clone, Debug, Default)]
 pub struct Permissions(BTreeMap<Peer, Ports>);
 
-/// An ingress or egress rule. `None` allows all.
+/// An ingress or egress rule. `None` allows all peers or all ports.
 #[derive(Debug)]
-pub struct Rule {
+pub struct SuggestedRule {
     pub peers: Option<Vec<PolicyPeer>>,
     pub ports: Option<Vec<PolicyPort>>,
     /// See [`Blocks::is_widened`].
@@ -52,28 +53,42 @@ pub struct Rule {
 }
 
 impl Ports {
-    /// A resolver repeats a query by TCP if the response is truncated, which may not have happened yet.
+    /// A DNS port with UDP and TCP. A resolver repeats a query by TCP if the response is truncated, which may not have
+    /// happened yet.
     pub fn dns(port: u16) -> Self {
         Self::Listed([(Protocol::Udp, port), (Protocol::Tcp, port)].into())
     }
 
+    /// The `ports` of a rule; `None` for all. [`MIN_RANGE`] or more consecutive ports become a range.
     fn to_api(&self) -> Option<Vec<PolicyPort>> {
         let Self::Listed(ports) = self else {
             return None;
         };
-        let ports = Vec::from_iter(ports);
-        let runs = ports.chunk_by(|a, b| a.0 == b.0 && a.1.checked_add(1) == Some(b.1));
-        let ranges =
-            runs.flat_map(|run| run.chunks(if run.len() < MIN_RANGE { 1 } else { run.len() }));
-        let ports = ranges.filter_map(|range| {
-            let ((protocol, first), (_, last)) = (range.first()?, range.last()?);
-            Some(PolicyPort {
-                protocol: Some(protocol.name().to_owned()),
-                port: Some(PortValue::Number((*first).into())),
-                end_port: (last > first).then(|| (*last).into()),
-            })
+        let sorted: Vec<(Protocol, u16)> = ports.iter().copied().collect();
+        let runs = sorted.chunk_by(|(protocol, port), (next_protocol, next_port)| {
+            protocol == next_protocol && port.checked_add(1) == Some(*next_port)
         });
-        Some(ports.collect())
+        let mut listed = Vec::new();
+        for run in runs {
+            match run {
+                [(protocol, first), .., (_, last)] if run.len() >= MIN_RANGE => {
+                    listed.push(policy_port(*protocol, *first, Some(*last)));
+                }
+                _ => listed.extend(
+                    run.iter()
+                        .map(|(protocol, port)| policy_port(*protocol, *port, None)),
+                ),
+            }
+        }
+        Some(listed)
+    }
+}
+
+fn policy_port(protocol: Protocol, port: u16, end_port: Option<u16>) -> PolicyPort {
+    PolicyPort {
+        protocol: Some(protocol.name().to_owned()),
+        port: Some(PortValue::Number(port.into())),
+        end_port: end_port.map(i64::from),
     }
 }
 
@@ -82,6 +97,7 @@ impl Permissions {
         self.0.is_empty()
     }
 
+    /// Adds ports to those that are allowed for a peer.
     pub fn allow(&mut self, peer: Peer, ports: Ports) {
         let known = self.0.entry(peer).or_insert(Ports::Listed(BTreeSet::new()));
         match (known, ports) {
@@ -97,7 +113,7 @@ impl Permissions {
     }
 
     /// One rule for the peers with the same ports. `namespace` is that of the policy.
-    pub fn rules(&self, namespace: &str, pod_cidrs: &[IpNetwork]) -> Vec<Rule> {
+    pub fn rules(&self, namespace: &str, pod_cidrs: &[IpNetwork]) -> Vec<SuggestedRule> {
         let mut by_ports: BTreeMap<&Ports, Vec<&Peer>> = BTreeMap::new();
         for (peer, ports) in &self.0 {
             by_ports.entry(ports).or_default().push(peer);
@@ -111,29 +127,41 @@ impl Permissions {
     }
 }
 
-fn rule(peers: &[&Peer], ports: &Ports, own_namespace: &str, pod_cidrs: &[IpNetwork]) -> Rule {
-    let (mut listed, mut addresses) = (Vec::new(), Vec::new());
+/// One rule for these peers and ports, in a policy of `own_namespace`. All addresses are combined into blocks.
+fn rule(
+    peers: &[&Peer],
+    ports: &Ports,
+    own_namespace: &str,
+    pod_cidrs: &[IpNetwork],
+) -> SuggestedRule {
+    let mut listed = Vec::new();
+    let mut addresses = Vec::new();
     let ports = ports.to_api();
     for peer in peers {
         match peer {
             Peer::Any => {
-                return Rule {
+                return SuggestedRule {
                     peers: None,
                     ports,
                     is_widened: false,
                 };
             }
             Peer::Addresses(some) => addresses.extend_from_slice(some),
+            // The blocks for this peer replace those for the addresses, below.
             Peer::Outside => {}
             Peer::Pods {
                 namespace,
                 selector,
-            } => listed.push(PolicyPeer {
-                pod_selector: Some(selector.to_api()),
-                namespace_selector: (**namespace != *own_namespace)
-                    .then(|| Selector::of_label(NAMESPACE_NAME, namespace).to_api()),
-                ip_block: None,
-            }),
+            } => {
+                let is_other_namespace = **namespace != *own_namespace;
+                let namespace_selector = is_other_namespace
+                    .then(|| Selector::of_label(NAMESPACE_NAME, namespace).to_api());
+                listed.push(PolicyPeer {
+                    pod_selector: Some(selector.to_api()),
+                    namespace_selector,
+                    ip_block: None,
+                });
+            }
         }
     }
     addresses.sort();
@@ -147,7 +175,7 @@ fn rule(peers: &[&Peer], ports: &Ports, own_namespace: &str, pod_cidrs: &[IpNetw
         ip_block: Some(block),
         ..PolicyPeer::default()
     }));
-    Rule {
+    SuggestedRule {
         peers: Some(listed),
         ports,
         is_widened,

@@ -1,7 +1,8 @@
 //! A short selector that matches all pods of a workload, and as few others as labels permit.
 //!
-//! It begins with the most telling label that the pods have in common. Further requirements are added greedily while they exclude other
-//! pods; except for Jobs, also by the absence of a label: the labels of a workload may be a subset of those of another one.
+//! The selector begins with the most telling label that the pods have in common. Further requirements are added
+//! greedily while they exclude other pods; except for Jobs, also by the absence of a label: the labels of a workload
+//! may be a subset of those of another one.
 
 use std::collections::BTreeSet;
 
@@ -28,33 +29,44 @@ enum Condition {
 }
 
 impl Selector {
-    /// `own` and `others` are the stable labels of the pods of the workload, and of the other pods of its namespace.
+    /// Derives the selector. `own` and `others` are the stable labels of the pods of the workload, and of the other
+    /// pods of its namespace.
     pub fn new(own: &BTreeSet<Labels>, mut others: Vec<&Labels>, is_job: bool) -> Self {
-        let candidates = |own, others: &[&Labels]| {
+        let usable_candidates = |others: &[&Labels]| {
             let mut all = candidates(own, others);
-            all.retain(|candidate| {
-                !is_job || candidate.is_positive() && !is_of_release(&candidate.key)
-            });
+            if is_job {
+                all.retain(Requirement::is_lasting_label);
+            }
             all
         };
-        let common = candidates(own, &[]).into_iter().next();
-        let first = common.filter(|first| first.is_positive() && !is_of_release(&first.key));
-        let mut chosen: Vec<_> = first.into_iter().collect();
-        let fixed = chosen.len();
+        // The most telling common label is required even if it excludes no other pod.
+        let mut chosen = Vec::new();
+        if let Some(best) = usable_candidates(&[]).into_iter().next()
+            && best.is_lasting_label()
+        {
+            chosen.push(best);
+        }
+        let fixed_count = chosen.len();
         others.retain(|labels| matches(&chosen, labels));
-        let mut remaining = others.clone();
-        for candidate in candidates(own, &others) {
-            let before = remaining.len();
-            remaining.retain(|labels| candidate.matches(labels));
-            if remaining.len() < before {
+
+        // Each further requirement must exclude a pod that the previous ones match.
+        let mut still_matched = others.clone();
+        for candidate in usable_candidates(&others) {
+            let count_before = still_matched.len();
+            still_matched.retain(|labels| candidate.matches(labels));
+            if still_matched.len() < count_before {
                 chosen.push(candidate);
             }
         }
-        // A later requirement may exclude all that an earlier one does.
-        for position in (fixed..chosen.len()).rev() {
+
+        // A later requirement may exclude all that an earlier one does, so each is tentatively removed.
+        for position in (fixed_count..chosen.len()).rev() {
             let requirement = chosen.remove(position);
-            let matched = others.iter().filter(|labels| matches(&chosen, labels));
-            if matched.count() > remaining.len() {
+            let matched_without = others
+                .iter()
+                .filter(|labels| matches(&chosen, labels))
+                .count();
+            if matched_without > still_matched.len() {
                 chosen.insert(position, requirement);
             }
         }
@@ -63,37 +75,27 @@ impl Selector {
 
     /// The selector of a workload, which the API server has validated.
     pub fn declared(selector: &LabelSelector) -> Self {
-        let labels = selector
-            .match_labels
-            .clone()
-            .into_iter()
-            .flatten()
-            .map(|(key, value)| Requirement {
-                key,
-                condition: Condition::Equal(value),
+        let mut requirements = Vec::new();
+        for (key, value) in selector.match_labels.iter().flatten() {
+            requirements.push(Requirement {
+                key: key.clone(),
+                condition: Condition::Equal(value.clone()),
             });
-        let expressions = selector
-            .match_expressions
-            .clone()
-            .into_iter()
-            .flatten()
-            .map(
-                |LabelRequirement {
-                     key,
-                     operator,
-                     values,
-                 }| {
-                    let values = values.into_iter().flatten().collect();
-                    let condition = match operator.as_str() {
-                        "Exists" => Condition::Present,
-                        "DoesNotExist" => Condition::Absent,
-                        "NotIn" => Condition::NotIn(values),
-                        _ => Condition::In(values),
-                    };
-                    Requirement { key, condition }
-                },
-            );
-        Self(labels.chain(expressions).collect())
+        }
+        for expression in selector.match_expressions.iter().flatten() {
+            let values = expression.values.iter().flatten().cloned().collect();
+            let condition = match expression.operator.as_str() {
+                "Exists" => Condition::Present,
+                "DoesNotExist" => Condition::Absent,
+                "NotIn" => Condition::NotIn(values),
+                _ => Condition::In(values),
+            };
+            requirements.push(Requirement {
+                key: expression.key.clone(),
+                condition,
+            });
+        }
+        Self(requirements)
     }
 
     pub fn of_label(key: &str, value: &str) -> Self {
@@ -107,7 +109,8 @@ impl Selector {
         matches(&self.0, labels)
     }
 
-    /// Whether a pod without a label of its template matches.
+    /// Whether the selector matches a pod whose template has no labels. Kubernetes gives the label with a Job's name to
+    /// such a pod too.
     pub fn matches_unlabeled(&self) -> bool {
         self.0
             .iter()
@@ -120,6 +123,7 @@ impl Selector {
         keys.find(|key| is_of_release(key))
     }
 
+    /// The selector as in a policy: equalities in `matchLabels`, and all else in `matchExpressions`.
     pub fn to_api(&self) -> LabelSelector {
         let mut selector = LabelSelector::default();
         for Requirement { key, condition } in self.0.iter().cloned() {
@@ -159,35 +163,16 @@ fn matches(requirements: &[Requirement], labels: &Labels) -> bool {
 fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
     let all = own.iter().chain(others.iter().copied());
     let keys: BTreeSet<&String> = all.flat_map(Labels::keys).collect();
-    let candidates = keys.into_iter().filter_map(|key| {
-        let values = own.iter().filter_map(|labels| labels.get(key));
-        let mut values: BTreeSet<String> = values.cloned().collect();
-        let condition = if values.is_empty() {
-            Condition::Absent
-        } else if own.iter().any(|labels| !labels.contains_key(key)) {
-            let foreign = others.iter().filter_map(|labels| labels.get(key));
-            let foreign = foreign.filter(|value| !values.contains(*value));
-            Some(foreign.cloned().collect::<BTreeSet<_>>())
-                .filter(|foreign| !foreign.is_empty())
-                .map(Condition::NotIn)?
-        } else if JOB_NAMES.contains(&key.as_str())
-            && (values.contains("")
-                || own.iter().any(|labels| {
-                    labels
-                        .keys()
-                        .any(|other| other != key && !is_of_release(other))
-                }))
-        {
-            Condition::Present
-        } else if values.len() == 1 {
-            Condition::Equal(values.pop_first()?)
-        } else {
-            Condition::In(values)
-        };
-        let key = key.clone();
-        Some(Requirement { key, condition })
-    });
-    let mut candidates: Vec<_> = candidates.collect();
+    let mut candidates = Vec::new();
+    for key in keys {
+        if let Some(condition) = strictest_condition(key, own, others) {
+            candidates.push(Requirement {
+                key: key.clone(),
+                condition,
+            });
+        }
+    }
+    // `false` sorts first, so these are the drawbacks of a requirement, the worst first.
     candidates.sort_by_key(|candidate| {
         let is_enumeration = matches!(candidate.condition, Condition::In(_));
         let key = &candidate.key;
@@ -202,7 +187,57 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
     candidates
 }
 
+/// The strictest condition for a label that all own pods meet; `None` if only some of them have the label, and no other
+/// pod has another value.
+fn strictest_condition(key: &str, own: &BTreeSet<Labels>, others: &[&Labels]) -> Option<Condition> {
+    let mut own_values: BTreeSet<String> = own
+        .iter()
+        .filter_map(|labels| labels.get(key))
+        .cloned()
+        .collect();
+    if own_values.is_empty() {
+        return Some(Condition::Absent);
+    }
+    // If some own pods lack the label, only the values of other pods can be excluded.
+    if own.iter().any(|labels| !labels.contains_key(key)) {
+        let foreign_values: BTreeSet<String> = others
+            .iter()
+            .filter_map(|labels| labels.get(key))
+            .filter(|value| !own_values.contains(*value))
+            .cloned()
+            .collect();
+        return if foreign_values.is_empty() {
+            None
+        } else {
+            Some(Condition::NotIn(foreign_values))
+        };
+    }
+    // The next run may have another name, so a Job is selected by its name only if it has no other lasting label.
+    if JOB_NAMES.contains(&key) {
+        // The catalog gives the pods of a CronJob an empty name.
+        let is_cron_job = own_values.contains("");
+        let has_other_label = own
+            .iter()
+            .flat_map(Labels::keys)
+            .any(|other| other != key && !is_of_release(other));
+        if is_cron_job || has_other_label {
+            return Some(Condition::Present);
+        }
+    }
+    if own_values.len() == 1 {
+        own_values.pop_first().map(Condition::Equal)
+    } else {
+        Some(Condition::In(own_values))
+    }
+}
+
 impl Requirement {
+    /// Whether the requirement demands a label that the next release keeps.
+    fn is_lasting_label(&self) -> bool {
+        self.is_positive() && !is_of_release(&self.key)
+    }
+
+    /// Whether the requirement demands a label, with one value or with any.
     fn is_positive(&self) -> bool {
         matches!(self.condition, Condition::Equal(_) | Condition::Present)
     }

@@ -9,7 +9,7 @@ use policy::{
 use super::blocks::MAX_PUBLIC;
 use super::domains;
 use super::needs::Needs;
-use super::permissions::Permissions;
+use super::permissions::{Permissions, SuggestedRule};
 use crate::end::Workload;
 use crate::objects::Objects;
 use crate::wording::list;
@@ -17,23 +17,25 @@ use crate::wording::list;
 /// Keeps the names apart from those of policies that people have written, which applying would replace.
 const PREFIX: &str = "observed";
 const DEFAULT_DENY: &str = "observed-default-deny";
-/// Leaves room for the prefix, a namespace and numbers within the 253 characters of a name.
+/// The maximum length of a workload's part in a name. It leaves room for the prefix, a namespace and numbers within the
+/// 253 characters of a name.
 const MAX_NAME: usize = 160;
 
 /// A policy and its purpose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuggestedPolicy<T = NetworkPolicy> {
-    /// The pods for which it is.
+    /// A description of the pods that the policy is for.
     pub subject: String,
     /// The policy.
     pub policy: T,
 }
 
+/// Collects the suggested NetworkPolicies of one namespace.
 pub struct Writer<'a> {
     namespace: &'a str,
     objects: &'a Objects,
     dns: Permissions,
-    /// Those that are taken.
+    /// The names of policies that are taken.
     names: BTreeSet<String>,
     policies: Vec<SuggestedPolicy>,
     notes: &'a mut Vec<String>,
@@ -57,7 +59,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns its policies for domain names.
+    /// Adds the NetworkPolicy for the workloads with this selector, unless they need nothing. Returns their
+    /// ClusterNetworkPolicies for domain names.
     pub fn add_workload(
         &mut self,
         selector: LabelSelector,
@@ -69,10 +72,11 @@ impl<'a> Writer<'a> {
             mut egress,
             domains,
         } = needs;
+        // With egress rules, the policy isolates its pods before the last policy allows DNS.
         if !egress.is_empty() {
             egress.extend(&self.dns);
         }
-        let name = self.free_name(workloads.first().map_or("", |first| &first.name));
+        let name = self.reserve_name(workloads.first().map_or("", |first| &first.name));
         let subject = list(
             workloads
                 .iter()
@@ -90,24 +94,20 @@ impl<'a> Writer<'a> {
             })
             .collect();
         if !ingress.is_empty() || !egress.is_empty() {
-            let spec = self.spec(&name, selector, &ingress, &egress);
+            let spec = self.build_spec(&name, selector, &ingress, &egress);
             self.add(subject, name, spec);
         }
         for_domains
     }
 
-    /// Adds the policy for all other pods.
+    /// Adds the policy for all other pods, and returns all policies in the order in which they are to be created.
     pub fn finish(mut self) -> Vec<SuggestedPolicy> {
-        let (name, dns) = (DEFAULT_DENY.to_owned(), self.dns.clone());
-        let spec = PolicySpec {
-            policy_types: Some(vec!["Ingress".to_owned(), "Egress".to_owned()]),
-            ..self.spec(
-                &name,
-                LabelSelector::default(),
-                &Permissions::default(),
-                &dns,
-            )
-        };
+        let name = DEFAULT_DENY.to_owned();
+        let dns = self.dns.clone();
+        let all_pods = LabelSelector::default();
+        let no_ingress = Permissions::default();
+        let mut spec = self.build_spec(&name, all_pods, &no_ingress, &dns);
+        spec.policy_types = Some(vec!["Ingress".to_owned(), "Egress".to_owned()]);
         self.add(
             "All pods, also future ones: nothing else but DNS".to_owned(),
             name,
@@ -127,8 +127,8 @@ impl<'a> Writer<'a> {
         self.policies.push(SuggestedPolicy { subject, policy });
     }
 
-    /// It isolates the pods only in the directions for which it has rules.
-    fn spec(
+    /// The specification of the policy `name`. It isolates the pods only in the directions for which it has rules.
+    fn build_spec(
         &mut self,
         name: &str,
         selector: LabelSelector,
@@ -139,35 +139,50 @@ impl<'a> Writer<'a> {
             pod_selector: Some(selector),
             ..PolicySpec::default()
         };
-        for (direction, permissions) in [("Ingress", ingress), ("Egress", egress)] {
-            let rules = permissions.rules(self.namespace, &self.objects.pod_cidrs);
-            if rules.iter().any(|rule| rule.is_widened) {
-                self.notes.push(format!(
-                    "{name}: {direction} allows all public addresses, because more than {MAX_PUBLIC} were observed"
-                ));
-            }
-            if rules.is_empty() {
-                continue;
-            }
+        let ingress_rules = self.build_rules(name, "Ingress", ingress);
+        if !ingress_rules.is_empty() {
             spec.policy_types
                 .get_or_insert_default()
-                .push(direction.to_owned());
-            let rules = rules.into_iter().map(|rule| (rule.peers, rule.ports));
-            if direction == "Ingress" {
-                spec.ingress = Some(
-                    rules
-                        .map(|(from, ports)| IngressRule { from, ports })
-                        .collect(),
-                );
-            } else {
-                spec.egress = Some(rules.map(|(to, ports)| EgressRule { to, ports }).collect());
-            }
+                .push("Ingress".to_owned());
+            let rules = ingress_rules.into_iter().map(|rule| IngressRule {
+                from: rule.peers,
+                ports: rule.ports,
+            });
+            spec.ingress = Some(rules.collect());
+        }
+        let egress_rules = self.build_rules(name, "Egress", egress);
+        if !egress_rules.is_empty() {
+            spec.policy_types
+                .get_or_insert_default()
+                .push("Egress".to_owned());
+            let rules = egress_rules.into_iter().map(|rule| EgressRule {
+                to: rule.peers,
+                ports: rule.ports,
+            });
+            spec.egress = Some(rules.collect());
         }
         spec
     }
 
-    /// A valid name that no other suggested policy has.
-    fn free_name(&mut self, workload: &str) -> String {
+    /// The rules of the policy `name` for one direction. Adds a note if they allow all public addresses.
+    fn build_rules(
+        &mut self,
+        name: &str,
+        direction: &str,
+        permissions: &Permissions,
+    ) -> Vec<SuggestedRule> {
+        let rules = permissions.rules(self.namespace, &self.objects.pod_cidrs);
+        if rules.iter().any(|rule| rule.is_widened) {
+            self.notes.push(format!(
+                "{name}: {direction} allows all public addresses, because more than {MAX_PUBLIC} were observed"
+            ));
+        }
+        rules
+    }
+
+    /// Returns a valid name for the policy of a workload, and reserves it. If another suggested policy has the name, a
+    /// number is appended.
+    fn reserve_name(&mut self, workload: &str) -> String {
         let characters = workload.chars().take(MAX_NAME);
         let characters = characters.map(|character| match character.to_ascii_lowercase() {
             valid @ ('a'..='z' | '0'..='9') => valid,
@@ -176,15 +191,16 @@ impl<'a> Writer<'a> {
         let wanted = format!("{PREFIX}-{}", String::from_iter(characters));
         let wanted = wanted.trim_end_matches('-');
         let mut name = wanted.to_owned();
-        for number in 2.. {
-            if self.names.insert(name.clone()) {
-                break;
-            }
+        let mut number = 1;
+        while self.names.contains(&name) {
+            number += 1;
             name = format!("{wanted}-{number}");
         }
+        self.names.insert(name.clone());
         name
     }
 
+    /// Notes which policies of the namespace the suggested ones would replace, and which stay in force beside them.
     fn note_existing_policies(&mut self) {
         let existing = self.objects.policies.iter();
         let existing = existing.filter(|policy| policy.namespace == self.namespace);
