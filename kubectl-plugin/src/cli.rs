@@ -1,4 +1,7 @@
 //! `kubectl heddle`: selects the nodes for a command, and runs it there.
+//!
+//! `arguments` parses the command line into a [`Call`]. A [`Session`] translates its names to nodes and addresses, and
+//! a [`Runner`] executes `heddle` there: in the daemon's container, or in a privileged pod.
 
 mod arguments;
 mod files;
@@ -19,7 +22,8 @@ use self::arguments::{Call, OfPlugin, PROGRAM};
 use self::runner::{Job, Runner};
 pub use self::takeover::CheckTakeover;
 use crate::cluster::{
-    Api, Daemon, Daemons, Error, Host, Port, Resolver, Ui, policy_questions, trace_operands,
+    Api, Daemon, Daemons, Error, Host, Question, Resolver, TracedPort, Ui, policy_questions,
+    trace_operands,
 };
 
 const RECONNECTION_DELAY: Duration = Duration::from_secs(1);
@@ -28,17 +32,18 @@ const OVERLAP_SECONDS: u64 = 5;
 
 /// Whether this program was started by the name of the plugin.
 pub fn is_called() -> bool {
-    let program = env::args_os().next().unwrap_or_default();
-    Path::new(&program).file_name() == Some(PROGRAM.as_ref())
+    let program = env::args_os().next();
+    program.is_some_and(|path| Path::new(&path).file_name() == Some(PROGRAM.as_ref()))
 }
 
 /// Runs the plugin.
 pub fn run() -> ExitCode {
     let call = Call::parse(env::args_os()).unwrap_or_else(|error| error.exit());
-    block_on(connect(call))
+    block_on(execute(call))
 }
 
-async fn connect(call: Call) -> Result {
+/// Connects to the API server and finds the daemons, as far as the command needs them, and runs the command.
+async fn execute(call: Call) -> Result {
     if let Some(OfPlugin::Version {
         client: true,
         format,
@@ -72,7 +77,7 @@ async fn connect(call: Call) -> Result {
     session.run().await
 }
 
-/// Never with the exit code 1, which is a result of the commands.
+/// Converts an error of the plugin to a failure. Its exit code is never 1, which is a result of the commands.
 fn failure(error: Error) -> Failure {
     match error {
         Error::InvalidEnd(_)
@@ -83,56 +88,64 @@ fn failure(error: Error) -> Failure {
     }
 }
 
+/// A command line, and the cluster in which it runs.
 struct Session<'a> {
     call: &'a Call,
     daemons: &'a Daemons,
     resolver: Resolver<'a>,
-    /// That of `-n`, or else of the context.
+    /// The namespace of `-n`, or else that of the context.
     namespace: &'a str,
     /// The node that `--node` selects.
     node: Option<String>,
 }
 
 impl Session<'_> {
+    /// Runs the command in the plugin itself, or on the nodes that it concerns.
     async fn run(&self) -> Result {
         let call = self.call;
         match &call.own {
-            Some(OfPlugin::Ui { port }) => return self.ui(port.unwrap_or_default()).await,
+            // With port 0, the kernel chooses a free one.
+            Some(OfPlugin::Ui { port }) => return self.serve_ui(port.unwrap_or(0)).await,
             Some(OfPlugin::Report { directory }) => {
-                return report::run(self.daemons, &self.announced_daemon().await?, directory).await;
+                let daemon = self.daemon_with_notice().await?;
+                return report::run(self.daemons, &daemon, directory).await;
             }
             Some(OfPlugin::Version { format, .. }) => {
                 return version::run(Some(self.daemons), self.node.as_deref(), *format).await;
             }
+            // `execute` has handled `check-takeover`, which needs no daemon.
             Some(OfPlugin::CheckTakeover(_)) | None => {}
         }
         let names: Vec<&str> = call.names.iter().map(String::as_str).collect();
         match names[..] {
             ["trace"] => self.trace().await,
             ["check"] => {
-                let daemon = self.announced_daemon().await?;
-                let runner = self.runner(true).await?;
+                let daemon = self.daemon_with_notice().await?;
+                let runner = self.privileged_runner().await?;
                 runner.stream(&daemon, &call.arguments(&[]), None).await
             }
             ["flows"] => {
                 let mut arguments = call.arguments(&[]);
-                arguments.extend(call.text("subject"));
+                if let Some(subject) = call.text("subject") {
+                    arguments.push(subject);
+                }
                 if self.node.is_none() {
                     arguments.insert(0, "cluster".into());
                 }
-                self.in_daemon(arguments, None).await
+                self.run_in_daemon(arguments, None).await
             }
             ["policy", "trace"] => self.policy_trace().await,
             ["policy", "preview"] => {
-                let (arguments, input) = files::preview(call, self.namespace)?;
-                self.in_daemon(arguments, Some(input)).await
+                let preview = files::preview(call, self.namespace)?;
+                self.run_in_daemon(preview.arguments, Some(preview.input))
+                    .await
             }
             ["policy", "suggest"] => {
                 let mut arguments = call.arguments(&["namespace"]);
                 arguments.push(format!("--namespace={}", self.namespace));
-                self.in_daemon(arguments, None).await
+                self.run_in_daemon(arguments, None).await
             }
-            _ => self.on_each_node().await,
+            _ => self.run_on_each_node().await,
         }
     }
 
@@ -145,8 +158,9 @@ impl Session<'_> {
         daemon.map_err(failure)
     }
 
-    /// The same, for a result that depends on the node.
-    async fn announced_daemon(&self) -> Result<Daemon> {
+    /// Returns [`Self::daemon`], and tells the user its node unless `--node` has selected it. For results that depend
+    /// on the node.
+    async fn daemon_with_notice(&self) -> Result<Daemon> {
         let daemon = self.daemon().await?;
         if self.node.is_none() {
             let node = &daemon.node;
@@ -155,55 +169,64 @@ impl Session<'_> {
         Ok(daemon)
     }
 
-    async fn runner(&self, is_privileged: bool) -> Result<Runner<'_>> {
-        let runner = if is_privileged {
-            Runner::on_host(self.daemons).await?
-        } else {
-            Runner::in_daemon(self.daemons)
-        };
+    /// A runner for the daemons' containers.
+    fn daemon_runner(&self) -> Runner<'_> {
+        Runner::in_daemon(self.daemons).with_format(self.call.format())
+    }
+
+    /// A runner for privileged pods.
+    async fn privileged_runner(&self) -> Result<Runner<'_>> {
+        let runner = Runner::on_host(self.daemons).await?;
         Ok(runner.with_format(self.call.format()))
     }
 
-    async fn in_daemon(&self, arguments: Vec<String>, input: Option<Vec<u8>>) -> Result {
+    /// Runs a command in the container of one daemon, and prints its output.
+    async fn run_in_daemon(&self, arguments: Vec<String>, input: Option<Vec<u8>>) -> Result {
         if self.call.is_endless() {
             return self.follow(arguments).await;
         }
-        self.runner(false)
-            .await?
-            .stream(&self.daemon().await?, &arguments, input)
+        let daemon = self.daemon().await?;
+        self.daemon_runner()
+            .stream(&daemon, &arguments, input)
             .await
     }
 
-    /// Runs a command that has no end, and again whenever its container has ended.
-    async fn follow(&self, mut arguments: Vec<String>) -> Result {
-        arguments.splice(..0, ["remote", "attached", "--"].map(String::from));
-        let (runner, mut interrupted) = (self.runner(false).await?, None);
+    /// Runs a command that has no end, and again whenever its container has ended. The command is repeated only if it
+    /// has ever printed a line: before that, a failure is more likely a mistake of the user.
+    async fn follow(&self, command: Vec<String>) -> Result {
+        let mut arguments = Vec::from(["remote", "attached", "--"].map(String::from));
+        arguments.extend(command);
+        let runner = self.daemon_runner();
+        let mut interrupted_at = None;
         loop {
-            let result =
-                async { runner.stream(&self.daemon().await?, &arguments, None).await }.await;
+            // The daemon is looked up each time, because an update replaces its pod.
+            let result = match self.daemon().await {
+                Ok(daemon) => runner.stream(&daemon, &arguments, None).await,
+                Err(failure) => Err(failure),
+            };
             if is_reader_gone() {
                 return result;
             }
-            if runner.take_has_printed() {
+            let has_printed = runner.take_has_printed();
+            if has_printed {
                 print_error("the daemon's container has ended or is unreachable; trying again");
-                interrupted = Some(Instant::now());
+                interrupted_at = Some(Instant::now());
             }
-            let Some(interrupted) = interrupted else {
+            // Failed attempts after an interruption are not reported: the message above stands for all of them.
+            let Some(interrupted_at) = interrupted_at else {
                 return result;
             };
             tokio::time::sleep(RECONNECTION_DELAY).await;
             if self.call.names == ["flows"] {
+                let missed_seconds = interrupted_at.elapsed().as_secs() + OVERLAP_SECONDS;
                 arguments.retain(|argument| !argument.starts_with("--since="));
-                arguments.push(format!(
-                    "--since={}s",
-                    interrupted.elapsed().as_secs() + OVERLAP_SECONDS
-                ));
+                arguments.push(format!("--since={missed_seconds}s"));
             }
         }
     }
 
-    /// `status`, `doctor`, `events` and `policy`.
-    async fn on_each_node(&self) -> Result {
+    /// Runs `status`, `doctor`, `events` or `policy` on the node of `--node`, or else on all nodes.
+    async fn run_on_each_node(&self) -> Result {
         let call = self.call;
         if call.is_endless() {
             if self.node.is_none() {
@@ -211,14 +234,19 @@ impl Session<'_> {
                     "--watch and --follow show one node: add --node",
                 ));
             }
-            return self.in_daemon(call.arguments(&[]), None).await;
+            return self.run_in_daemon(call.arguments(&[]), None).await;
         }
-        let runner = self.runner(call.flag("privileged")).await?;
+        let runner = if call.flag("privileged") {
+            self.privileged_runner().await?
+        } else {
+            self.daemon_runner()
+        };
         if self.node.is_some() {
-            let (daemon, arguments) = (self.daemon().await?, call.arguments(&[]));
-            return runner.stream(&daemon, &arguments, None).await;
+            let daemon = self.daemon().await?;
+            return runner.stream(&daemon, &call.arguments(&[]), None).await;
         }
         let daemons = self.daemons.all().await.map_err(failure)?;
+        // For JSON or YAML, each node prints JSON, and the plugin combines the documents.
         let format = call.format().filter(|format| !format.is_text());
         let arguments = match format {
             Some(_) => [call.arguments(&["json", "output"]), vec!["--json".into()]].concat(),
@@ -231,12 +259,15 @@ impl Session<'_> {
         runner.gather(jobs.collect(), format).await
     }
 
+    /// Runs `heddle trace` in a privileged pod on the node of `--node`, or else on that of the source.
     async fn trace(&self) -> Result {
-        let [from, to] = ["from", "to"].map(|id| self.call.text(id).unwrap_or_default());
+        // clap requires both operands.
+        let from = self.call.text("from").unwrap_or_default();
+        let to = self.call.text("to").unwrap_or_default();
         let source = if from == "node" {
             Host {
                 addresses: Vec::new(),
-                node: Some(self.announced_daemon().await?.node),
+                node: Some(self.daemon_with_notice().await?.node),
                 is_node: true,
             }
         } else {
@@ -252,42 +283,33 @@ impl Session<'_> {
         })?;
         let arguments = [self.call.arguments(&[]), operands.into()].concat();
         let daemon = self.daemons.on(node).await.map_err(failure)?;
-        let runner = self.runner(true).await?;
+        let runner = self.privileged_runner().await?;
         runner.stream(&daemon, &arguments, None).await
     }
 
+    /// Runs `heddle policy trace` on each node that decides about the connection.
     async fn policy_trace(&self) -> Result {
         let call = self.call;
-        let [from, to, protocol] =
-            ["from", "to", "proto"].map(|id| call.text(id).unwrap_or_default());
+        // clap requires both operands, and has a default for the protocol.
+        let from = call.text("from").unwrap_or_default();
+        let to = call.text("to").unwrap_or_default();
+        let protocol = call.text("proto").unwrap_or_default();
         let source = self.resolver.host(&from).await.map_err(failure)?;
-        let destination = match (self.resolver.end(&to).await, &source.node) {
-            // A domain name, which only the node of the source knows.
-            (Err(Error::UnknownEnd { .. } | Error::InvalidEnd(_)), Some(node))
-                if to.contains('.') && !to.contains('/') =>
-            {
-                let daemon = &self.daemons.on(node).await.map_err(failure)?;
-                let mut arguments = call.arguments(&[]);
-                arguments.extend(
-                    source
-                        .addresses
-                        .first()
-                        .map(ToString::to_string)
-                        .into_iter()
-                        .chain([to]),
-                );
-                return Runner::in_daemon(self.daemons)
-                    .gather(vec![Job { daemon, arguments }], None)
-                    .await;
-            }
-            (found, _) => found.map_err(failure)?,
-        };
-        let port = Port {
+        let found = self.resolver.end(&to).await;
+        let is_no_object = matches!(found, Err(Error::UnknownEnd { .. } | Error::InvalidEnd(_)));
+        let is_domain_name = is_no_object && to.contains('.') && !to.contains('/');
+        if is_domain_name && let Some(node) = &source.node {
+            return self.policy_trace_to_domain(node, &source, to).await;
+        }
+        let destination = found.map_err(failure)?;
+        let port = TracedPort {
             number: call.port(),
             protocol: protocol.to_lowercase(),
         };
         let mut questions = policy_questions(&source, &destination, &port);
-        questions.retain(|it| self.node.as_ref().is_none_or(|node| *node == it.node));
+        if let Some(node) = &self.node {
+            questions.retain(|question| question.node == *node);
+        }
         if questions.is_empty() {
             let place = self.node.as_deref().unwrap_or("a node");
             return Err(Failure::invalid_input(format!(
@@ -297,26 +319,48 @@ impl Session<'_> {
         let nodes = questions.iter().map(|question| question.node.as_str());
         let daemons = self.daemons.on_each(nodes.collect()).await;
         let daemons = daemons.map_err(failure)?;
-        let jobs = questions.into_iter().map(|question| {
-            let mut arguments = call.arguments(&["port", "proto"]);
-            arguments.push(format!("--proto={}", question.port.protocol));
-            arguments.extend(question.port.number.map(|port| format!("--port={port}")));
-            arguments.extend([question.from, question.to].map(|address| address.to_string()));
+        let mut jobs = Vec::new();
+        for question in questions {
+            let arguments = question_arguments(call, &question);
             let daemon = daemons.iter().find(|daemon| daemon.node == question.node);
             let daemon = daemon.ok_or_else(|| failure(Error::NoDaemon(question.node)))?;
-            Ok(Job { daemon, arguments })
-        });
-        let jobs = jobs.collect::<Result<_>>()?;
+            jobs.push(Job { daemon, arguments });
+        }
         Runner::in_daemon(self.daemons).gather(jobs, None).await
     }
 
-    async fn ui(&self, port: u16) -> Result {
-        let node = self.announced_daemon().await?.node;
+    /// Runs `heddle policy trace` to a domain name. Only the `node` of the source knows what the source has resolved.
+    async fn policy_trace_to_domain(&self, node: &str, source: &Host, domain: String) -> Result {
+        let daemon = &self.daemons.on(node).await.map_err(failure)?;
+        let mut arguments = self.call.arguments(&[]);
+        if let Some(address) = source.addresses.first() {
+            arguments.push(address.to_string());
+        }
+        arguments.push(domain);
+        Runner::in_daemon(self.daemons)
+            .gather(vec![Job { daemon, arguments }], None)
+            .await
+    }
 
+    /// Prints the URL of the status page, and serves it until the process ends.
+    async fn serve_ui(&self, port: u16) -> Result {
+        let node = self.daemon_with_notice().await?.node;
         let ui = Ui::open(self.daemons.clone(), node, port).await;
         let ui = ui.map_err(failure)?;
         print(&ui.url()?)?;
         ui.serve().await?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// The arguments of `heddle policy trace` for one question, whose port replaces the one on the command line.
+fn question_arguments(call: &Call, question: &Question) -> Vec<String> {
+    let mut arguments = call.arguments(&["port", "proto"]);
+    arguments.push(format!("--proto={}", question.port.protocol));
+    if let Some(number) = question.port.number {
+        arguments.push(format!("--port={number}"));
+    }
+    arguments.push(question.from.to_string());
+    arguments.push(question.to.to_string());
+    arguments
 }

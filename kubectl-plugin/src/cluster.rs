@@ -27,5 +27,5 @@ pub use self::ends::{Host, Resolver};
 pub use self::error::Error;
 pub use self::host_pod::HostPod;
 pub use self::process::{Output, Process};
-pub use self::questions::{Port, policy_questions, trace_operands};
+pub use self::questions::{Question, TracedPort, policy_questions, trace_operands};
 pub use self::ui::Ui;

@@ -42,43 +42,52 @@ pub async fn check(
     let mut report = Report::default();
     let config = match config {
         Some(config) => config,
-        None => report
-            .known(installed_config(api, namespace).await)
-            .unwrap_or_default(),
+        None => {
+            let installed = installed_config(api, namespace).await;
+            // After a failure, the check continues with the defaults, and the report says that it is incomplete.
+            report.note_failure(installed).unwrap_or_default()
+        }
     };
     let proxy = match proxy {
         Some(proxy) => Some(proxy),
-        None => report.known(KubeProxy::read(api).await),
+        None => report.note_failure(KubeProxy::read(api).await),
     };
     if let Some(proxy) = proxy {
         report.differences = settings::differences(&proxy, &config);
     }
-    let objects = objects::Objects::read(api)
-        .await
-        .map_err(|error| Problem::new("Services", error));
-    if let Some(objects) = report.known(objects) {
-        report.differences.extend(objects.differences(&config));
+    match objects::Objects::read(api).await {
+        Ok(objects) => report.differences.extend(objects.differences(&config)),
+        Err(error) => report
+            .unknown
+            .push(Problem::new("Services", error).to_string()),
     }
     report
 }
 
 impl Report {
-    fn known<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
-        result
-            .map_err(|problem| self.unknown.push(problem.to_string()))
-            .ok()
+    /// Returns the value of a read, or adds its problem to `unknown`.
+    fn note_failure<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
+        match result {
+            Ok(value) => Some(value),
+            Err(problem) => {
+                self.unknown.push(problem.to_string());
+                None
+            }
+        }
     }
 }
 
-/// The defaults if Heddle is not installed.
+/// The settings in Heddle's ConfigMap, or the defaults if Heddle is not installed.
 async fn installed_config(api: &Api, namespace: &str) -> Result<Settings, Problem> {
     const SUBJECT: &str = "the configuration of Heddle";
-    let map = api
-        .get::<Value>(&format!("/api/v1/namespaces/{namespace}/configmaps/heddle"))
-        .await;
-    let map = map
-        .map_err(|error| Problem::new(SUBJECT, error))?
-        .unwrap_or_default();
-    toml::from_str(map["data"]["heddle.toml"].as_str().unwrap_or_default())
-        .map_err(|error| Problem::new(SUBJECT, error.message()))
+    let path = format!("/api/v1/namespaces/{namespace}/configmaps/heddle");
+    let map: Option<Value> = api
+        .get(&path)
+        .await
+        .map_err(|error| Problem::new(SUBJECT, error))?;
+    let text = map
+        .as_ref()
+        .and_then(|map| map["data"]["heddle.toml"].as_str());
+    // An empty text has the defaults.
+    toml::from_str(text.unwrap_or("")).map_err(|error| Problem::new(SUBJECT, error.message()))
 }

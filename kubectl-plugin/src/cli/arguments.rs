@@ -14,6 +14,9 @@ use crate::cli::takeover::CheckTakeover;
 /// The name by which kubectl finds the plugin.
 pub const PROGRAM: &str = "kubectl-heddle";
 
+const HELP_WIDTH: usize = 100;
+
+/// The help for the source and the destination of a trace.
 const END: &str =
     "An address, or a pod, Service or workload: [TYPE/][NAMESPACE/]NAME, such as deploy/web";
 
@@ -103,6 +106,7 @@ pub struct Call {
     pub options: Options,
     /// The command and its subcommand.
     pub names: Vec<String>,
+    /// The command, if the plugin carries it out itself.
     pub own: Option<OfPlugin>,
     matches: ArgMatches,
 }
@@ -112,6 +116,7 @@ impl Call {
         let matches = command().try_get_matches_from(words)?;
         Ok(Self {
             options: Options::from_arg_matches(&matches)?,
+            // clap has validated the command line, so an error only means that the command is one of a node.
             own: OfPlugin::from_arg_matches(&matches).ok(),
             names: levels(&matches).map(|(name, _)| name.into()).collect(),
             matches,
@@ -121,22 +126,27 @@ impl Call {
     /// The arguments for `heddle` on a node: the command and its given options, without operands and without the options with these ids.
     pub fn arguments(&self, omitted: &[&str]) -> Vec<String> {
         let heddle = OfNode::augment_subcommands(Command::new(PROGRAM));
-        let (mut definition, mut arguments) = (Some(&heddle), Vec::new());
+        let mut definition = Some(&heddle);
+        let mut arguments = Vec::new();
         for (name, matches) in levels(&self.matches) {
             definition = definition.and_then(|parent| parent.find_subcommand(name));
             arguments.push(name.to_owned());
             for option in definition.into_iter().flat_map(Command::get_arguments) {
                 let id = option.get_id().as_str();
                 let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
-                match option
-                    .get_long()
-                    .filter(|_| is_given && !omitted.contains(&id))
-                {
-                    Some(long) if option.get_action().takes_values() => arguments.extend(
+                if !is_given || omitted.contains(&id) {
+                    continue;
+                }
+                // An operand has no long name.
+                let Some(long) = option.get_long() else {
+                    continue;
+                };
+                if option.get_action().takes_values() {
+                    arguments.extend(
                         values(matches, id).map(|value| format!("--{long}={}", value.display())),
-                    ),
-                    Some(long) => arguments.push(format!("--{long}")),
-                    None => {}
+                    );
+                } else {
+                    arguments.push(format!("--{long}"));
                 }
             }
         }
@@ -148,22 +158,32 @@ impl Call {
         values(self.innermost(), id)
     }
 
+    /// The first value of an option or operand of the innermost command.
     pub fn text(&self, id: &str) -> Option<String> {
         Some(self.values(id).next()?.to_string_lossy().into_owned())
     }
 
-    /// `false` also if the command has no such flag.
+    /// Whether a flag of the innermost command is set; `false` also if the command has no such flag, which clap reports
+    /// as an error.
     pub fn flag(&self, id: &str) -> bool {
         matches!(self.innermost().try_get_one(id), Ok(Some(&true)))
     }
 
+    /// The value of `--port`. The innermost command must have this option.
     pub fn port(&self) -> Option<u16> {
         self.innermost().get_one("port").copied()
     }
 
+    /// The output format; `None` if the innermost command has no options for one.
     pub fn format(&self) -> Option<Format> {
-        self.innermost().try_get_one::<bool>("json").ok()??;
-        Format::from_arg_matches(self.innermost()).ok()
+        let matches = self.innermost();
+        // clap reports an unknown option as an error. `Format` must not be read from such a command.
+        let has_format = matches!(matches.try_get_one::<bool>("json"), Ok(Some(_)));
+        if !has_format {
+            return None;
+        }
+        // clap has validated the values, so this cannot fail.
+        Format::from_arg_matches(matches).ok()
     }
 
     /// Whether the command runs until it is terminated.
@@ -171,12 +191,14 @@ impl Call {
         self.flag("follow") || self.flag("watch")
     }
 
+    /// The arguments of the last subcommand, such as `trace` in `policy trace`.
     fn innermost(&self) -> &ArgMatches {
         let last = levels(&self.matches).last();
         last.map_or(&self.matches, |(_, matches)| matches)
     }
 }
 
+/// The command and each nested subcommand, with its name and its arguments.
 fn levels(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
     std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand())
 }
@@ -185,26 +207,28 @@ fn values<'a>(matches: &'a ArgMatches, id: &str) -> impl Iterator<Item = &'a OsS
     matches.get_raw(id).into_iter().flatten()
 }
 
+/// The definition of the whole command line.
 fn command() -> Command {
     let commands = OfNode::augment_subcommands(Command::new(PROGRAM)).mut_subcommands(adapt);
     Options::augment_args(OfPlugin::augment_subcommands(commands))
         .bin_name("kubectl heddle")
         .about("Diagnose the Heddle network of a Kubernetes cluster through its API server")
         .version(env!("CARGO_PKG_VERSION"))
-        .max_term_width(100)
+        .max_term_width(HELP_WIDTH)
         .subcommand_required(true)
         .arg_required_else_help(true)
+        // With equal positions, the help lists the commands by name.
         .mut_subcommands(|command| command.display_order(0))
 }
 
-/// Changes what differs from the command on a node.
+/// Changes what differs from the command on a node: the help for operands that can name objects, and `doctor
+/// --privileged`.
 fn adapt(command: Command) -> Command {
     let command =
         command
             .mut_subcommands(adapt)
             .mut_args(|argument| match argument.get_id().as_str() {
                 "from" | "to" if argument.is_positional() => argument.help(END),
-
                 _ => argument,
             });
     let privileged = Arg::new("privileged")

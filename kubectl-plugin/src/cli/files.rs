@@ -8,29 +8,32 @@ use itertools::Itertools;
 
 use super::arguments::Call;
 
-/// The arguments for the node, and its standard input.
-pub fn preview(call: &Call, namespace: &str) -> Result<(Vec<String>, Vec<u8>)> {
+/// `heddle policy preview` as a node runs it.
+pub struct RemotePreview {
+    pub arguments: Vec<String>,
+    /// The standard input: the objects of the user's files.
+    pub input: Vec<u8>,
+}
+
+/// Reads the user's files. The policies to delete become arguments, and the objects to apply the standard input.
+pub fn preview(call: &Call, namespace: &str) -> Result<RemotePreview> {
     let mut arguments = call.arguments(&["filename", "delete", "namespace", "recursive"]);
     arguments.push(format!("--namespace={namespace}"));
-    let (paths, is_recursive) = (
-        |id| call.values(id).map(PathBuf::from).collect_vec(),
-        call.flag("recursive"),
-    );
+    let paths = |id| call.values(id).map(PathBuf::from).collect_vec();
+    let is_recursive = call.flag("recursive");
     let deleted = read_each(&paths("delete"), is_recursive, |bytes| {
         manifests::names(bytes, namespace)
     })?;
-    arguments.extend(
-        deleted
-            .iter()
-            .flatten()
-            .map(|name| format!("--delete-policy={name}")),
-    );
+    for name in deleted.iter().flatten() {
+        arguments.push(format!("--delete-policy={name}"));
+    }
     let objects = read_each(&paths("filename"), is_recursive, |bytes| {
-        // The node would report a mistake without the name of the file.
+        // The file is validated here, because the node would report a mistake without the name of the file.
         manifests::read(bytes, namespace)?;
         manifests::objects(bytes)
     })?;
-    // Also if it is empty: the node requires a change, and explains that the files have none.
+    // The input is passed also if it is empty: the node requires a change, and explains that the files have none.
     arguments.push("--filename=-".into());
-    Ok((arguments, objects.iter().flatten().join("\n").into_bytes()))
+    let input = objects.iter().flatten().join("\n").into_bytes();
+    Ok(RemotePreview { arguments, input })
 }

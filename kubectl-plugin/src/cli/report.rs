@@ -1,7 +1,7 @@
 //! `kubectl heddle report`: saves the archive of a node on this machine.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -13,16 +13,12 @@ use super::runner::Runner;
 use super::signals::EXIT_INTERRUPTED;
 use crate::cluster::{Daemon, Daemons, Error, Process};
 
+/// Creates the archive in a privileged pod on the node of `daemon`, saves it in `directory`, and prints its path.
 pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result {
-    let (runner, arguments) = (
-        Runner::on_host(daemons).await?,
-        ["remote", "report"].map(String::from),
-    );
-    let Some(output) = runner
-        .run(daemon, &arguments, Process::output)
-        .await
-        .map_err(failure)?
-    else {
+    let runner = Runner::on_host(daemons).await?;
+    let arguments = ["remote", "report"].map(String::from);
+    let output = runner.run(daemon, &arguments, Process::output).await;
+    let Some(output) = output.map_err(failure)? else {
         return Ok(EXIT_INTERRUPTED.into());
     };
     if output.code != 0 {
@@ -35,15 +31,17 @@ pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result
         "heddle-report-{node}-{}.tar",
         Timestamp::now().as_second()
     ));
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let written = options
-        .write(true)
-        .create_new(true)
-        .open(&path)
-        .and_then(|mut file| file.write_all(&output.stdout));
-    written.map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))?;
+    write_private(&path, &output.stdout)
+        .map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))?;
     print(&path.display().to_string())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Writes a new file. On Unix, only its owner can read it.
+fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut options = File::options();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.open(path)?.write_all(content)
 }

@@ -1,4 +1,8 @@
-//! Runs commands in the daemons' containers or in privileged pods, and prints their output. A node's output is escaped again.
+//! Runs commands in the daemons' containers or in privileged pods, and prints their output. A node's output is escaped
+//! again, because the terminal must not depend on the node for that.
+//!
+//! [`Runner::stream`] prints the output of one node as it arrives; [`Runner::gather`] collects that of several. Both
+//! use [`Runner::run`], which creates and deletes the privileged pod.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -30,6 +34,7 @@ pub struct Job<'a> {
     pub arguments: Vec<String>,
 }
 
+/// Runs commands of `heddle` on nodes.
 pub struct Runner<'a> {
     daemons: &'a Daemons,
     place: Place,
@@ -38,12 +43,17 @@ pub struct Runner<'a> {
     has_printed: Cell<bool>,
 }
 
+/// Where on a node the commands run.
 enum Place {
     DaemonContainer,
-    HostPod { interrupted: watch::Receiver<bool> },
+    /// `interrupted` becomes true with the first signal.
+    HostPod {
+        interrupted: watch::Receiver<bool>,
+    },
 }
 
 impl<'a> Runner<'a> {
+    /// A runner for the daemons' containers.
     pub fn in_daemon(daemons: &'a Daemons) -> Self {
         let place = Place::DaemonContainer;
         Self {
@@ -54,10 +64,12 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// From here on, the first signal only cancels the commands, so that their pods are deleted.
+    /// A runner for privileged pods. From here on, the first signal only cancels the commands, so that their pods are
+    /// deleted.
     pub async fn on_host(daemons: &'a Daemons) -> Result<Self> {
-        // A missing right is reported when the own pod is created or deleted.
-        HostPod::delete_ended(daemons).await.ok();
+        // This cleanup may fail: the next run repeats it, and a missing right or an unreachable API server is reported
+        // when the runner's own pod is created or deleted.
+        let _ = HostPod::delete_ended(daemons).await;
         let interrupted = signals::catch()?;
         let place = Place::HostPod { interrupted };
         Ok(Self {
@@ -66,11 +78,11 @@ impl<'a> Runner<'a> {
         })
     }
 
+    /// Lets the commands wrap their output to the width of the terminal, if the format is text.
     pub fn with_format(self, format: Option<Format>) -> Self {
-        Self {
-            columns: terminal_columns().filter(|_| format.is_some_and(Format::is_text)),
-            ..self
-        }
+        let is_text = format.is_some_and(Format::is_text);
+        let columns = if is_text { terminal_columns() } else { None };
+        Self { columns, ..self }
     }
 
     /// Whether [`Self::stream`] has printed a line since the last call.
@@ -78,19 +90,24 @@ impl<'a> Runner<'a> {
         self.has_printed.take()
     }
 
-    /// Adds the width that remains after `indent`, unless the node's release rejects the option.
-    async fn fitted(&self, daemon: &Daemon, arguments: &[String], indent: usize) -> Vec<String> {
+    /// The arguments with `--columns` for the width that remains after `indent`, unless the node's release rejects that
+    /// option.
+    async fn with_columns(
+        &self,
+        daemon: &Daemon,
+        arguments: &[String],
+        indent: usize,
+    ) -> Vec<String> {
         let mut arguments = arguments.to_vec();
         if let Some(columns) = self.columns {
             let option = format!("--columns={}", columns.saturating_sub(indent));
-            let test = async {
-                self.daemons
-                    .exec(daemon, &["version".into(), option.clone()])
-                    .await?
-                    .output()
-                    .await
-            };
-            if test.await.is_ok_and(|output| output.code == 0) {
+            let trial = self
+                .daemons
+                .output(daemon, &["version".into(), option.clone()])
+                .await;
+            // If the daemon cannot be asked, the output is only not wrapped; the command itself reports a lasting
+            // failure.
+            if trial.is_ok_and(|output| output.code == 0) {
                 arguments.push(option);
             }
         }
@@ -104,9 +121,10 @@ impl<'a> Runner<'a> {
         arguments: &[String],
         input: Option<Vec<u8>>,
     ) -> Result {
-        let ((mut stdout, output), (mut stderr, errors)) =
-            (duplex(BUFFER_SIZE), duplex(BUFFER_SIZE));
-        let arguments = self.fitted(daemon, arguments, 0).await;
+        // The command writes to one end of each pipe, and the other end is read line by line.
+        let (mut stdout, output) = duplex(BUFFER_SIZE);
+        let (mut stderr, errors) = duplex(BUFFER_SIZE);
+        let arguments = self.with_columns(daemon, arguments, 0).await;
         let command = self.run(daemon, &arguments, async move |process| match input {
             Some(input) => {
                 let mut input = &input[..];
@@ -116,65 +134,72 @@ impl<'a> Runner<'a> {
             }
             None => process.communicate(None, &mut stdout, &mut stderr).await,
         });
-        let (code, printed, _) = tokio::join!(
-            command,
-            for_each_line(output, |line| print_in_colour(line)
-                .inspect(|()| self.has_printed.set(true))),
-            for_each_line(errors, |line| print_remote_error("", line)),
-        );
+        let print_output = for_each_line(output, |line| {
+            print_in_colour(line)?;
+            self.has_printed.set(true);
+            Ok(())
+        });
+        let print_errors = for_each_line(errors, |line| print_remote_error("", line));
+        // If stderr fails, there is no other place to report that, so the third result is not used.
+        let (code, printed, _) = tokio::join!(command, print_output, print_errors);
         printed?;
         match code {
             Ok(Some(code)) => Ok(code.into()),
             Ok(None) => Ok(EXIT_INTERRUPTED.into()),
+            // As after `| head`: the user wants no more output.
             Err(Error::Io(_)) if is_reader_gone() => Ok(ExitCode::SUCCESS),
             Err(error) => Err(failure(error)),
         }
     }
 
-    /// Runs all jobs, and returns the highest exit code. Each line begins with its node; with `format`, there is instead one document with
-    /// the JSON output of each node, or null.
+    /// Runs all jobs, and returns the highest exit code. Each line begins with its node; with `format`, there is
+    /// instead one document with the JSON output of each node, or null.
     pub async fn gather(&self, jobs: Vec<Job<'_>>, format: Option<Format>) -> Result {
         let results = stream::iter(&jobs).map(|job| async move {
-            let arguments = self
-                .fitted(
-                    job.daemon,
-                    &job.arguments,
-                    job.daemon.node.len() + "[] ".len(),
-                )
-                .await;
+            let indent = line_prefix(&job.daemon.node).len();
+            let arguments = self.with_columns(job.daemon, &job.arguments, indent).await;
             let output = self.run(job.daemon, &arguments, Process::output).await;
             (&job.daemon.node, output)
         });
         let mut results = results.buffered(CONCURRENCY);
-        let (mut code, mut failures, mut printed) = (0, 0, Ok(()));
+        let mut code = 0;
+        let mut failures = 0;
+        // The first error of printing. It is returned after the loop, because the running jobs must delete their pods.
+        let mut printed = Ok(());
         let mut documents = BTreeMap::new();
-        // No early return: the running jobs must delete their pods.
         while let Some((node, result)) = results.next().await {
-            let output = result.unwrap_or_else(|error| {
-                print_error(&format!("{node}: {error}"));
-                failures += 1;
-                Some(Output::default())
-            });
-            let Some(output) = output else {
-                code = EXIT_INTERRUPTED;
-                continue;
+            let output = match result {
+                Ok(Some(output)) => output,
+                Ok(None) => {
+                    code = EXIT_INTERRUPTED;
+                    continue;
+                }
+                Err(error) => {
+                    print_error(&format!("{node}: {error}"));
+                    failures += 1;
+                    Output::default()
+                }
             };
             code = code.max(output.code);
-            let prefix = format!("[{node}] ");
+            let prefix = line_prefix(node);
             for line in String::from_utf8_lossy(&output.stderr).lines() {
-                printed = printed.and(print_remote_error(&prefix, line));
+                let result = print_remote_error(&prefix, line);
+                printed = printed.and(result);
             }
             if format.is_some() {
-                let document = serde_json::from_slice(&output.stdout);
-                documents.insert(node, document.unwrap_or(Value::Null));
+                // A command that has failed prints no document; its message and its exit code tell why.
+                let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+                documents.insert(node, document);
             } else {
                 for line in String::from_utf8_lossy(&output.stdout).lines() {
-                    printed = printed.and(print_in_colour(&format!("{prefix}{line}")));
+                    let result = print_in_colour(&format!("{prefix}{line}"));
+                    printed = printed.and(result);
                 }
             }
         }
         printed?;
         if let Some(format) = format {
+            // The format is never text, so no function for that is needed.
             format.print(&documents, |_, _| String::new())?;
         }
         if failures > 0 {
@@ -184,7 +209,8 @@ impl<'a> Runner<'a> {
         Ok(code.into())
     }
 
-    /// Starts a command and passes it to `finish`. `None` after a signal.
+    /// Starts a command on the node of `daemon`, and passes the process to `finish`. A privileged pod is deleted
+    /// afterwards. Returns `None` after a signal.
     pub async fn run<T>(
         &self,
         daemon: &Daemon,
@@ -206,7 +232,9 @@ impl<'a> Runner<'a> {
                 result = async { finish(pod.exec(arguments).await?).await } => result.map(Some),
                 _ = interrupted.wait_for(|is_interrupted| *is_interrupted) => Ok(None),
             },
+            // The API server has refused the pod, so there is nothing to delete.
             Err(error @ Error::Forbidden(_)) => return Err(error),
+            // After any other error, the pod may exist.
             Err(error) => Err(error),
         };
         if let Err(error) = pod.delete().await {
@@ -219,25 +247,33 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Stops when nothing reads the output any more, which fails the writer of `stream`.
-async fn for_each_line(stream: DuplexStream, consume: impl Fn(&str) -> Result<()>) -> Result<()> {
-    let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
-    while (&mut reader)
-        .take(MAX_LINE)
-        .read_until(b'\n', &mut line)
-        .await?
-        > 0
-    {
-        consume(String::from_utf8_lossy(&line).trim_end_matches('\n'))?;
-        if is_reader_gone() {
-            break;
-        }
-        line.clear();
-    }
-    Ok(())
+/// The beginning of each line of a node in the output of several.
+fn line_prefix(node: &str) -> String {
+    format!("[{node}] ")
 }
 
-/// The line already has the name of the program.
+/// Passes each line of a pipe to `consume`. Stops when nothing reads the program's output any more, which fails the
+/// writer of the pipe.
+async fn for_each_line(pipe: DuplexStream, consume: impl Fn(&str) -> Result<()>) -> Result<()> {
+    let mut reader = BufReader::new(pipe);
+    let mut line = Vec::new();
+    loop {
+        line.clear();
+        let length = (&mut reader)
+            .take(MAX_LINE)
+            .read_until(b'\n', &mut line)
+            .await?;
+        if length == 0 {
+            return Ok(());
+        }
+        consume(String::from_utf8_lossy(&line).trim_end_matches('\n'))?;
+        if is_reader_gone() {
+            return Ok(());
+        }
+    }
+}
+
+/// Prints a line of a node's standard error. The line already has the name of the program.
 fn print_remote_error(prefix: &str, line: &str) -> Result<()> {
     Ok(writeln!(io::stderr(), "{prefix}{}", escape(line))?)
 }

@@ -4,10 +4,10 @@ use std::{io, process};
 
 use tokio::sync::watch;
 
-/// As a shell reports SIGINT.
+/// The exit code after a signal, as a shell reports SIGINT.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-/// Becomes true with the first signal. The second one ends the process.
+/// Catches the signals. The returned value becomes true with the first one; the second one ends the process.
 pub fn catch() -> io::Result<watch::Receiver<bool>> {
     #[cfg(unix)]
     let signals = {
@@ -23,10 +23,12 @@ pub fn catch() -> io::Result<watch::Receiver<bool>> {
     let signals = [tokio::signal::windows::ctrl_c()];
     let (sender, receiver) = watch::channel(false);
     for signal in signals {
-        let (mut signal, sender) = (signal?, sender.clone());
+        let mut signal = signal?;
+        let sender = sender.clone();
         tokio::spawn(async move {
             while signal.recv().await.is_some() {
-                if sender.send_replace(true) {
+                let was_interrupted = sender.send_replace(true);
+                if was_interrupted {
                     process::exit(EXIT_INTERRUPTED.into());
                 }
             }

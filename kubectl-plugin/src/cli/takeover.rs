@@ -24,7 +24,7 @@ pub struct CheckTakeover {
 }
 
 impl CheckTakeover {
-    /// With the configuration of this host, if it has one.
+    /// Runs the check for `heddle check-takeover`. `config` is the configuration of this host, if it has one.
     pub async fn run(&self, config: Option<Settings>, kubeconfig: Option<PathBuf>) -> Result {
         let login = Login {
             kubeconfig,
@@ -34,32 +34,30 @@ impl CheckTakeover {
         self.check(&api, None, config).await
     }
 
+    /// Runs the check and prints its report. Without `config`, that of the ConfigMap in `namespace` applies. The exit
+    /// code is 0 if no difference is an error.
     pub(super) async fn check(
         &self,
         api: &Api,
         namespace: Option<&str>,
         config: Option<Settings>,
     ) -> Result {
-        let report = takeover::check(
-            api,
-            namespace.unwrap_or(DEFAULT_NAMESPACE),
-            config,
-            self.proxy()?,
-        )
-        .await;
+        let proxy = self.read_proxy_config()?;
+        let namespace = namespace.unwrap_or(DEFAULT_NAMESPACE);
+        let report = takeover::check(api, namespace, config, proxy).await;
         self.format.print(&report, text)?;
         if !report.unknown.is_empty() {
             return Err(Failure::unavailable("the check is incomplete"));
         }
-        Ok(exit_code(
-            report
-                .differences
-                .iter()
-                .all(|difference| difference.severity != Severity::Error),
-        ))
+        let is_acceptable = report
+            .differences
+            .iter()
+            .all(|difference| difference.severity != Severity::Error);
+        Ok(exit_code(is_acceptable))
     }
 
-    fn proxy(&self) -> Result<Option<KubeProxy>> {
+    /// Reads the file of `--proxy-config`, if that is given.
+    fn read_proxy_config(&self) -> Result<Option<KubeProxy>> {
         let Some(path) = &self.proxy_config else {
             return Ok(None);
         };
@@ -72,8 +70,10 @@ impl CheckTakeover {
     }
 }
 
+/// The report for a terminal of this width: each difference with its remedy, and then what is unknown.
 fn text(report: &Report, columns: usize) -> String {
-    let line = |head: &str, text: &str| wrapped(columns, &format!("{head:9}"), text);
+    const LABEL_WIDTH: usize = 9;
+    let line = |head: &str, text: &str| wrapped(columns, &format!("{head:LABEL_WIDTH$}"), text);
     let mut lines = Vec::new();
     for difference in &report.differences {
         lines.push(line(

@@ -20,6 +20,7 @@ struct Versions {
     daemons: BTreeMap<String, Option<String>>,
 }
 
+/// Prints the version of the plugin. With `daemons`, also that of the daemon on `node`, or of all daemons.
 pub async fn run(daemons: Option<&Daemons>, node: Option<&str>, format: Format) -> Result {
     let mut versions = Versions {
         plugin: env!("CARGO_PKG_VERSION"),
@@ -31,10 +32,14 @@ pub async fn run(daemons: Option<&Daemons>, node: Option<&str>, format: Format) 
             None => daemons.all().await,
         };
         let answers = stream::iter(asked.map_err(failure)?).map(|daemon| async move {
-            let version = ask(daemons, &daemon)
-                .await
-                .inspect_err(|error| print_error(&format!("{}: {error}", daemon.node)));
-            (daemon.node, version.unwrap_or_default())
+            let version = match ask(daemons, &daemon).await {
+                Ok(version) => version,
+                Err(error) => {
+                    print_error(&format!("{}: {error}", daemon.node));
+                    None
+                }
+            };
+            (daemon.node, version)
         });
         versions.daemons = answers.buffered(CONCURRENCY).collect().await;
     }
@@ -47,23 +52,21 @@ pub async fn run(daemons: Option<&Daemons>, node: Option<&str>, format: Format) 
     Ok(ExitCode::SUCCESS)
 }
 
+/// The version of a running daemon; `None` if the daemon does not respond to the command in its container.
 async fn ask(daemons: &Daemons, daemon: &Daemon) -> std::result::Result<Option<String>, Error> {
-    let output = daemons
-        .exec(daemon, &["version", "--json"].map(String::from))
-        .await?
-        .output()
-        .await?;
-    Ok(serde_json::from_slice::<Value>(&output.stdout)?["daemon"]
-        .as_str()
-        .map(str::to_owned))
+    let arguments = ["version", "--json"].map(String::from);
+    let output = daemons.output(daemon, &arguments).await?;
+    let versions: Value = serde_json::from_slice(&output.stdout)?;
+    Ok(versions["daemon"].as_str().map(str::to_owned))
 }
 
+/// One line for the plugin, and one for each version of the daemons with its nodes.
 fn text(Versions { plugin, daemons }: &Versions, columns: usize) -> String {
-    let groups = daemons
+    let nodes_by_version = daemons
         .iter()
         .map(|(node, version)| (version.as_deref().unwrap_or("unknown"), node))
         .into_group_map();
-    let mut lines = groups.iter().sorted().map(|(version, nodes)| {
+    let mut lines = nodes_by_version.iter().sorted().map(|(version, nodes)| {
         wrapped(
             columns,
             &format!("daemon {version} on "),

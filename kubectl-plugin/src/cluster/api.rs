@@ -37,7 +37,7 @@ struct PageMetadata {
 }
 
 impl Api {
-    /// Sends no request.
+    /// Wraps a client. No request is sent yet.
     pub fn new(client: Client) -> Self {
         Self(client)
     }
@@ -47,7 +47,7 @@ impl Api {
         &self.0.namespace
     }
 
-    /// `None` if there is no such object.
+    /// Reads an object; `None` if it does not exist.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Error> {
         match self.send(Method::GET, path, Vec::new()).await {
             Err(Error::NotFound(_)) => Ok(None),
@@ -55,14 +55,17 @@ impl Api {
         }
     }
 
-    /// Reads pages up to the last one, or to the first with an object that is `wanted`.
+    /// Reads the pages of a list up to the last one, or to the first with an object that is `wanted`. Returns all
+    /// objects of these pages. `selectors` are query parameters.
     pub(super) async fn list_until<T: DeserializeOwned>(
         &self,
         path: &str,
         selectors: &[(&str, &str)],
         wanted: fn(&T) -> bool,
     ) -> Result<Vec<T>, Error> {
-        let (mut items, mut next) = (Vec::new(), String::new());
+        let mut items = Vec::new();
+        // The token for the next page; empty for the first one, and after the last.
+        let mut next = String::new();
         loop {
             let target = form_urlencoded::Serializer::new(String::new())
                 .extend_pairs(selectors)
@@ -80,6 +83,7 @@ impl Api {
         }
     }
 
+    /// Reads all objects of a list.
     pub(crate) async fn list<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -90,7 +94,8 @@ impl Api {
 
     pub(super) async fn create(&self, path: &str, object: &Value) -> Result<(), Error> {
         let body = object.to_string().into_bytes();
-        self.send(Method::POST, path, body).await.map(drop)
+        self.send(Method::POST, path, body).await?;
+        Ok(())
     }
 
     /// Deletes an object at once, if it exists.
@@ -104,19 +109,24 @@ impl Api {
 
     /// The response to a request whose headers ask for another protocol.
     pub(super) async fn upgrade(&self, request: Builder) -> Result<Response<Incoming>, Error> {
-        within_limit(self.respond(request, Vec::new())).await
+        within_limit(self.exchange(request, Vec::new())).await
     }
 
+    /// Sends a request, and returns the body of its response.
     async fn send(&self, method: Method, target: &str, body: Vec<u8>) -> Result<Bytes, Error> {
         let request = Request::builder()
             .method(method)
             .uri(target)
             .header(CONTENT_TYPE, "application/json");
-        within_limit(async { read_body(self.respond(request, body).await?).await }).await
+        within_limit(async {
+            let response = self.exchange(request, body).await?;
+            read_body(response).await
+        })
+        .await
     }
 
-    /// A response with an error status becomes the error.
-    async fn respond(&self, request: Builder, body: Vec<u8>) -> Result<Response<Incoming>, Error> {
+    /// Sends a request without a time limit. A response with an error status becomes the error.
+    async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<Response<Incoming>, Error> {
         let request = request
             .body(Full::from(body))
             .map_err(Error::of_transport)?;
@@ -130,6 +140,7 @@ impl Api {
     }
 }
 
+/// Fails a request that takes longer than [`TIMEOUT`].
 async fn within_limit<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let result = timeout(TIMEOUT, request).await;
     result.map_err(|_| Error::Timeout(TIMEOUT))?
@@ -147,7 +158,10 @@ pub(super) fn pods_path(namespace: &str) -> String {
 
 /// Whether `text` can be the name of an object, and thus a part of a path or of a selector.
 pub(super) fn is_name(text: &str) -> bool {
-    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_alphanumeric =
+        |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     text.starts_with(is_alphanumeric)
-        && text.chars().all(|c| is_alphanumeric(c) || "-.".contains(c))
+        && text
+            .chars()
+            .all(|character| is_alphanumeric(character) || "-.".contains(character))
 }

@@ -1,5 +1,5 @@
-//! The WebSocket of the subresource `exec`. The first byte of each message names a stream: see the package `remotecommand` of
-//! `k8s.io/apimachinery`.
+//! The WebSocket of the subresource `exec`. The first byte of each message names a stream: see the package
+//! `remotecommand` of `k8s.io/apimachinery`.
 
 use std::future::pending;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use super::error::Error;
 /// Version 5 adds the message that closes a stream.
 const VERSION_5: &str = "v5.channel.k8s.io";
 const VERSION_4: &str = "v4.channel.k8s.io";
+/// The first byte of a message.
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
@@ -66,19 +67,19 @@ pub(super) async fn open(api: &Api, target: &str) -> Result<(Outgoing, Incoming)
             format!("{VERSION_5}, {VERSION_4}"),
         );
     let response = api.upgrade(request).await?;
-    let has = |name: header::HeaderName, value: &str| {
+    let has_header = |name: header::HeaderName, value: &str| {
         response
             .headers()
             .get(name)
             .is_some_and(|found| found == value)
     };
-    let can_close_streams = has(header::SEC_WEBSOCKET_PROTOCOL, VERSION_5);
+    let can_close_streams = has_header(header::SEC_WEBSOCKET_PROTOCOL, VERSION_5);
     let is_accepted = response.status() == StatusCode::SWITCHING_PROTOCOLS
-        && has(
+        && has_header(
             header::SEC_WEBSOCKET_ACCEPT,
             &derive_accept_key(key.as_bytes()),
         )
-        && (can_close_streams || has(header::SEC_WEBSOCKET_PROTOCOL, VERSION_4));
+        && (can_close_streams || has_header(header::SEC_WEBSOCKET_PROTOCOL, VERSION_4));
     if !is_accepted {
         return Err(Error::Request(format!(
             "the response ({}) opens no WebSocket: a proxy may not support them",
@@ -98,7 +99,8 @@ pub(super) async fn open(api: &Api, target: &str) -> Result<(Outgoing, Incoming)
 }
 
 impl Outgoing {
-    /// Sends the input and its end, and pings while there is nothing to send. Without `stdin`, the command's input stays open.
+    /// Sends the input and its end, and pings while there is nothing to send. Without `stdin`, the command's input
+    /// stays open.
     ///
     /// Returns only if the input cannot be read.
     pub async fn feed(mut self, stdin: Option<&mut (dyn AsyncRead + Send + Unpin)>) -> Error {
@@ -113,27 +115,35 @@ impl Outgoing {
         }
     }
 
+    /// Sends all of `stdin` and then its end. Pings while it waits for input.
     async fn copy(&mut self, stdin: &mut (dyn AsyncRead + Send + Unpin)) -> Result<(), Error> {
         let mut buffer = vec![0; BUFFER_SIZE];
         loop {
-            let Ok(length) = timeout(PING_INTERVAL, stdin.read(&mut buffer)).await else {
-                self.send(Message::Ping(Bytes::new())).await;
-                continue;
+            let read = timeout(PING_INTERVAL, stdin.read(&mut buffer)).await;
+            let length = match read {
+                Ok(result) => result?,
+                Err(_elapsed) => {
+                    self.send(Message::Ping(Bytes::new())).await;
+                    continue;
+                }
             };
-            match &buffer[..length?] {
-                [] => break,
-                data => self.send(Message::binary([&[STDIN], data].concat())).await,
+            if length == 0 {
+                break;
             }
+            let message = [&[STDIN], &buffer[..length]].concat();
+            self.send(Message::binary(message)).await;
         }
         if self.can_close_streams {
             self.send(Message::binary(vec![CLOSE, STDIN])).await;
         } else {
+            // Version 4 can end the input only together with the connection.
             self.send(Message::Close(None)).await;
         }
         Ok(())
     }
 
-    /// Never returns after a failure: the command may have ended, and only [`Incoming`] can tell that from a lost connection.
+    /// Sends a message. After a failure, it never returns, and leaves the report to [`Incoming`]: the command may have
+    /// ended normally, and only that side can tell this from a lost connection.
     async fn send(&mut self, message: Message) {
         let result = self.sink.send(message).await;
         if result.is_err() {
@@ -145,10 +155,12 @@ impl Outgoing {
 impl Incoming {
     /// The next part that is not empty.
     pub async fn next(&mut self) -> Result<Part, Error> {
+        // An error of the WebSocket and its end mean the same here, and are both reported below: no Status has arrived.
         while let Some(Ok(message)) = self.0.next().await {
             let Message::Binary(data) = message else {
                 continue;
             };
+            // The first byte names the stream, and at least one more must follow.
             match data[..] {
                 [STDOUT, _, ..] => return Ok(Part::Stdout(data.slice(1..))),
                 [STDERR, _, ..] => return Ok(Part::Stderr(data.slice(1..))),

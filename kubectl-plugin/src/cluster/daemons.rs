@@ -8,7 +8,7 @@ use itertools::Itertools;
 use super::api::{Api, is_name, pods_path};
 use super::error::Error;
 use super::objects::Pod;
-use super::process::Process;
+use super::process::{Output, Process};
 
 /// The namespace in the manifests and in the chart.
 const NAMESPACE: &str = "heddle";
@@ -32,7 +32,8 @@ pub struct Daemon {
 }
 
 impl Daemons {
-    /// Without `namespace`, other namespaces than the usual one are searched only if that has no daemons.
+    /// Finds the DaemonSet in `namespace`. Without one, other namespaces than the usual one are searched
+    /// only if that has no daemons.
     ///
     /// # Errors
     /// If there is no such DaemonSet, or several.
@@ -46,9 +47,14 @@ impl Daemons {
         if !pods.iter().any(is_daemon) && namespace.is_none() {
             pods = api.list("/api/v1/pods", &[LABEL]).await?;
         }
-        let daemons = pods.into_iter().filter(is_daemon);
-        let found = daemons.map(|pod| pod.metadata.namespace).sorted().dedup();
-        match &found.collect_vec()[..] {
+        let namespaces = pods
+            .into_iter()
+            .filter(is_daemon)
+            .map(|pod| pod.metadata.namespace)
+            .sorted()
+            .dedup()
+            .collect_vec();
+        match &namespaces[..] {
             [namespace] => Ok(Self {
                 api,
                 namespace: namespace.clone(),
@@ -61,7 +67,7 @@ impl Daemons {
         }
     }
 
-    /// One for each node, sorted by the names of the nodes.
+    /// One daemon for each node, sorted by the names of the nodes.
     ///
     /// # Errors
     /// If the pods cannot be listed.
@@ -103,7 +109,8 @@ impl Daemons {
     pub async fn any(&self) -> Result<Daemon, Error> {
         let path = self.path();
         let pods = self.api.list_until(&path, &[LABEL], is_ready).await?;
-        (by_node(pods).into_iter())
+        by_node(pods)
+            .into_iter()
             .min_by_key(|daemon| rank(&daemon.pod))
             .ok_or_else(|| Error::NotInstalled(format!("the namespace {:?}", self.namespace)))
     }
@@ -123,30 +130,42 @@ impl Daemons {
         Process::start(&self.api, &self.namespace, name, arguments).await
     }
 
+    /// Runs `heddle` with these arguments in the daemon's container, and waits for its end.
+    ///
+    /// # Errors
+    /// If the container does not run or cannot be reached, or the output is too long.
+    pub async fn output(&self, daemon: &Daemon, arguments: &[String]) -> Result<Output, Error> {
+        let process = self.exec(daemon, arguments).await?;
+        process.output().await
+    }
+
+    /// The API path of the pods in the DaemonSet's namespace.
     pub(super) fn path(&self) -> String {
         pods_path(&self.namespace)
     }
 }
 
-/// The label alone is not enough: any tenant can set it, and the privileged pod gets the image of this one.
+/// Whether a pod with Heddle's label belongs to the DaemonSet. The label alone is not enough: any tenant can set it,
+/// and the privileged pod gets the image of this pod.
 fn is_daemon(pod: &Pod) -> bool {
     let mut owners = pod.metadata.owner_references.iter();
     pod.spec.host_network && owners.any(|owner| owner.kind == "DaemonSet")
 }
 
-/// The containers of a node that has failed keep their last state, but the pod's condition `Ready` changes.
+/// Whether the pod is ready and not being deleted. The containers of a node that has failed keep their last state, but
+/// the pod's condition `Ready` changes.
 fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.conditions.iter();
     pod.metadata.deletion_timestamp.is_none()
         && conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
 }
 
-/// The best pod has the lowest.
+/// A sort key: ready pods come first, and then running ones.
 fn rank(pod: &Pod) -> (bool, bool) {
     (!is_ready(pod), !pod.is_running())
 }
 
-/// During an update, a node can have two pods.
+/// The best daemon of each node, sorted by node. During an update, a node can have two pods.
 fn by_node(pods: Vec<Pod>) -> Vec<Daemon> {
     let daemons = pods.into_iter().filter(is_daemon).filter_map(|pod| {
         let node = pod.spec.node_name.clone()?;
@@ -184,7 +203,9 @@ mod tests {
             pod("unscheduled", None, "waiting"),
             tenant,
         ];
-        let names = by_node(pods).into_iter().map(|it| it.pod.metadata.name);
+        let names = by_node(pods)
+            .into_iter()
+            .map(|daemon| daemon.pod.metadata.name);
         assert_eq!(names.collect_vec(), ["crashing", "old"]);
     }
 }

@@ -1,4 +1,7 @@
 //! Finds the pod, Service or node that an argument names.
+//!
+//! Names are looked up at the API server. An address is first compared with the nodes and pod CIDRs in the status of a
+//! daemon, and then with the Services.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -23,9 +26,9 @@ pub enum End {
     Host(Host),
     /// A Service.
     Service {
-        /// Empty if it is headless.
+        /// The addresses of the Service; empty if it is headless.
         addresses: Vec<IpAddr>,
-        /// Its usable endpoints, sorted by address.
+        /// The usable endpoints, sorted by address.
         backends: Vec<Backend>,
     },
 }
@@ -33,11 +36,11 @@ pub enum End {
 /// Something that sends and receives packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
-    /// At most one of each family.
+    /// At most one address of each family.
     pub addresses: Vec<IpAddr>,
     /// `None` outside of the cluster.
     pub node: Option<String>,
-    /// Whether it is the node itself, or a pod in its network namespace.
+    /// Whether the host is the node itself, or a pod in its network namespace.
     pub is_node: bool,
 }
 
@@ -49,6 +52,7 @@ pub struct Backend {
     pub ports: Vec<PortMapping>,
 }
 
+/// A port of a Service, and the port of an endpoint to which it leads.
 #[derive(Clone, Debug)]
 pub struct PortMapping {
     pub protocol: String,
@@ -72,6 +76,7 @@ impl End {
     }
 }
 
+/// What an argument can name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Pod,
@@ -79,7 +84,8 @@ enum Kind {
     Either,
 }
 
-/// The fields of a daemon's status that assign addresses to nodes. This needs no right to read the pods of all namespaces.
+/// The fields of a daemon's status that assign addresses to nodes. This needs no right to read the pods of all
+/// namespaces.
 #[derive(Debug, Deserialize)]
 struct Topology {
     node: String,
@@ -117,17 +123,20 @@ impl<'a> Resolver<'a> {
     /// # Errors
     /// If there is no such object, or it cannot be read.
     pub async fn end(&self, text: &str) -> Result<End, Error> {
+        // The forms are tried in turn. `by_name` reports a text that has none of them.
         if let Ok(address) = text.parse() {
             return self.by_address(address).await;
         }
         let Some(subject) = text.parse::<Subject>().ok().filter(Subject::is_workload) else {
             return self.by_name(text).await;
         };
-        match self.pod_of(subject).await {
-            // A namespace can have the name of a type.
-            Err(error) => self.by_name(text).await.map_err(|_| error),
-            found => found,
-        }
+        let workload_error = match self.pod_of(subject).await {
+            Ok(end) => return Ok(end),
+            Err(error) => error,
+        };
+        // A namespace can have the name of a type. If that reading fails too, the user has more likely meant the
+        // workload.
+        self.by_name(text).await.map_err(|_| workload_error)
     }
 
     /// The first pod of a workload that has an address.
@@ -159,6 +168,7 @@ impl<'a> Resolver<'a> {
             })
     }
 
+    /// The pod or Service that `[KIND/][NAMESPACE/]NAME` names.
     async fn by_name(&self, text: &str) -> Result<End, Error> {
         let (kind, namespace, name) =
             parse(text, self.namespace).ok_or_else(|| Error::InvalidEnd(text.to_owned()))?;
@@ -173,7 +183,8 @@ impl<'a> Resolver<'a> {
         if kind != Kind::Pod
             && let Some(service) = api.get::<ApiService>(&path).await?
         {
-            let (key, service) = (service.metadata.key(), service.decode());
+            let key = service.metadata.key();
+            let service = service.decode();
             return self
                 .service(&key, &service, service.cluster_ips.to_vec())
                 .await;
@@ -189,10 +200,10 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// As [`Resolver::end`], but a Service stands for its first endpoint.
+    /// Looks up an argument as [`Resolver::end`] does, but a Service stands for its first endpoint.
     ///
     /// # Errors
-    /// Also if the Service has none.
+    /// Also if the Service has no endpoint.
     pub async fn host(&self, text: &str) -> Result<Host, Error> {
         let host = self.end(text).await?.host();
         host.ok_or_else(|| Error::NoAddress(text.to_owned()))
@@ -217,8 +228,12 @@ impl<'a> Resolver<'a> {
         node.ok_or_else(|| Error::NoNode(text.to_owned()))
     }
 
+    /// The pod or node with this address, or else the Service, or else a host outside of the cluster.
     async fn by_address(&self, address: IpAddr) -> Result<End, Error> {
-        let topology = self.topology.get_or_try_init(|| self.topology()).await?;
+        let topology = self
+            .topology
+            .get_or_try_init(|| self.read_topology())
+            .await?;
         let host = topology.host(address);
         if host.node.is_some() {
             return Ok(End::Host(host));
@@ -233,15 +248,12 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    async fn topology(&self) -> Result<Topology, Error> {
+    /// Asks any daemon for the addresses of all nodes.
+    async fn read_topology(&self) -> Result<Topology, Error> {
         let daemon = self.daemons.any().await?;
         let arguments = ["status", "--json"].map(String::from);
-        let output = self
-            .daemons
-            .exec(&daemon, &arguments)
-            .await?
-            .output()
-            .await?;
+        let output = self.daemons.output(&daemon, &arguments).await?;
+        // A node that is not ready prints its status too, but with another exit code.
         if output.stdout.is_empty() {
             let message = String::from_utf8_lossy(&output.stderr);
             return Err(Error::Process(message.trim().to_owned()));
@@ -249,12 +261,14 @@ impl<'a> Resolver<'a> {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
+    /// Reads the EndpointSlices of a Service, and returns it as an end with these addresses.
     async fn service(
         &self,
         key: &Key,
         service: &Service,
         addresses: Vec<IpAddr>,
     ) -> Result<End, Error> {
+        // A key always has the form `NAMESPACE/NAME`.
         let (namespace, name) = key.split_once('/').unwrap_or_default();
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
         let label = format!("kubernetes.io/service-name={name}");
@@ -267,7 +281,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Kind, namespace and name.
+/// Splits `[KIND/][NAMESPACE/]NAME` into kind, namespace and name; `None` if a part is no valid name. `namespace` is
+/// the default.
 fn parse<'a>(text: &'a str, namespace: &'a str) -> Option<(Kind, &'a str, &'a str)> {
     let (kind, rest) = match text.split_once('/') {
         Some(("po" | "pod" | "pods", rest)) => (Kind::Pod, rest),
@@ -278,9 +293,15 @@ fn parse<'a>(text: &'a str, namespace: &'a str) -> Option<(Kind, &'a str, &'a st
     (is_name(namespace) && is_name(name)).then_some((kind, namespace, name))
 }
 
-/// A pod that has ended still shows its addresses, but another one can have them.
+/// The pod as a host; `None` if it has no address. A pod that has ended still shows its addresses, but another one can
+/// have them.
 fn pod_host(pod: Pod) -> Option<Host> {
-    let addresses: Vec<IpAddr> = pod.status.pod_ips.iter().filter_map(|it| it.ip).collect();
+    let addresses: Vec<IpAddr> = pod
+        .status
+        .pod_ips
+        .iter()
+        .filter_map(|entry| entry.ip)
+        .collect();
     (!addresses.is_empty() && !pod.has_ended()).then_some(Host {
         addresses,
         node: pod.spec.node_name,
@@ -288,7 +309,9 @@ fn pod_host(pod: Pod) -> Option<Host> {
     })
 }
 
+/// The usable endpoints of a Service in both families, sorted by address.
 fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend> {
+    // The store chooses the endpoints as a daemon does.
     let mut store = Store::default();
     for slice in slices {
         store.set_slice(slice.metadata.key(), slice.decode().map(Arc::new));
@@ -300,13 +323,12 @@ fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend>
         .flat_map(|any| store.usable_endpoints(key, any))
     {
         let mappings = slice.ports.iter().filter_map(|target| {
+            let own = service
+                .ports
+                .iter()
+                .find(|own| own.port.name == target.name)?;
             Some(PortMapping {
-                port: service
-                    .ports
-                    .iter()
-                    .find(|own| own.port.name == target.name)?
-                    .port
-                    .number,
+                port: own.port.number,
                 protocol: target.protocol.to_string(),
                 target: target.number,
             })
@@ -322,22 +344,28 @@ fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend>
 }
 
 impl Topology {
+    /// The host with this address. Its node is the first one that has the address itself, or in one of its pod CIDRs.
     fn host(&self, address: IpAddr) -> Host {
-        let own = (
-            &self.node,
-            &self.pod_cidrs,
-            self.endpoints.contains(&address),
-        );
-        let peers = self.peers.iter();
-        let peers =
-            peers.map(|(name, peer)| (name, &peer.pod_cidrs, peer.endpoint == Some(address)));
-        let found = (std::iter::once(own).chain(peers)).find(|(_, cidrs, is_node)| {
-            *is_node || cidrs.iter().any(|cidr| cidr.contains(address))
-        });
+        let contains = |cidrs: &[IpNetwork]| cidrs.iter().any(|cidr| cidr.contains(address));
+        let on_node = |name: &str, is_node| Host {
+            addresses: vec![address],
+            node: Some(name.to_owned()),
+            is_node,
+        };
+        let is_own_address = self.endpoints.contains(&address);
+        if is_own_address || contains(&self.pod_cidrs) {
+            return on_node(&self.node, is_own_address);
+        }
+        for (name, peer) in &self.peers {
+            let is_peer_address = peer.endpoint == Some(address);
+            if is_peer_address || contains(&peer.pod_cidrs) {
+                return on_node(name, is_peer_address);
+            }
+        }
         Host {
             addresses: vec![address],
-            node: found.map(|(name, ..)| name.clone()),
-            is_node: found.is_some_and(|(.., is_node)| is_node),
+            node: None,
+            is_node: false,
         }
     }
 }

@@ -45,7 +45,7 @@ pub enum Error {
         "the daemon on {node} does not run ({reason}): see `kubectl heddle doctor --privileged --node {node}`"
     )]
     NotRunning {
-        /// Its node.
+        /// The name of the node.
         node: String,
         /// The state of the container.
         reason: String,
@@ -53,7 +53,7 @@ pub enum Error {
     /// The privileged pod has not started.
     #[error("the privileged pod on {node} has not started with the image {image}: {reason}")]
     HostPod {
-        /// Its node.
+        /// The name of the node.
         node: String,
         /// The image of the daemon.
         image: String,
@@ -76,9 +76,9 @@ pub enum Error {
     UnknownEnd {
         /// "pod", "Service", or both.
         kind: &'static str,
-        /// Its namespace.
+        /// The namespace that was searched.
         namespace: String,
-        /// Its name.
+        /// The name that was searched.
         name: String,
     },
     /// A pod has no address, or a Service no ready endpoint.
@@ -92,6 +92,7 @@ pub enum Error {
 impl Error {
     /// The error of a response that is no success. Its body is a Status, or the text of a proxy.
     pub(super) fn of_response(status: StatusCode, body: &[u8]) -> Self {
+        // A body that is no JSON is used as text below.
         let document = serde_json::from_slice::<Value>(body).ok();
         let message = match document
             .as_ref()

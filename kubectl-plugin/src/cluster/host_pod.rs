@@ -1,6 +1,7 @@
 //! The privileged pod for commands that enter the network namespaces of pods, which the daemon's container cannot.
 //!
-//! Its process, `heddle remote hold`, only waits. The command is `heddle remote host`, which enters the node's mount namespace.
+//! The pod's process, `heddle remote hold`, only waits. The command is `heddle remote host`, which enters the node's
+//! mount namespace.
 
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use super::error::Error;
 use super::objects::Pod;
 use super::process::{PROGRAM, Process};
 
-/// The DaemonSet would adopt a pod with its own label.
+/// The label of the pod, and the beginning of its name. The DaemonSet would adopt a pod with the DaemonSet's own label.
 const NAME: &str = "heddle-diagnosis";
 /// kubelet ends the pod after this time, even if a command hangs.
 const DEADLINE: Duration = Duration::from_secs(15 * 60);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The variables for the directories that have another path on the node than in the daemon's container, and their volumes.
+/// The variables for the directories that have another path on the node than in the daemon's container, and their
+/// volumes.
 const DIRECTORIES: [(&str, &str); 2] =
     [("HEDDLE_CNI_CONF_DIR", "cni-conf"), ("CNI_PATH", "cni-bin")];
 
@@ -55,7 +57,8 @@ impl<'a> HostPod<'a> {
     /// # Errors
     /// If a request fails.
     pub async fn delete_ended(daemons: &Daemons) -> Result<(), Error> {
-        let (path, label) = (daemons.path(), format!("app.kubernetes.io/name={NAME}"));
+        let path = daemons.path();
+        let label = format!("app.kubernetes.io/name={NAME}");
         let pods: Vec<Pod> = daemons
             .api
             .list(&path, &[("labelSelector", &label)])
@@ -95,6 +98,8 @@ impl<'a> HostPod<'a> {
         self.daemons.api.delete(&self.path()).await
     }
 
+    /// Polls the pod until its container runs. Fails if it is deleted, has ended, is stuck, or takes longer than
+    /// [`START_TIMEOUT`].
     async fn wait_until_running(&self) -> Result<(), Error> {
         let deadline = Instant::now() + START_TIMEOUT;
         let reason = loop {
@@ -124,9 +129,11 @@ impl<'a> HostPod<'a> {
     }
 }
 
-/// The pod gets no token, and not the daemon's priority, with which kubelet would evict other pods from a full node.
+/// The privileged pod, with the node, image and configuration of the daemon's pod. It gets no token, and not the
+/// daemon's priority, with which kubelet would evict other pods from a full node.
 fn manifest(name: &str, daemon: &Value) -> Value {
-    let (metadata, spec) = (&daemon["metadata"], &daemon["spec"]);
+    let metadata = &daemon["metadata"];
+    let spec = &daemon["spec"];
     let container = named(&spec["containers"], &Pod::CONTAINER.into());
     let is_configuration =
         |volume: &Value| volume["configMap"].is_object() || volume["secret"].is_object();
@@ -174,21 +181,31 @@ fn manifest(name: &str, daemon: &Value) -> Value {
 
 /// The daemon's variables, with the paths of the node.
 fn environment(container: &Value, volumes: &Value) -> Vec<Value> {
-    let mut own = vec![json!({"name": "HEDDLE_SYSCTL_DIR", "value": "/proc/sys"})];
+    let mut overrides = vec![json!({"name": "HEDDLE_SYSCTL_DIR", "value": "/proc/sys"})];
     for (name, volume) in DIRECTORIES {
-        let path = named(volumes, &volume.into())["hostPath"]["path"].as_str();
-        own.extend(path.map(|path| json!({"name": name, "value": path})));
+        if let Some(path) = named(volumes, &volume.into())["hostPath"]["path"].as_str() {
+            overrides.push(json!({"name": name, "value": path}));
+        }
     }
-    let mut all: Vec<Value> = items(&container["env"]).cloned().collect();
-    all.retain(|variable| own.iter().all(|own| own["name"] != variable["name"]));
-    all.extend(own);
+    let is_overridden = |variable: &Value| {
+        overrides
+            .iter()
+            .any(|other| other["name"] == variable["name"])
+    };
+    let mut all: Vec<Value> = items(&container["env"])
+        .filter(|variable| !is_overridden(variable))
+        .cloned()
+        .collect();
+    all.extend(overrides);
     all
 }
 
+/// The elements of a JSON array; none for any other value.
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
+/// The element of a JSON array with this `name`, or null.
 fn named<'a>(list: &'a Value, name: &Value) -> &'a Value {
     let found = items(list).find(|item| item["name"] == *name);
     found.unwrap_or(&Value::Null)

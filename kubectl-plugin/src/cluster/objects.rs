@@ -86,6 +86,7 @@ impl Pod {
     /// The name of the daemon's container in the manifests and in the chart.
     pub const CONTAINER: &str = "heddle";
 
+    /// The status of Heddle's container.
     fn container(&self) -> Option<&ContainerStatus> {
         let mut containers = self.status.container_statuses.iter();
         containers.find(|container| container.name == Self::CONTAINER)
@@ -93,7 +94,9 @@ impl Pod {
 
     /// Whether kubelet has failed to create the container, for example because it cannot pull the image.
     pub fn is_stuck(&self) -> bool {
-        let waiting = self.container().and_then(|it| it.state.waiting.as_ref());
+        let waiting = self
+            .container()
+            .and_then(|container| container.state.waiting.as_ref());
         waiting.is_some_and(|cause| cause.reason != "ContainerCreating")
     }
 
@@ -106,7 +109,8 @@ impl Pod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// Why the container does not run.
+    /// Why the container does not run: kubelet's rejection of the pod, or else the state of the container, or else the
+    /// pod's phase.
     pub fn reason(&self) -> &str {
         let state = self.container().map(|container| &container.state);
         let cause = state.and_then(|state| state.waiting.as_ref().or(state.terminated.as_ref()));

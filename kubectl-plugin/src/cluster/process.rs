@@ -8,7 +8,7 @@ use super::channels::{self, Incoming, Outgoing, Part};
 use super::error::Error;
 use super::objects::Pod;
 
-/// Its path in the image.
+/// The path of `heddle` in the image.
 pub(super) const PROGRAM: &str = "/heddle";
 /// The limit for each stream of a command whose output is kept in memory.
 const MAX_OUTPUT: u64 = 64 << 20;
@@ -26,15 +26,16 @@ pub struct Process {
 /// The result of a command.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// Its exit code.
+    /// The exit code.
     pub code: u8,
-    /// Its standard output.
+    /// The standard output.
     pub stdout: Vec<u8>,
-    /// Its standard error.
+    /// The standard error.
     pub stderr: Vec<u8>,
 }
 
 impl Process {
+    /// Starts `heddle` with these arguments in Heddle's container of a pod.
     pub(super) async fn start(
         api: &Api,
         namespace: &str,
@@ -58,12 +59,14 @@ impl Process {
     /// If the connection is lost, or the output is too long.
     pub async fn output(self) -> Result<Output, Error> {
         let mut output = Output::default();
-        let (stdout, stderr) = (&mut output.stdout, &mut output.stderr);
-        output.code = self.run(None, stdout, stderr, MAX_OUTPUT).await?;
+        output.code = self
+            .run(None, &mut output.stdout, &mut output.stderr, MAX_OUTPUT)
+            .await?;
         Ok(output)
     }
 
-    /// Copies the streams until the command ends, and returns its exit code. Without `stdin`, the command's input stays open.
+    /// Copies the streams until the command ends, and returns its exit code. Without `stdin`, the command's input stays
+    /// open.
     ///
     /// # Errors
     /// If the connection is lost.
@@ -76,6 +79,8 @@ impl Process {
         self.run(stdin, stdout, stderr, u64::MAX).await
     }
 
+    /// Copies the streams until the command ends, and returns its exit code. `limit` is the maximum number of bytes of
+    /// each output stream.
     async fn run(
         self,
         stdin: Option<Reader<'_>>,
@@ -129,7 +134,8 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// The exit code in a Status of Kubernetes.
+/// The exit code in a Status of Kubernetes. A failure without a readable code, such as a missing program, becomes an
+/// error with the message of the Status.
 fn exit_code(status: &Value) -> Result<u8, Error> {
     if status["status"] == "Success" {
         return Ok(0);

@@ -7,10 +7,10 @@ use super::ends::{End, Host, PortMapping};
 
 /// The destination port of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Port {
+pub struct TracedPort {
     /// `None` for all ports of a Service, or else for protocols without ports.
     pub number: Option<u16>,
-    /// In lower case.
+    /// The name of the protocol, in lower case.
     pub protocol: String,
 }
 
@@ -25,14 +25,16 @@ pub struct Question {
     pub from: IpAddr,
     /// The destination.
     pub to: IpAddr,
-    /// Its port.
-    pub port: Port,
+    /// The port of the destination.
+    pub port: TracedPort,
 }
 
-/// The source's node decides about egress, and the node of the destination, or of each endpoint of a Service, about ingress.
-pub fn policy_questions(source: &Host, destination: &End, port: &Port) -> BTreeSet<Question> {
+/// The questions about a connection, for each common family. The source's node decides about egress, and the node of
+/// the destination, or of each endpoint of a Service, about ingress.
+pub fn policy_questions(source: &Host, destination: &End, port: &TracedPort) -> BTreeSet<Question> {
     let mut questions = BTreeSet::new();
-    let mut ask = |node: &Option<String>, to: IpAddr, port: &Port| {
+    // An end outside of the cluster has no node to ask.
+    let mut ask = |node: &Option<String>, to: IpAddr, port: &TracedPort| {
         if let (Some(name), Some(from)) = (node, same_family(&source.addresses, to)) {
             questions.insert(Question {
                 is_ingress: *node != source.node,
@@ -50,6 +52,7 @@ pub fn policy_questions(source: &Host, destination: &End, port: &Port) -> BTreeS
                 ask(&host.node, *address, port);
             }
         }
+        // The clients of a headless Service connect to its endpoints directly.
         End::Service {
             addresses,
             backends,
@@ -71,7 +74,11 @@ pub fn policy_questions(source: &Host, destination: &End, port: &Port) -> BTreeS
                 backend.node != source.node && same_family(addresses, backend.address).is_some()
             });
             for backend in remote {
-                for target in backend.ports.iter().filter_map(|it| target(it, port)) {
+                for target in backend
+                    .ports
+                    .iter()
+                    .filter_map(|mapping| target_port(mapping, port))
+                {
                     ask(&backend.node, backend.address, &target);
                 }
             }
@@ -81,10 +88,10 @@ pub fn policy_questions(source: &Host, destination: &End, port: &Port) -> BTreeS
 }
 
 /// The port of the endpoint, if the mapping applies to `port`.
-fn target(mapping: &PortMapping, port: &Port) -> Option<Port> {
+fn target_port(mapping: &PortMapping, port: &TracedPort) -> Option<TracedPort> {
     let protocol = mapping.protocol.to_lowercase();
     let applies = |number| number == mapping.port && protocol == port.protocol;
-    port.number.is_none_or(applies).then_some(Port {
+    port.number.is_none_or(applies).then_some(TracedPort {
         number: Some(mapping.target),
         protocol,
     })
@@ -106,6 +113,7 @@ pub fn trace_operands(source: &Host, destination: &End) -> Option<[String; 2]> {
     })
 }
 
+/// The first of the addresses that has the family of `other`.
 fn same_family(addresses: &[IpAddr], other: IpAddr) -> Option<IpAddr> {
     let mut addresses = addresses.iter().copied();
     addresses.find(|address| address.is_ipv4() == other.is_ipv4())
@@ -149,7 +157,7 @@ mod tests {
 
     fn asked(source: &Host, destination: &End, number: Option<u16>) -> Vec<String> {
         let protocol = "tcp".into();
-        let questions = policy_questions(source, destination, &Port { number, protocol });
+        let questions = policy_questions(source, destination, &TracedPort { number, protocol });
         let text = |it: Question| {
             let (number, protocol) = (it.port.number.unwrap_or(0), it.port.protocol);
             format!("{} {} {number}/{protocol}", it.node, it.to)

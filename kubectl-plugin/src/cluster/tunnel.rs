@@ -19,6 +19,7 @@ const BUFFER_SIZE: usize = 64 << 10;
 const MAX_RESPONSE: usize = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A pool of connections to the daemon of one node.
 #[derive(Debug)]
 pub struct Tunnel {
     daemons: Daemons,
@@ -37,38 +38,47 @@ impl Tunnel {
         }
     }
 
+    /// Sends a GET request to the daemon. Waits while [`MAX_CONNECTIONS`] requests are running.
     pub async fn get(&self, target: &str) -> Result<Response<Bytes>, Error> {
+        // The semaphore is never closed, so the result always holds a permit.
         let _slot = self.slots.acquire().await;
-        let response = timeout(TIMEOUT, async {
-            let idle = self.idle.lock().await.pop();
-            // The daemon closes idle connections.
-            if let Some(connection) = idle
-                && let Ok(response) = self.send(connection, target).await
-            {
-                return Ok(response);
-            }
-            self.send(self.connect().await?, target).await
-        });
-        response.await.map_err(|_| Error::Timeout(TIMEOUT))?
+        let response = timeout(TIMEOUT, self.send_on_any_connection(target)).await;
+        response.map_err(|_elapsed| Error::Timeout(TIMEOUT))?
     }
 
-    /// Looks for the daemon each time, since an update replaces its pod.
+    /// Sends the request on an idle connection, or else on a new one.
+    async fn send_on_any_connection(&self, target: &str) -> Result<Response<Bytes>, Error> {
+        let idle = self.idle.lock().await.pop();
+        if let Some(connection) = idle {
+            let response = self.send(connection, target).await;
+            // The daemon closes idle connections, so a failure is expected here. Any other cause fails the new one too.
+            if response.is_ok() {
+                return response;
+            }
+        }
+        let connection = self.connect().await?;
+        self.send(connection, target).await
+    }
+
+    /// Starts a relay in the daemon's container, and opens a connection through it. Looks for the daemon each time,
+    /// since an update replaces its pod.
     async fn connect(&self) -> Result<Connection, Error> {
         let daemon = self.daemons.on(&self.node).await?;
         let arguments = ["remote", "relay"].map(String::from);
         let process = self.daemons.exec(&daemon, &arguments).await?;
         let (near, far) = duplex(BUFFER_SIZE);
-        // A failure closes `far`, which fails the request.
         tokio::spawn(async move {
             let (mut requests, mut responses) = split(far);
             let mut errors = sink();
             let relay = process.communicate(Some(&mut requests), &mut responses, &mut errors);
-            relay.await.ok()
+            // The end of the task closes `far`, so a request on this connection reports the failure.
+            let _ = relay.await;
         });
         let connection = Connection::over(near, MAX_RESPONSE).await;
         connection.map_err(|error| failed(&error))
     }
 
+    /// Sends a request. After a success, the connection returns to the idle ones.
     async fn send(
         &self,
         mut connection: Connection,
@@ -81,6 +91,7 @@ impl Tunnel {
     }
 }
 
+/// The error for a failed HTTP exchange with the daemon.
 fn failed(error: &http::Error) -> Error {
     Error::Process(format!(
         "{}: the daemon must be running, and as new as this program",

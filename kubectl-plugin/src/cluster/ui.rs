@@ -1,7 +1,8 @@
 //! `kubectl heddle ui`: the status page of a node on a loopback port.
 //!
-//! The daemon's socket is for root, but all users of this machine can reach the port, and so can web pages in a browser. Therefore each
-//! path begins with a secret, only GET is passed on, and foreign values of `Host` (DNS rebinding) and `Origin` are rejected.
+//! The daemon's socket is for root, but all users of this machine can reach the port, and so can web pages in a
+//! browser. Therefore each path begins with a secret, only GET is passed on, and foreign values of `Host` (DNS
+//! rebinding) and `Origin` are rejected.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -21,7 +22,7 @@ use super::daemons::Daemons;
 use super::error::Error;
 use super::tunnel::Tunnel;
 
-/// With any port, since ssh can forward another one.
+/// The accepted names in `Host`. Any port is accepted, since ssh can forward another one.
 const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 /// The server.
@@ -79,8 +80,10 @@ impl Ui {
     }
 }
 
+/// Passes an acceptable request on to the daemon. The headers of the response keep the secret URL and the content from
+/// leaking.
 async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let target = match admit(&request, &shared.secret) {
+    let target = match checked_target(&request, &shared.secret) {
         Ok(target) => target.to_owned(),
         Err(status) => return status.into_response(),
     };
@@ -100,11 +103,14 @@ async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Respons
     response
 }
 
-/// Path and query for the daemon.
-fn admit<'a>(request: &'a Request, secret: &str) -> Result<&'a str, StatusCode> {
+/// Checks the host, origin, method and secret of a request. Returns its path and query without the secret, or the
+/// status with which it is rejected.
+fn checked_target<'a>(request: &'a Request, secret: &str) -> Result<&'a str, StatusCode> {
     let value = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     let host = value(header::HOST).unwrap_or_default();
-    let is_local = Authority::try_from(host).is_ok_and(|it| HOSTS.contains(&it.host()));
+    // A missing or malformed `Host` is rejected as a foreign one is.
+    let is_local =
+        Authority::try_from(host).is_ok_and(|authority| HOSTS.contains(&authority.host()));
     let is_own = |origin: &[u8]| origin.strip_prefix(b"http://") == Some(host);
     if !is_local || !value(header::ORIGIN).is_none_or(is_own) {
         return Err(StatusCode::FORBIDDEN);
@@ -114,14 +120,15 @@ fn admit<'a>(request: &'a Request, secret: &str) -> Result<&'a str, StatusCode> 
     }
     let target = request.uri().path_and_query();
     target
-        .and_then(|it| {
-            it.as_str()
-                .strip_prefix('/')?
-                .split_at_checked(secret.len())
-        })
-        .filter(|(given, rest)| is_equal(given, secret) && rest.starts_with('/'))
-        .map(|(_, rest)| rest)
+        .and_then(|target| strip_secret(target.as_str(), secret))
         .ok_or(StatusCode::NOT_FOUND)
+}
+
+/// The `/REST` of `/SECRET/REST`; `None` if the target does not begin with the secret.
+fn strip_secret<'a>(target: &'a str, secret: &str) -> Option<&'a str> {
+    let (given, rest) = target.strip_prefix('/')?.split_at_checked(secret.len())?;
+    let is_valid = is_equal(given, secret) && rest.starts_with('/');
+    is_valid.then_some(rest)
 }
 
 /// Compares texts of the same length, in a time that does not depend on the first difference.
@@ -141,7 +148,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(Body::empty()).unwrap();
-        let target = admit(&request, "secret");
+        let target = checked_target(&request, "secret");
         target.map(Into::into).map_err(|status| status.as_u16())
     }
 

@@ -8,7 +8,7 @@ const PROGRAM: &str = "kube-proxy";
 
 /// Where the settings are.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum SettingsSource {
     /// The words of the command line.
     Flags(Vec<String>),
     /// A key of a ConfigMap in the namespace of the DaemonSet.
@@ -17,7 +17,9 @@ pub(super) enum Source {
     File(String),
 }
 
-pub(super) fn source(daemon_set: &Value) -> Source {
+/// Where the DaemonSet's kube-proxy gets its settings. Its container is found by its name, or else by its command, or
+/// else it is the first.
+pub(super) fn source(daemon_set: &Value) -> SettingsSource {
     let pod = &daemon_set["spec"]["template"]["spec"];
     let containers = &pod["containers"];
     let container = items(containers)
@@ -25,24 +27,26 @@ pub(super) fn source(daemon_set: &Value) -> Source {
         .or_else(|| items(containers).find(|container| runs_kube_proxy(container)))
         .unwrap_or(&containers[0]);
     let words = words(container);
+    // Of several `--config`, the last one counts. With a file, kube-proxy ignores the other flags.
     let Some((_, file)) = flags(&words).filter(|(name, _)| *name == "config").last() else {
-        return Source::Flags(words);
+        return SettingsSource::Flags(words);
     };
     let directory = container["workingDir"].as_str().unwrap_or("/");
     let path = Path::new(directory).join(file);
-    config_map_at(&path, container, pod).unwrap_or_else(|| Source::File(file.to_owned()))
+    config_map_at(&path, container, pod).unwrap_or_else(|| SettingsSource::File(file.to_owned()))
 }
 
 /// The names and values of `--name=value`, `--name value` and `--name`.
 pub(super) fn flags(words: &[impl AsRef<str>]) -> impl Iterator<Item = (&str, &str)> {
     words.iter().enumerate().filter_map(|(index, word)| {
         let flag = word.as_ref().strip_prefix("--")?;
+        if let Some(name_and_value) = flag.split_once('=') {
+            return Some(name_and_value);
+        }
         let next = words.get(index + 1).map(AsRef::as_ref);
-        let next = next.filter(|next| !next.starts_with('-'));
-        Some(
-            flag.split_once('=')
-                .unwrap_or((flag, next.unwrap_or("true"))),
-        )
+        let value = next.filter(|next| !next.starts_with('-'));
+        // A flag without a value is a boolean that is set.
+        Some((flag, value.unwrap_or("true")))
     })
 }
 
@@ -51,7 +55,8 @@ fn runs_kube_proxy(container: &Value) -> bool {
     words.iter().any(|word| Path::new(word).ends_with(PROGRAM))
 }
 
-/// The command line with the values of `$(VARIABLE)`. A shell may start the program, so an argument can contain several words, and quotes.
+/// The command line with the values of `$(VARIABLE)`. A shell may start the program, so an argument can contain several
+/// words, and quotes.
 fn words(container: &Value) -> Vec<String> {
     let arguments = items(&container["command"]).chain(items(&container["args"]));
     let arguments: Vec<_> = arguments.filter_map(Value::as_str).collect();
@@ -65,7 +70,8 @@ fn words(container: &Value) -> Vec<String> {
 }
 
 /// The key of a ConfigMap that the container sees at `path`.
-fn config_map_at(path: &Path, container: &Value, pod: &Value) -> Option<Source> {
+fn config_map_at(path: &Path, container: &Value, pod: &Value) -> Option<SettingsSource> {
+    // `strip_prefix` fails for the mounts that do not contain the path. Of the others, the innermost one counts.
     let containing = items(&container["volumeMounts"]).filter_map(|mount| {
         let rest = path.strip_prefix(mount["mountPath"].as_str()?).ok()?;
         Some((mount, rest))
@@ -75,9 +81,10 @@ fn config_map_at(path: &Path, container: &Value, pod: &Value) -> Option<Source> 
     let volume = items(&pod["volumes"]).find(|volume| volume["name"] == mount["name"])?;
     let projected = items(&volume["projected"]["sources"]);
     let maps = projected.chain([volume]).map(|source| &source["configMap"]);
+    // A ConfigMap without `items` would fit any file name, so those with `items` are tried first.
     let (with_items, whole): (Vec<_>, Vec<_>) = maps.partition(|map| map["items"].is_array());
     with_items.into_iter().chain(whole).find_map(|map| {
-        Some(Source::ConfigMap {
+        Some(SettingsSource::ConfigMap {
             name: map["name"].as_str()?.to_owned(),
             key: key_at(&in_volume, map)?.to_owned(),
         })
@@ -93,6 +100,7 @@ fn key_at<'a>(path: &'a Path, map: &'a Value) -> Option<&'a str> {
     mapped.iter().find(is_at_path)?["key"].as_str()
 }
 
+/// The elements of a JSON array; none for any other value.
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
@@ -103,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    fn source_of(container: &Value, volume: &Value) -> Source {
+    fn source_of(container: &Value, volume: &Value) -> SettingsSource {
         let sidecar = json!({"name": "metrics", "args": ["--config=/etc/metrics.yaml"]});
         let other = json!({"name": "other", "configMap": {"name": "kube-proxy"}});
         let pod = json!({"containers": [sidecar, container], "volumes": [other, volume]});
@@ -131,7 +139,7 @@ mod tests {
                 &json!({"name": "v", "projected": projected}),
             ),
         ] {
-            let expected = Source::ConfigMap {
+            let expected = SettingsSource::ConfigMap {
                 name: "settings".into(),
                 key: "config".into(),
             };
@@ -145,12 +153,12 @@ mod tests {
         let mut container = json!({"command": ["kube-proxy"], "volumeMounts": [{"name": "v", "mountPath": "/host"}]});
         assert_eq!(
             source_of(&container, &volume),
-            Source::Flags(vec!["kube-proxy".into()])
+            SettingsSource::Flags(vec!["kube-proxy".into()])
         );
         container["args"] = json!(["--config=/host/proxy.yaml"]);
         assert_eq!(
             source_of(&container, &volume),
-            Source::File("/host/proxy.yaml".into())
+            SettingsSource::File("/host/proxy.yaml".into())
         );
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use base::Problem;
 use serde_json::{Value, json};
 
-use super::daemon_set::{self, Source};
+use super::daemon_set::{self, SettingsSource};
 use crate::cluster::Api;
 
 const SUBJECT: &str = "the configuration of kube-proxy";
@@ -49,8 +49,12 @@ impl KubeProxy {
         let invalid = |cause: &str| {
             Problem::new(SUBJECT, cause).with_remedy("use the file that its flag --config names")
         };
-        let documents: Vec<Value> = k8s_access::documents::parse(text.as_ref())
-            .map_err(|error| invalid(error.to_string().lines().next().unwrap_or_default()))?;
+        let documents: Vec<Value> =
+            k8s_access::documents::parse(text.as_ref()).map_err(|error| {
+                let message = error.to_string();
+                let first_line = message.lines().next().unwrap_or_default();
+                invalid(first_line)
+            })?;
         let found = documents
             .into_iter()
             .find(|document| document["kind"] == "KubeProxyConfiguration");
@@ -59,23 +63,26 @@ impl KubeProxy {
             .ok_or_else(|| invalid("it has no object of the kind KubeProxyConfiguration"))
     }
 
-    /// From where its DaemonSet says. Without a DaemonSet, from the ConfigMap of kubeadm.
+    /// Reads the settings from where kube-proxy's DaemonSet has them. Without a DaemonSet, reads the ConfigMap of
+    /// kubeadm.
     pub(super) async fn read(api: &Api) -> Result<Self, Problem> {
         let source = match find_daemon_set(api).await? {
             Some(set) => daemon_set::source(&set),
-            None => Source::ConfigMap {
+            None => SettingsSource::ConfigMap {
                 name: "kube-proxy".into(),
                 key: "config.conf".into(),
             },
         };
         match source {
-            Source::Flags(words) => Ok(Self::from_flags(&words)),
-            Source::File(path) => Err(unknown(format!("its file {path} is in no ConfigMap"))),
-            Source::ConfigMap { name, key } => {
+            SettingsSource::Flags(words) => Ok(Self::from_flags(&words)),
+            SettingsSource::File(path) => {
+                Err(unknown(format!("its file {path} is in no ConfigMap")))
+            }
+            SettingsSource::ConfigMap { name, key } => {
                 let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
                 let map: Option<Value> = api.get(&path).await.map_err(unknown)?;
-                let map = map.unwrap_or_default();
-                let text = map["data"][&key].as_str().ok_or_else(|| {
+                let text = map.as_ref().and_then(|map| map["data"][&key].as_str());
+                let text = text.ok_or_else(|| {
                     unknown(format!(
                         "there is no ConfigMap kube-system/{name} with the key {key}"
                     ))
@@ -85,13 +92,17 @@ impl KubeProxy {
         }
     }
 
+    /// Builds the configuration from a command line. Flags that [`FLAGS`] lacks do not matter for the check.
     pub(super) fn from_flags(words: &[impl AsRef<str>]) -> Self {
         let mut fields = json!({});
         for (name, value) in daemon_set::flags(words) {
             if let Some((_, path)) = FLAGS.iter().find(|(known, _)| *known == name) {
-                *path
-                    .split('.')
-                    .fold(&mut fields, |parent, key| &mut parent[key]) = value.into();
+                // Indexing creates the missing objects on the way.
+                let mut field = &mut fields;
+                for key in path.split('.') {
+                    field = &mut field[key];
+                }
+                *field = value.into();
             }
         }
         Self(fields)
@@ -99,7 +110,8 @@ impl KubeProxy {
 
     /// A field such as `conntrack.min`, written as in a flag. Empty if it has its default.
     pub(super) fn get(&self, path: &str) -> String {
-        match path.split('.').fold(&self.0, |parent, key| &parent[key]) {
+        let field = path.split('.').fold(&self.0, |parent, key| &parent[key]);
+        match field {
             Value::Null => String::new(),
             Value::String(text) => text.clone(),
             Value::Array(items) => items
@@ -126,6 +138,7 @@ async fn find_daemon_set(api: &Api) -> Result<Option<Value>, Problem> {
     Ok(labelled.ok().and_then(|sets| sets.into_iter().next()))
 }
 
+/// The problem that the settings of kube-proxy cannot be read.
 fn unknown(cause: impl Display) -> Problem {
     Problem::new(SUBJECT, cause).with_remedy("pass a KubeProxyConfiguration with --proxy-config")
 }

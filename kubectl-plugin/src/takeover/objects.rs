@@ -1,4 +1,4 @@
-//! Compiles the cluster's Services as a daemon would.
+//! Compiles the cluster's Services as a daemon would, and reports what Heddle would not serve as kube-proxy does.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -43,50 +43,43 @@ struct NodeAddress {
 }
 
 impl Node {
+    /// The IP addresses of the node. A daemon ignores a malformed one too.
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let entries = self
-            .status
+        self.status
             .addresses
             .iter()
-            .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
-        entries.filter_map(|entry| entry.address.parse().ok())
+            .filter(|entry| ::services::api::is_ip_type(&entry.r#type))
+            .filter_map(|entry| entry.address.parse().ok())
     }
 }
 
 impl Objects {
     pub async fn read(api: &Api) -> Result<Self, Error> {
+        let services = api.list("/api/v1/services", &[]).await?;
+        let slices = api
+            .list("/apis/discovery.k8s.io/v1/endpointslices", &[])
+            .await?;
+        let ranges = match api
+            .list("/apis/networking.k8s.io/v1/servicecidrs", &[])
+            .await
+        {
+            // ServiceCIDRs exist since Kubernetes 1.33.
+            Err(Error::NotFound(_)) => Vec::new(),
+            ranges => ranges?,
+        };
+        let nodes = api.list("/api/v1/nodes", &[]).await?;
         Ok(Self {
-            services: api.list("/api/v1/services", &[]).await?,
-            slices: api
-                .list("/apis/discovery.k8s.io/v1/endpointslices", &[])
-                .await?,
-            ranges: match api
-                .list("/apis/networking.k8s.io/v1/servicecidrs", &[])
-                .await
-            {
-                Err(Error::NotFound(_)) => Vec::new(),
-                ranges => ranges?,
-            },
-            nodes: api.list("/api/v1/nodes", &[]).await?,
+            services,
+            slices,
+            ranges,
+            nodes,
         })
     }
 
+    /// What would change for the Services if Heddle served them with these settings.
     pub fn differences(self, config: &Settings) -> Vec<Difference> {
         let compiler = self.compile(config);
-        // Once the key is set, it has to contain the `externalIPs` of all Services.
-        let allowed = config.external_ip_ranges.as_deref().unwrap_or_default();
-        let used = compiler
-            .services()
-            .values()
-            .flat_map(|service| &service.external_ips);
-        let missing = used
-            .filter(|address| !services::within(allowed, **address))
-            .map(|address| IpNetwork::from(*address));
-        let ranges = missing
-            .chain(allowed.iter().copied())
-            .sorted()
-            .dedup()
-            .join(",");
+        let ranges = required_external_ip_ranges(&compiler, config);
         let mut differences = control_plane_endpoints(&compiler);
         for (key, service) in compiler.services() {
             let subject = format!("Service {key}");
@@ -101,14 +94,21 @@ impl Objects {
                 };
                 differences.push(Difference::error(&subject, problem.to_string(), remedy));
             }
-            differences.extend(closed_addresses(service).map(|address| {
-                let effect = format!("{address} accepts no client, because loadBalancerSourceRanges has no range of its family");
-                Difference::error(&subject, effect, "add one, such as 0.0.0.0/0 or ::/0")
-            }));
+            for address in closed_addresses(service) {
+                let effect = format!(
+                    "{address} accepts no client, because loadBalancerSourceRanges has no range of its family"
+                );
+                differences.push(Difference::error(
+                    &subject,
+                    effect,
+                    "add one, such as 0.0.0.0/0 or ::/0",
+                ));
+            }
         }
         differences
     }
 
+    /// Compiles all Services as the daemon of the first node would.
     fn compile(self, config: &Settings) -> Compiler {
         let mut compiler = config.compiler();
         for service in self.services {
@@ -136,20 +136,44 @@ impl Objects {
     }
 }
 
-/// Names in `api_servers` are left out: the nodes may resolve them differently.
+/// The value of `external_ip_ranges` that keeps all Services working, separated by commas: the configured ranges, and
+/// each `externalIP` outside of them. Once that setting is present, it has to contain the `externalIPs` of all
+/// Services.
+fn required_external_ip_ranges(compiler: &Compiler, config: &Settings) -> String {
+    let allowed = config.external_ip_ranges.as_deref().unwrap_or_default();
+    let missing = compiler
+        .services()
+        .values()
+        .flat_map(|service| &service.external_ips)
+        .filter(|address| !services::within(allowed, **address))
+        .map(|address| IpNetwork::from(*address));
+    missing
+        .chain(allowed.iter().copied())
+        .sorted()
+        .dedup()
+        .join(",")
+}
+
+/// The addresses in the setting `api_servers`. Names are left out: the nodes may resolve them differently.
 fn api_servers(config: &Settings) -> BTreeSet<SocketAddr> {
-    let configured = config.api_servers.iter().filter_map(|url| {
-        let url: Uri = url.parse().ok()?;
-        format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443))
-            .parse()
-            .ok()
-    });
-    configured.collect()
+    config
+        .api_servers
+        .iter()
+        .filter_map(|url| socket_address(url))
+        .collect()
+}
+
+/// The IP address and port of a URL; `None` if it has a name, or is malformed and so leads to no API server.
+fn socket_address(url: &str) -> Option<SocketAddr> {
+    const HTTPS_PORT: u16 = 443;
+    let url: Uri = url.parse().ok()?;
+    let port = url.port_u16().unwrap_or(HTTPS_PORT);
+    format!("{}:{port}", url.host()?).parse().ok()
 }
 
 /// Explains each external address that leads to the API servers, or that they advertise.
 fn control_plane_endpoints(compiler: &Compiler) -> Vec<Difference> {
-    let api = &compiler.environment().api_endpoints;
+    let api_endpoints = &compiler.environment().api_endpoints;
     let mut differences = Vec::new();
     for (frontend, key, route) in compiler.routes() {
         let address = SocketAddr::new(frontend.address, frontend.port);
@@ -158,11 +182,19 @@ fn control_plane_endpoints(compiler: &Compiler) -> Vec<Difference> {
             FrontendKind::LoadBalancer => "Heddle keeps serving it",
             FrontendKind::ExternalIp => "Heddle serves this externalIP unless apiServers lists it",
         };
-        if !api.contains(&address) && !route.endpoints.iter().any(|target| api.contains(target)) {
+        let is_advertised = api_endpoints.contains(&address);
+        let leads_to_api_server = route
+            .endpoints
+            .iter()
+            .any(|target| api_endpoints.contains(target));
+        if !is_advertised && !leads_to_api_server {
             continue;
         }
-        let servers = route.endpoints.iter();
-        let servers = servers.map(|server| format!("https://{server}")).join(",");
+        let servers = route
+            .endpoints
+            .iter()
+            .map(|server| format!("https://{server}"))
+            .join(",");
         differences.push(Difference::warning(
             &format!("Service {key}"),
             &format!("{address} is an endpoint of the control plane: {served}, but the first daemon cannot start with an address that only daemons serve"),
@@ -172,7 +204,8 @@ fn control_plane_endpoints(compiler: &Compiler) -> Vec<Difference> {
     differences
 }
 
-/// kube-proxy leaves such addresses open to all clients.
+/// The addresses of a load balancer for whose family `loadBalancerSourceRanges` has no range. Heddle accepts no client
+/// there, whereas kube-proxy accepts all.
 fn closed_addresses(service: &Service) -> impl Iterator<Item = &IpAddr> {
     service.load_balancer_ips.iter().filter(|address| {
         service.source_ranges.as_ref().is_some_and(|ranges| {

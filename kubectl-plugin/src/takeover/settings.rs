@@ -1,5 +1,7 @@
 //! Compares the settings of kube-proxy with Heddle's keys.
 
+use std::net::Ipv4Addr;
+
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use jiff::SignedDuration;
@@ -8,6 +10,7 @@ use services::Settings;
 use super::difference::Difference;
 use super::kube_proxy::KubeProxy;
 
+/// All settings of kube-proxy whose effect Heddle would not have with `config`.
 pub(super) fn differences(proxy: &KubeProxy, config: &Settings) -> Vec<Difference> {
     node_ports(proxy, config)
         .into_iter()
@@ -16,35 +19,47 @@ pub(super) fn differences(proxy: &KubeProxy, config: &Settings) -> Vec<Differenc
         .collect()
 }
 
+/// A difference if kube-proxy serves NodePorts at addresses that `node_port_addresses` does not cover.
 fn node_ports(proxy: &KubeProxy, config: &Settings) -> Option<Difference> {
-    let (written, own) = (proxy.get("nodePortAddresses"), &config.node_port_addresses);
-    let has_all = written.is_empty() && proxy.get("mode") != "nftables";
-    // An operator who has chosen ranges does not want all addresses.
-    let served = if has_all && own.is_empty() {
+    let written = proxy.get("nodePortAddresses");
+    let own = &config.node_port_addresses;
+    // Without the setting, kube-proxy uses all addresses, except in the mode `nftables`.
+    let proxy_uses_all = written.is_empty() && proxy.get("mode") != "nftables";
+    // An operator who has chosen ranges for Heddle does not want all addresses.
+    let served = if proxy_uses_all && own.is_empty() {
         "0.0.0.0/0,::/0"
     } else {
         &written
     };
+    // What is no CIDR needs no range: an empty text and `primary` are Heddle's default, and `without_equivalent`
+    // reports the loopback addresses.
     let ranges = served
         .split(',')
-        .filter_map(|text| text.trim().parse::<IpNetwork>().ok());
-    let ranges = ranges
+        .filter_map(|text| text.trim().parse::<IpNetwork>().ok())
         .filter(|range| !range.network().is_loopback())
         .collect_vec();
     let is_covered = ranges.iter().all(|range| {
         own.iter()
             .any(|outer| outer.prefix() <= range.prefix() && outer.contains(range.ip()))
     });
+    if is_covered {
+        return None;
+    }
     let list = ranges.iter().join(",");
-    (!is_covered).then(|| Difference::error(
+    Some(Difference::error(
         "nodePortAddresses",
-        format!("kube-proxy serves NodePorts at all addresses in {list}, such as floating ones; Heddle would use others"),
+        format!(
+            "kube-proxy serves NodePorts at all addresses in {list}, such as floating ones; Heddle would use others"
+        ),
         format!("--set 'services.nodePortAddresses={{{list}}}'"),
     ))
 }
 
+/// A difference for each limit or timeout of connection tracking that is set for kube-proxy, and has another value for
+/// Heddle.
 fn conntrack(proxy: &KubeProxy, config: &Settings) -> impl Iterator<Item = Difference> {
     let own = config.conntrack;
+    // The field of kube-proxy, Heddle's key, and Heddle's value.
     let fields = [
         ("conntrack.maxPerCore", "max_per_core", own.max_per_core),
         ("conntrack.min", "min", own.min),
@@ -67,10 +82,7 @@ fn conntrack(proxy: &KubeProxy, config: &Settings) -> impl Iterator<Item = Diffe
     ];
     fields.into_iter().filter_map(|(field, key, own)| {
         let written = proxy.get(field);
-        let number: i64 = written
-            .parse()
-            .ok()
-            .or_else(|| Some(written.parse::<SignedDuration>().ok()?.as_secs()))?;
+        let number = number_or_seconds(&written)?;
         (number != i64::from(own)).then(|| {
             Difference::error(
                 field,
@@ -81,77 +93,84 @@ fn conntrack(proxy: &KubeProxy, config: &Settings) -> impl Iterator<Item = Diffe
     })
 }
 
-fn without_equivalent(proxy: &KubeProxy) -> Vec<Difference> {
-    let is_any_of = |field, values: &[&str]| values.contains(&proxy.get(field).as_str());
-    let ranges = proxy.get("nodePortAddresses");
+/// Reads a number, or a duration such as `1m30s` as seconds. `None` for an empty text, which stands for the default;
+/// kube-proxy does not start with any other text.
+fn number_or_seconds(text: &str) -> Option<i64> {
+    if let Ok(number) = text.parse() {
+        return Some(number);
+    }
+    let duration: SignedDuration = text.parse().ok()?;
+    Some(duration.as_secs())
+}
+
+/// Whether kube-proxy serves NodePorts at 127.0.0.1, which only its mode `iptables` can.
+fn has_localhost_node_ports(proxy: &KubeProxy) -> bool {
+    // Other words, such as `primary`, are no CIDRs and do not include that address.
     let is_loopback = |text: &str| {
         text == "localhost"
             || text
                 .parse::<IpNetwork>()
-                .is_ok_and(|range| range.contains([127, 0, 0, 1].into()))
+                .is_ok_and(|range| range.contains(Ipv4Addr::LOCALHOST.into()))
     };
+    let ranges = proxy.get("nodePortAddresses");
     let has_loopback = ranges.is_empty() || ranges.split(',').any(is_loopback);
-    let checks = [
-        (
-            has_loopback
-                && is_any_of("mode", &["", "iptables"])
-                && !is_any_of("iptables.localhostNodePorts", &["false"]),
-            Difference::warning(
-                "iptables.localhostNodePorts",
-                "NodePorts at 127.0.0.1 stop working",
-                "let such clients, for example of a registry, use the address of the node",
-            ),
-        ),
-        (
-            is_any_of("iptables.masqueradeAll", &["true"])
-                || is_any_of("nftables.masqueradeAll", &["true"]),
-            Difference::warning(
-                "masqueradeAll",
-                "endpoints see the address of a pod that uses a ClusterIP, not that of its node",
-                "check the NetworkPolicies and access lists that name nodes",
-            ),
-        ),
-        (
-            is_any_of("mode", &["ipvs"]),
-            Difference::warning(
-                "ipvs.scheduler",
-                "endpoints are chosen at random, and ClusterIPs answer no ping",
-                "use sessionAffinity: ClientIP in place of the schedulers sh and mh",
-            ),
-        ),
-        (
-            !is_any_of("detectLocalMode", &["", "ClusterCIDR", "NodeCIDR"]),
-            Difference::warning(
-                "detectLocalMode",
-                "pods are recognised by their address, not by their interface",
-                "check that clusterCidrs contains all pods",
-            ),
-        ),
-        (
-            !is_any_of(
-                "healthzBindAddress",
-                &["", "0.0.0.0", "::", "0.0.0.0:10256", "[::]:10256"],
-            ),
-            Difference::warning(
-                "healthzBindAddress",
-                "/healthz is at port 10256 of all addresses",
-                "change the health checks of external load balancers",
-            ),
-        ),
-        (
-            !is_any_of(
-                "metricsBindAddress",
-                &["", "127.0.0.1", "127.0.0.1:10249", "[::1]:10249"],
-            ),
-            Difference::warning(
-                "metricsBindAddress",
-                "the metrics of kube-proxy end, and those of Heddle have other names",
-                "--set metrics.enabled=true, and remove the alerts for kube-proxy",
-            ),
-        ),
-    ];
-    checks
-        .into_iter()
-        .filter_map(|(applies, difference)| applies.then_some(difference))
-        .collect()
+    let is_iptables = matches!(proxy.get("mode").as_str(), "" | "iptables");
+    has_loopback && is_iptables && proxy.get("iptables.localhostNodePorts") != "false"
+}
+
+/// A warning for each setting of kube-proxy that Heddle has no equivalent for. An empty value is the default.
+fn without_equivalent(proxy: &KubeProxy) -> Vec<Difference> {
+    let is_any_of = |field, values: &[&str]| values.contains(&proxy.get(field).as_str());
+    let mut warnings = Vec::new();
+    if has_localhost_node_ports(proxy) {
+        warnings.push(Difference::warning(
+            "iptables.localhostNodePorts",
+            "NodePorts at 127.0.0.1 stop working",
+            "let such clients, for example of a registry, use the address of the node",
+        ));
+    }
+    if proxy.get("iptables.masqueradeAll") == "true"
+        || proxy.get("nftables.masqueradeAll") == "true"
+    {
+        warnings.push(Difference::warning(
+            "masqueradeAll",
+            "endpoints see the address of a pod that uses a ClusterIP, not that of its node",
+            "check the NetworkPolicies and access lists that name nodes",
+        ));
+    }
+    if proxy.get("mode") == "ipvs" {
+        warnings.push(Difference::warning(
+            "ipvs.scheduler",
+            "endpoints are chosen at random, and ClusterIPs answer no ping",
+            "use sessionAffinity: ClientIP in place of the schedulers sh and mh",
+        ));
+    }
+    if !is_any_of("detectLocalMode", &["", "ClusterCIDR", "NodeCIDR"]) {
+        warnings.push(Difference::warning(
+            "detectLocalMode",
+            "pods are recognised by their address, not by their interface",
+            "check that clusterCidrs contains all pods",
+        ));
+    }
+    if !is_any_of(
+        "healthzBindAddress",
+        &["", "0.0.0.0", "::", "0.0.0.0:10256", "[::]:10256"],
+    ) {
+        warnings.push(Difference::warning(
+            "healthzBindAddress",
+            "/healthz is at port 10256 of all addresses",
+            "change the health checks of external load balancers",
+        ));
+    }
+    if !is_any_of(
+        "metricsBindAddress",
+        &["", "127.0.0.1", "127.0.0.1:10249", "[::1]:10249"],
+    ) {
+        warnings.push(Difference::warning(
+            "metricsBindAddress",
+            "the metrics of kube-proxy end, and those of Heddle have other names",
+            "--set metrics.enabled=true, and remove the alerts for kube-proxy",
+        ));
+    }
+    warnings
 }
