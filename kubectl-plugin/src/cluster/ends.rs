@@ -215,17 +215,26 @@ impl<'a> Resolver<'a> {
     /// Also if the host is on no node.
     pub async fn node(&self, text: &str) -> Result<String, Error> {
         if let Some(name) = text.strip_prefix("node/")
-            && self.daemons.on(name).await.is_ok()
+            && self.is_node(name).await?
         {
             return Ok(name.to_owned());
         }
         // Some clouds name nodes by their addresses.
-        let is_address = text.parse::<IpAddr>().is_ok() && self.daemons.on(text).await.is_err();
+        let is_address = text.parse::<IpAddr>().is_ok() && !self.is_node(text).await?;
         if !text.contains('/') && !is_address {
             return Ok(text.to_owned());
         }
         let node = self.host(text).await?.node;
         node.ok_or_else(|| Error::NoNode(text.to_owned()))
+    }
+
+    /// Whether a node with this name has a daemon.
+    async fn is_node(&self, name: &str) -> Result<bool, Error> {
+        match self.daemons.on(name).await {
+            Ok(_) => Ok(true),
+            Err(Error::NoDaemon(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// The pod or node with this address, or else the Service, or else a host outside of the cluster.
