@@ -6,7 +6,7 @@ use base::Problem;
 use serde_json::{Value, json};
 
 use super::daemon_set::{self, SettingsSource};
-use crate::cluster::Api;
+use crate::cluster::{Api, Error};
 
 const SUBJECT: &str = "the configuration of kube-proxy";
 /// The flags with their fields in a `KubeProxyConfiguration`.
@@ -131,11 +131,15 @@ async fn find_daemon_set(api: &Api) -> Result<Option<Value>, Problem> {
     if let Some(set) = named.map_err(unknown)? {
         return Ok(Some(set));
     }
-    // The role of this command has no right to list them.
     let labelled = api
         .list(PATH, &[("labelSelector", "k8s-app=kube-proxy")])
         .await;
-    Ok(labelled.ok().and_then(|sets| sets.into_iter().next()))
+    match labelled {
+        Ok(sets) => Ok(sets.into_iter().next()),
+        // The role of this command has no right to list DaemonSets.
+        Err(Error::Forbidden(_)) => Ok(None),
+        Err(error) => Err(unknown(error)),
+    }
 }
 
 /// The problem that the settings of kube-proxy cannot be read.
