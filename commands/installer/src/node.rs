@@ -137,9 +137,14 @@ fn has_lease(dir: &Path) -> Result<bool> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(Error::file("read", dir)(error)),
     };
-    let mut names = entries.flatten().map(|entry| entry.file_name());
-    Ok(names.any(|name| {
-        name.to_str()
-            .is_some_and(|name| name.parse::<IpAddr>().is_ok())
-    }))
+    for entry in entries {
+        let name = entry.map_err(Error::file("read", dir))?.file_name();
+        let is_address = name
+            .to_str()
+            .is_some_and(|name| name.parse::<IpAddr>().is_ok());
+        if is_address {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
