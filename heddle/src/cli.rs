@@ -1,4 +1,10 @@
 //! The command line of `heddle`: arguments, commands and exit codes.
+//!
+//! clap parses the arguments into a [`Command`], whose method `run` loads the configuration and calls the module of
+//! that command. Most modules request a document from the daemon's socket or from the crate `diagnosis`, and print it
+//! with [`Format::print`]. Their functions `text` render it for a terminal that is `columns` wide.
+//!
+//! The doc comments of the types that derive clap's traits are the help texts.
 
 mod bgp;
 mod check;
@@ -43,12 +49,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use cli_common::options::{self, PolicyCommand};
+use cli_common::options;
 use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
-use diagnosis::trace::Packet;
 use node_api::config::Config;
 use node_host::host_addresses;
 use serde::Serialize;
+
+use self::report::ReportScope;
 
 /// The node daemon of the Heddle overlay network, and commands to operate it.
 #[derive(Debug, Parser)]
@@ -284,23 +291,27 @@ impl Cli {
 }
 
 impl Settings {
+    /// Reads the configuration file, with the keys that the options override.
     fn load(&self) -> Result<Config> {
         Config::load(&self.config, self, host_addresses).map_err(Failure::configuration)
     }
 
-    /// For commands that also work without a configuration file, with the default directories.
+    /// As [`Self::load`], but without a configuration file it returns the defaults: for commands that also work then.
     fn load_optional(&self) -> Result<Config> {
         if self.config.exists() {
             return self.load();
         }
         let mut config = Config::default();
-        config.run_dir = self.run_dir.clone().unwrap_or(config.run_dir);
+        if let Some(run_dir) = &self.run_dir {
+            config.run_dir = run_dir.clone();
+        }
         Ok(config)
     }
 }
 
 impl Command {
-    /// Without root, these commands would fail with an error of the kernel, or show an incomplete result.
+    /// Whether the command needs root to read or change the kernel's state. Without root, it would fail with an error
+    /// of the kernel, or show an incomplete result.
     fn inspects_kernel(&self) -> bool {
         matches!(
             self,
@@ -348,56 +359,16 @@ impl Command {
                 events::run(&settings.load_optional()?, follow, format).await
             }
             Self::Doctor(options) => doctor::run(&settings.load_optional()?, options).await,
-            Self::Trace(options::Trace {
-                from,
-                to,
-                port,
-                proto: protocol,
-                live,
-                format,
-            }) => {
-                let packet = Packet { port, protocol };
-                let config = settings.load_optional()?;
-                trace::run(&config, [&from, &to], packet, live, format).await
-            }
-            Self::Policy(options::Policy { command, format }) => {
-                let config = settings.load_optional()?;
-                match command {
-                    None => policy::list(&config, format).await,
-                    Some(PolicyCommand::Preview(preview)) => {
-                        policy::preview(preview, &config).await
-                    }
-                    Some(PolicyCommand::Suggest(suggest)) => {
-                        policy::suggest(suggest, &config).await
-                    }
-                    Some(PolicyCommand::Trace {
-                        from,
-                        to,
-                        port,
-                        proto: protocol,
-                    }) => policy::trace(&config, [&from, &to], port, &protocol).await,
-                }
-            }
+            Self::Trace(options) => trace::run(&settings.load_optional()?, options).await,
+            Self::Policy(options) => policy::run(&settings.load_optional()?, options).await,
             Self::Check(options::Check { to, format }) => {
                 check::run(&settings.load()?, &to, format).await
             }
-            Self::CheckTakeover(check) => {
-                let config = settings
-                    .config
-                    .exists()
-                    .then(|| settings.load())
-                    .transpose()?;
-                check
-                    .run(
-                        config
-                            .as_ref()
-                            .map(overlay_daemon::inspect::service_settings),
-                        config.and_then(|config| config.kubeconfig),
-                    )
-                    .await
-            }
+            Self::CheckTakeover(check) => check_takeover(check, settings).await,
             Self::Gc { dry_run, format } => gc::run(&settings.load_optional()?, dry_run, format),
-            Self::Report { directory } => report::run(&settings.load()?, &directory, false).await,
+            Self::Report { directory } => {
+                report::run(&settings.load()?, &directory, ReportScope::ThisNode).await
+            }
             Self::Forget {
                 node, stolen: true, ..
             } => removal::forget_stolen(&settings.load_optional()?, &node).await,
@@ -414,8 +385,8 @@ impl Command {
             Self::Cleanup { force, .. } => removal::cleanup(&settings.load()?, force).await,
             Self::Install(install) => install.run(settings).await,
             Self::Cnitool(cnitool) => cnitool.run(),
-            Self::Completion { shell } => completion(shell),
-            Self::Man { directory } => manual_pages(&directory),
+            Self::Completion { shell } => print_completion(shell),
+            Self::Man { directory } => write_manual_pages(&directory),
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
             Self::Config(ConfigCommand::Init) => config::init(&settings.config),
             Self::Config(ConfigCommand::Check) => {
@@ -433,18 +404,30 @@ impl ClusterCommand {
             Self::Flows(flows) => {
                 flows::run(flows, &settings.load_optional()?, "/cluster/flows").await
             }
-            Self::Report { directory } => report::run(&settings.load()?, &directory, true).await,
+            Self::Report { directory } => {
+                report::run(&settings.load()?, &directory, ReportScope::AllNodes).await
+            }
         }
     }
 }
 
-fn completion(shell: Shell) -> Result {
+/// `heddle check-takeover`. The configuration file is optional; it supplies the settings for Services and the kubeconfig.
+async fn check_takeover(check: kubectl_heddle::CheckTakeover, settings: &Settings) -> Result {
+    if !settings.config.exists() {
+        return check.run(None, None).await;
+    }
+    let config = settings.load()?;
+    let service_settings = overlay_daemon::inspect::service_settings(&config);
+    check.run(Some(service_settings), config.kubeconfig).await
+}
+
+fn print_completion(shell: Shell) -> Result {
     let script = documents::completion_script(shell);
     print_verbatim(String::from_utf8_lossy(&script).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn manual_pages(directory: &Path) -> Result {
+fn write_manual_pages(directory: &Path) -> Result {
     for (name, page) in documents::manual_pages()? {
         fs::write(directory.join(name), page).map_err(|error| {
             let directory = directory.display();

@@ -8,7 +8,7 @@ mod schemas;
 
 use std::process::ExitCode;
 
-// musl's allocator accounts for a third of the time to apply a change among thousands of peers.
+// This replaces musl's allocator, which accounts for a third of the time to apply a change among thousands of peers.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 

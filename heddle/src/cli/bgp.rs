@@ -1,25 +1,28 @@
 //! `heddle bgp`: the sessions with BGP peers as a table.
 
-use std::fmt::Write;
 use std::process::ExitCode;
 
-use cli_common::output::{Format, Result, exit_code, table, wrapped};
+use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::status::BgpSession;
 
+use super::peers::list_or_none;
 use super::status::request;
 
 pub async fn run(config: &Config, format: Format) -> Result<ExitCode> {
     let sessions = request(config).await?.bgp;
     format.print(&sessions[..], text)?;
-    let announces_nothing =
-        |session: &BgpSession| session.prefixes.is_empty() && session.missing_routes.is_some();
-    Ok(exit_code(sessions.iter().all(|session| {
-        session.is_established() && !announces_nothing(session)
-    })))
+    Ok(exit_code(sessions.iter().all(is_healthy)))
 }
 
+/// Whether a session is established and, if some routes are missing from it, still announces others.
+fn is_healthy(session: &BgpSession) -> bool {
+    let announces_nothing = session.prefixes.is_empty() && session.missing_routes.is_some();
+    session.is_established() && !announces_nothing
+}
+
+/// A row for each session, then the state of BFD and the problems.
 pub fn text(sessions: &[BgpSession], columns: usize) -> String {
     if sessions.is_empty() {
         return "no BGP peers are configured: see [bgp] in heddle.toml".into();
@@ -32,24 +35,21 @@ pub fn text(sessions: &[BgpSession], columns: usize) -> String {
             session.state.to_string(),
             session.since.strftime("%m-%d %H:%M:%SZ").to_string(),
             session.received_routes.to_string(),
-            match session.prefixes.is_empty() {
-                true => "none".into(),
-                false => session.prefixes.iter().join(", "),
-            },
+            list_or_none(&session.prefixes),
         ]
     });
     let mut text = table(columns, &[header].into_iter().chain(rows).collect_vec());
     for session in sessions {
         if let Some(bfd) = session.bfd {
-            let _ = writeln!(text, "{}: BFD: {bfd}", session.peer());
+            text += &format!("{}: BFD: {bfd}\n", session.peer());
         }
         if let Some(missing) = &session.missing_routes {
             let head = format!("{} ", session.peer());
-            let _ = writeln!(text, "{}", wrapped(columns, &head, missing));
+            text += &wrapped_line(columns, &head, missing);
         }
         if let Some(error) = &session.last_error {
             let head = format!("{}: last error: ", session.peer());
-            let _ = writeln!(text, "{}", wrapped(columns, &head, error));
+            text += &wrapped_line(columns, &head, error);
         }
     }
     text

@@ -1,9 +1,8 @@
 //! `heddle check`: the connections as lines of text.
 
-use std::fmt::Write;
 use std::net::SocketAddr;
 
-use cli_common::output::{Failure, Format, Result, exit_code, round_trip, wrapped};
+use cli_common::output::{Failure, Format, Result, exit_code, round_trip, wrapped_line};
 use diagnosis::check::{self, Connection};
 use diagnosis::client;
 use node_api::config::Config;
@@ -13,15 +12,19 @@ pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Res
     let status = status.map_err(Failure::unavailable)?;
     let connections = check::check(config, &status, targets)?;
     format.print(&connections[..], text)?;
-    let mut connections = connections.iter();
-    Ok(exit_code(
-        connections.all(|connection| connection.rtt_us.is_some()),
-    ))
+    let have_all_responded = connections
+        .iter()
+        .all(|connection| connection.rtt_us.is_some());
+    Ok(exit_code(have_all_responded))
 }
 
+/// A line for each connection, and below a failed one its reason and remedy.
 pub fn text(connections: &[Connection], columns: usize) -> String {
-    let width = connections.iter().map(|connection| connection.to.len());
-    let width = width.max().unwrap_or(0);
+    let width = connections
+        .iter()
+        .map(|connection| connection.to.len())
+        .max()
+        .unwrap_or(0);
     let mut text = String::new();
     for connection in connections {
         let (label, result) = match connection.rtt_us {
@@ -32,12 +35,12 @@ pub fn text(connections: &[Connection], columns: usize) -> String {
             from, to, address, ..
         } = connection;
         let head = format!("{label:<3} {from:<4} -> {to:<width$}  {address:<24} ");
-        let _ = writeln!(text, "{}", wrapped(columns, &head, &result));
+        text += &wrapped_line(columns, &head, &result);
         if let Some(reason) = &connection.reason {
-            let _ = writeln!(text, "{}", wrapped(columns, "    ", reason));
+            text += &wrapped_line(columns, "    ", reason);
         }
         if let Some(remedy) = &connection.remedy {
-            let _ = writeln!(text, "{}", wrapped(columns, "    -> ", remedy));
+            text += &wrapped_line(columns, "    -> ", remedy);
         }
     }
     text

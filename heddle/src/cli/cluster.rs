@@ -1,8 +1,6 @@
 //! `heddle cluster status` and `heddle cluster check`: the state of all nodes as a table, and the paths between them that lose packets.
 
-use std::fmt::Write;
-
-use cli_common::output::{Format, Result, exit_code, table, wrapped};
+use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
 use diagnosis::cluster::{Connectivity, Node, check as evaluate, nodes};
 use itertools::Itertools;
 use node_api::config::Config;
@@ -29,6 +27,7 @@ pub async fn check(config: &Config, format: Format) -> Result {
     Ok(exit_code(connectivity.problems.is_empty()))
 }
 
+/// The text of `heddle cluster check`: each problem with its remedy, or one line if there is none.
 pub fn check_text(connectivity: &Connectivity, columns: usize) -> String {
     let Connectivity {
         nodes,
@@ -37,61 +36,70 @@ pub fn check_text(connectivity: &Connectivity, columns: usize) -> String {
     } = connectivity;
     if problems.is_empty() {
         let line = format!("packets arrive on all {paths} paths between {nodes} nodes");
-        return wrapped(columns, "ok  ", &line) + "\n";
+        return wrapped_line(columns, "ok  ", &line);
     }
     let mut text = String::new();
     for problem in problems {
-        let [from, to] = [&problem.from, &problem.to].map(|names| names.join(", "));
-        let ends = match from.is_empty() {
-            true => to,
-            false => format!("{from} -> {to} {}", problem.families.iter().join(", ")),
+        let from = problem.from.join(", ");
+        let to = problem.to.join(", ");
+        let ends = if from.is_empty() {
+            to
+        } else {
+            format!("{from} -> {to} {}", problem.families.iter().join(", "))
         };
         let line = format!("{ends}: {}", problem.cause);
-        let _ = writeln!(text, "{}", wrapped(columns, "BAD ", &line));
-        let _ = writeln!(text, "{}", wrapped(columns, "    -> ", &problem.remedy));
+        text += &wrapped_line(columns, "BAD ", &line);
+        text += &wrapped_line(columns, "    -> ", &problem.remedy);
     }
     text
 }
 
+/// The text of `heddle cluster status`: a row for each node, then the remarks about the nodes.
 pub fn text(nodes: &[Node], columns: usize) -> String {
     let header = ["NODE", "STATE", "PEERS", "VERSION"].map(str::to_owned);
     let rows = nodes.iter().map(row);
     let mut text = table(columns, &[header].into_iter().chain(rows).collect_vec());
     for node in nodes {
         let head = format!("{}: ", node.name);
-        let mut line = |value: &str| {
-            let _ = writeln!(text, "{}", wrapped(columns, &head, value));
-        };
-        let Some(summary) = &node.summary else {
-            line("its daemon does not respond: run heddle status there");
-            continue;
-        };
-        summary.problem.iter().for_each(|problem| line(problem));
-        if !summary.unreachable.is_empty() {
-            // Another node could send contradictory numbers.
-            let listed = summary
-                .established
-                .saturating_add(summary.unreachable.len());
-            let left_out = summary.peers.saturating_sub(listed);
-            let more = match left_out {
-                0 => String::new(),
-                count => format!(" and {count} more"),
-            };
-            let names = summary.unreachable.join(", ");
-            line(&format!("does not reach {names}{more}"));
+        for remark in remarks(node) {
+            text += &wrapped_line(columns, &head, &remark);
         }
     }
     text
 }
 
-fn row(node: &Node) -> [String; 4] {
-    let (state, peers, version) = match &node.summary {
-        None => ("no response", "-".into(), "-".into()),
-        Some(summary) => (
-            readiness(summary.ready),
-            established_of(summary.established, summary.peers),
-            summary.version.clone(),
-        ),
+/// What is wrong with a node: no response, its problem, or the peers that it does not reach.
+fn remarks(node: &Node) -> Vec<String> {
+    let Some(summary) = &node.summary else {
+        return vec!["its daemon does not respond: run heddle status there".to_owned()];
     };
-    [node.name.clone(), state.to_owned(), peers, version]
+    let mut remarks = Vec::new();
+    if let Some(problem) = &summary.problem {
+        remarks.push(problem.clone());
+    }
+    if !summary.unreachable.is_empty() {
+        // A summary names only some of the unreachable peers. Another node could send contradictory numbers.
+        let accounted_for = summary
+            .established
+            .saturating_add(summary.unreachable.len());
+        let more = match summary.peers.saturating_sub(accounted_for) {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        let names = summary.unreachable.join(", ");
+        remarks.push(format!("does not reach {names}{more}"));
+    }
+    remarks
+}
+
+fn row(node: &Node) -> [String; 4] {
+    let Some(summary) = &node.summary else {
+        return [node.name.as_str(), "no response", "-", "-"].map(str::to_owned);
+    };
+    [
+        node.name.clone(),
+        readiness(summary.ready).to_owned(),
+        established_of(summary.established, summary.peers),
+        summary.version.clone(),
+    ]
 }

@@ -23,6 +23,7 @@ pub struct Cnitool {
 }
 
 impl Cnitool {
+    /// Replaces this process by `heddle-cni cnitool`. Returns only if that fails.
     pub fn run(self) -> Result {
         let (bin, conf) = installer::installed_plugins()?;
         #[allow(

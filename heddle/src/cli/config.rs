@@ -14,7 +14,8 @@ use node_api::config::{Config, new_configuration};
 use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
 use overlay_daemon::commands::check_membership_files;
 
-/// The verdict is the last line. It is a comment, so that the output is TOML.
+/// `heddle config check`: prints the effective configuration, and the verdict as its last line. The verdict is a
+/// comment, so that the output is TOML.
 pub async fn check(config: &Config, path: &Path) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
     let mut warnings = config.warnings.clone();
@@ -34,15 +35,16 @@ pub async fn check(config: &Config, path: &Path) -> Result {
     for warning in &warnings {
         print_error(&format!("warning: {warning}"));
     }
-    let reservation = match warnings.len() {
+    let with_warnings = match warnings.len() {
         0 => String::new(),
         count => format!(", with {}", counted(count, "warning")),
     };
-    print(&format!("# {} is valid{reservation}", path.display()))?;
+    print(&format!("# {} is valid{with_warnings}", path.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Why the daemon that runs with this file would not reload it. It listens in the default `run_dir` if that key is the change.
+/// Why the daemon that runs with this file would not reload it; `None` if it would, or if no daemon runs with the file.
+/// The default `run_dir` is tried too, because the daemon still listens there if that key is what has changed.
 async fn reload_refusal(
     config: &Config,
     path: &Path,
@@ -50,19 +52,21 @@ async fn reload_refusal(
     for run_dir in [&config.run_dir, &Config::default().run_dir] {
         let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
             Ok((status, body)) if status.is_success() => body,
-            // Releases up to 0.2.0 lack the route.
+            // No daemon listens there, or it is of a release up to 0.2.0, which lacks the route.
             Ok(_) | Err(client::Error::Connect { .. }) => continue,
             Err(error) => return Err(error),
         };
         let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
-        if path.canonicalize().is_ok_and(|path| path == verdict.file) {
+        // A path that cannot be resolved, such as that of a pipe, is not the daemon's file.
+        let is_daemons_file = path.canonicalize().is_ok_and(|path| path == verdict.file);
+        if is_daemons_file {
             return Ok(verdict.refusal);
         }
     }
     Ok(None)
 }
 
-/// Does not replace an existing file.
+/// `heddle config init`: creates the configuration file with a new key. Does not replace an existing file.
 pub fn init(path: &Path) -> Result {
     let failed = |error: io::Error| {
         let remedy = match error.kind() {
@@ -73,10 +77,14 @@ pub fn init(path: &Path) -> Result {
     };
     let text = new_configuration()?;
     fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
-    let mut options = fs::File::options();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()))
+    // Only the owner may read the file, since it contains the gossip key.
+    let mut file = fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
         .map_err(failed)?;
+    file.write_all(text.as_bytes()).map_err(failed)?;
     print(&format!(
         "created {}: set \"electors\" and copy \"keys\" to all nodes",
         path.display()

@@ -29,7 +29,9 @@ pub async fn run(settings: &Settings) -> Result {
     }
 }
 
+/// Sends the log to stderr, with the filter in the variable `HEDDLE_LOG`.
 pub fn start_log(format: LogFormat) {
+    // The variable is usually unset. An invalid value also selects the default, so that the program still starts.
     let filter = EnvFilter::try_from_env("HEDDLE_LOG").unwrap_or_else(|_| "info".into());
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -43,13 +45,16 @@ pub fn start_log(format: LogFormat) {
 
 /// Replaces this process by a new daemon with the same process id. Returns only if this fails.
 fn execute_again() -> Failure {
-    // The path is invalid if an upgrade has replaced the file.
-    let program = env::current_exe().ok().filter(|path| path.is_file());
+    let program = match env::current_exe() {
+        Ok(path) if path.is_file() => path,
+        // The path is invalid if an upgrade has replaced the file. The running program can still be executed.
+        _ => PathBuf::from("/proc/self/exe"),
+    };
     #[allow(
         clippy::disallowed_methods,
         reason = "the process becomes a new instance of this program"
     )]
-    let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from("/proc/self/exe")));
+    let mut command = Command::new(program);
     let error = command.args(env::args_os().skip(1)).exec();
     Failure::new(format!("cannot restart after SIGHUP: {error}"))
 }

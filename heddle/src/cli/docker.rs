@@ -1,4 +1,4 @@
-//! `heddle docker`.
+//! `heddle docker`: runs the driver of the crate `docker-driver`, or removes its network from Docker.
 
 use std::process::ExitCode;
 
@@ -19,15 +19,18 @@ impl Docker {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         // The driver may start before `heddle init` has written the configuration.
         let config = settings.load_optional()?;
-        if !self.remove {
+        if self.remove {
+            let was_removed = docker_driver::remove(&config).await?;
+            if was_removed {
+                print("removed Docker's network \"heddle\"")?;
+            } else {
+                print("Docker does not run, or has no network \"heddle\"")?;
+            }
+        } else {
             start_log(config.log_format);
             docker_driver::run(&config)
                 .await
                 .map_err(Failure::unavailable)?;
-        } else if docker_driver::remove(&config).await? {
-            print("removed Docker's network \"heddle\"")?;
-        } else {
-            print("Docker does not run, or has no network \"heddle\"")?;
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -1,9 +1,7 @@
 //! `heddle doctor`: the problems and a summary as lines of text.
 
-use std::fmt::Write;
-
 use cli_common::options::Doctor;
-use cli_common::output::{Result, counted, exit_code, label, print, wrapped};
+use cli_common::output::{Result, counted, exit_code, label, print, wrapped, wrapped_line};
 use diagnosis::client;
 use diagnosis::doctor::{self, Finding};
 use itertools::Itertools;
@@ -28,6 +26,7 @@ pub async fn run(config: &Config, options: Doctor) -> Result {
     Ok(exit_code(count(&findings, Severity::Error) == 0))
 }
 
+/// The problems and notes, then the summary.
 pub fn text(findings: &[Finding], columns: usize) -> String {
     let shown = findings
         .iter()
@@ -35,7 +34,7 @@ pub fn text(findings: &[Finding], columns: usize) -> String {
     lines(&shown.collect_vec(), columns) + &summary(findings, columns)
 }
 
-/// The problems are last, where a terminal still shows them.
+/// All findings, then the summary. The problems and notes are last, where a terminal still shows them.
 pub fn verbose_text(findings: &[Finding], columns: usize) -> String {
     let shown = findings
         .iter()
@@ -43,6 +42,7 @@ pub fn verbose_text(findings: &[Finding], columns: usize) -> String {
     lines(&shown.collect_vec(), columns) + &summary(findings, columns)
 }
 
+/// A line for each finding, and below it its remedy.
 fn lines(findings: &[&Finding], columns: usize) -> String {
     let width = findings
         .iter()
@@ -51,15 +51,16 @@ fn lines(findings: &[&Finding], columns: usize) -> String {
     let mut text = String::new();
     for finding in findings {
         let head = format!("{:<4} {:<width$}  ", label(finding.severity), finding.check);
-        let _ = writeln!(text, "{}", wrapped(columns, &head, &finding.text));
+        text += &wrapped_line(columns, &head, &finding.text);
         if let Some(remedy) = &finding.remedy {
             let arrow = format!("{}-> ", " ".repeat(head.len()));
-            let _ = writeln!(text, "{}", wrapped(columns, &arrow, remedy));
+            text += &wrapped_line(columns, &arrow, remedy);
         }
     }
     text
 }
 
+/// The last line, which counts the checks, problems and notes.
 fn summary(findings: &[Finding], columns: usize) -> String {
     let checks = counted(
         findings.iter().unique_by(|finding| finding.check).count(),
@@ -68,7 +69,7 @@ fn summary(findings: &[Finding], columns: usize) -> String {
     let problems = count(findings, Severity::Error);
     let notes = count(findings, Severity::Warning);
     if problems + notes == 0 {
-        return wrapped(columns, "ok   ", &format!("{checks} found no problem")) + "\n";
+        return wrapped_line(columns, "ok   ", &format!("{checks} found no problem"));
     }
     let mut summary = format!(
         "{checks} found {} and {}",

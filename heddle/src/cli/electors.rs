@@ -1,4 +1,8 @@
-//! `heddle electors` and `heddle gossip-key`.
+//! `heddle electors` and `heddle gossip-key`, and the steps of `heddle leave` and `heddle forget --stolen` that concern
+//! electors and keys.
+//!
+//! Each change is a request to the local daemon, which spreads it by gossip. The command then polls the daemon until
+//! the change is complete.
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -23,11 +27,13 @@ use super::Settings;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
-const RISK: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay \
+/// Printed after a forced change of the electors.
+const FORCE_WARNING: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay \
 reserved. If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
 and its containers have to be recreated.";
 const FORCE_QUESTION: &str = "--force is only for electors that are lost for good. If they are merely switched off or cut off from this \
 node, two nodes can get the same CIDR. Are the electors lost for good? Type yes to continue:";
+/// The daemon's route that starts a replacement of the gossip key (POST), and shows its progress (GET).
 const ROTATION: &str = "/gossip-key/rotation";
 
 #[derive(Debug, Subcommand)]
@@ -84,6 +90,28 @@ pub enum KeyCommand {
     },
 }
 
+/// What a replacement of the gossip key does about nodes that are down.
+#[derive(Clone, Copy, Debug)]
+enum DownNodes {
+    /// The replacement needs all nodes.
+    Wait,
+    /// The nodes that are down do not get the new key.
+    Exclude,
+    /// The nodes that are down get the new key when they return.
+    Defer,
+}
+
+impl DownNodes {
+    /// The query of the request to [`ROTATION`].
+    fn query(self) -> &'static str {
+        match self {
+            Self::Wait => "",
+            Self::Exclude => "?force",
+            Self::Defer => "?defer",
+        }
+    }
+}
+
 impl GossipCommand {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         let config = settings.load()?;
@@ -95,7 +123,7 @@ impl GossipCommand {
         match self {
             Self::Electors { change, format } => {
                 let status = match change {
-                    None => show(&config).await?,
+                    None => request_status(&config).await?,
                     Some(change) => change_electors(&config, change).await?,
                 };
                 format.print(&status, text)?;
@@ -105,7 +133,12 @@ impl GossipCommand {
                 print(&keys.iter().map(|key| key.reveal()).join("\n"))?;
             }
             Self::GossipKey(KeyCommand::Rotate { force }) => {
-                rotate(&config, if force { "?force" } else { "" }).await?;
+                let down_nodes = if force {
+                    DownNodes::Exclude
+                } else {
+                    DownNodes::Wait
+                };
+                rotate_key(&config, down_nodes).await?;
                 print(
                     "the gossip key is replaced: `heddle gossip-key show` prints it\nearlier tokens have ended, except on nodes with version 0.1.0",
                 )?;
@@ -115,7 +148,7 @@ impl GossipCommand {
     }
 }
 
-/// Returns when the new electors no longer need the old ones.
+/// Changes the electors, and returns when the handover from the old ones is complete.
 async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStatus> {
     let path = match change {
         Change::Set {
@@ -132,23 +165,31 @@ async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStat
         Change::Add { nodes } => Verb::Add.path(&nodes),
         Change::Remove { nodes } => Verb::Remove.path(&nodes),
     };
-    let before = show(config).await?;
-    let result = propose(config, &path, &before).await;
-    // The nodes may have been choosing electors at the same time.
-    let is_busy = |now: ElectorsStatus| {
-        now.automatic
-            && (now.number != before.number
-                || [&before, &now]
-                    .iter()
-                    .any(|it| it.change != ChangeState::Complete))
+    let before = request_status(config).await?;
+    let failure = match propose(config, &path, &before).await {
+        Ok(status) => return Ok(status),
+        Err(failure) => failure,
     };
-    if result.is_err() && show(config).await.is_ok_and(is_busy) {
-        return propose(config, &path, &completed(config).await?).await;
+    // If the nodes were choosing electors by themselves at the same time, the change is repeated once after them.
+    match request_status(config).await {
+        Ok(after) if was_automatic_change_running(&before, &after) => {
+            let settled = wait_for_handover(config).await?;
+            propose(config, &path, &settled).await
+        }
+        // The failure of the change says more than that of the request for the status.
+        _ => Err(failure),
     }
-    result
 }
 
-/// Asks a person at a terminal. A script is not asked.
+/// Whether the nodes may have changed the electors by themselves between two requests for the status.
+fn was_automatic_change_running(before: &ElectorsStatus, after: &ElectorsStatus) -> bool {
+    let has_list_changed = after.number != before.number;
+    let was_incomplete =
+        before.change != ChangeState::Complete || after.change != ChangeState::Complete;
+    after.automatic && (has_list_changed || was_incomplete)
+}
+
+/// Asks a person at a terminal to confirm `--force`, and fails without a yes. A script is not asked.
 fn confirm_force() -> Result<()> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
@@ -164,24 +205,27 @@ fn confirm_force() -> Result<()> {
     ))
 }
 
-/// Passes this node's seat on, if the nodes choose the electors. After a failure, the daemon refuses to leave, and says why.
-pub(super) async fn resign(config: &Config) {
-    if show(config).await.is_ok_and(|status| status.automatic)
-        && completed(config).await.is_ok()
-        && call::<()>(config, Method::POST, "/resign").await.is_ok()
-    {
-        let _ = completed(config).await;
+/// Passes this node's seat as an elector on to another node, if the nodes choose the electors by themselves.
+pub(super) async fn resign(config: &Config) -> Result<()> {
+    let status = request_status(config).await?;
+    if !status.automatic {
+        return Ok(());
     }
+    wait_for_handover(config).await?;
+    call::<()>(config, Method::POST, "/resign").await?;
+    wait_for_handover(config).await?;
+    Ok(())
 }
 
-async fn show(config: &Config) -> Result<ElectorsStatus> {
+async fn request_status(config: &Config) -> Result<ElectorsStatus> {
     call(config, Method::GET, "/electors").await
 }
 
-async fn completed(config: &Config) -> Result<ElectorsStatus> {
+/// Waits until no change of the electors is in progress, and returns the list in force.
+async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
     let started = Instant::now();
     loop {
-        let status = show(config).await?;
+        let status = request_status(config).await?;
         if status.change == ChangeState::Complete {
             return Ok(status);
         }
@@ -194,11 +238,15 @@ async fn completed(config: &Config) -> Result<ElectorsStatus> {
     }
 }
 
+/// Requests the change in `path`, and waits for its end. Fails unless the wanted nodes are then the electors. `before`
+/// is the list before the change.
 async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
     let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
-    let status = completed(config).await?;
-    if count_changes(status.number).0 > count_changes(before.number).0 {
-        print_error(RISK);
+    let status = wait_for_handover(config).await?;
+    let (forced_before, _) = count_changes(before.number);
+    let (forced_after, _) = count_changes(status.number);
+    if forced_after > forced_before {
+        print_error(FORCE_WARNING);
     }
     let addresses = || status.electors.iter().map(|elector| &elector.address);
     if addresses().sorted().eq(wanted.iter().sorted()) {
@@ -215,6 +263,7 @@ async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result
     }
 }
 
+/// A row for each elector, then the version and the state of the list.
 fn text(status: &ElectorsStatus, columns: usize) -> String {
     let mut rows = vec![["ELECTOR", "ADDRESS", "STATE"].map(str::to_owned)];
     rows.extend(status.electors.iter().map(|elector| {
@@ -246,19 +295,21 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
 pub(super) async fn expel(config: &Config, node: &str) -> Result<()> {
     call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
     print(&format!("{node} is removed from the cluster"))?;
-    // The first rotation may finish an interrupted one, whose key the node knows.
+    // The key is replaced twice: the first rotation may only finish an interrupted one, whose key the node knows.
     for _ in 0..2 {
-        rotate(config, "?defer").await.inspect_err(|_| {
+        if let Err(failure) = rotate_key(config, DownNodes::Defer).await {
             print_error(&format!(
                 "warning: {node} still knows the gossip key, and can return under another name"
             ));
-        })?;
+            return Err(failure);
+        }
     }
     Ok(())
 }
 
-/// `query` says what becomes of the nodes that are down.
-async fn rotate(config: &Config, query: &str) -> Result<()> {
+/// Replaces the gossip key on all nodes, and waits until they have confirmed it.
+async fn rotate_key(config: &Config, down_nodes: DownNodes) -> Result<()> {
+    let query = down_nodes.query();
     call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;
     let cause = loop {
         match call(config, Method::GET, ROTATION).await? {
@@ -275,6 +326,8 @@ async fn rotate(config: &Config, query: &str) -> Result<()> {
     )))
 }
 
+/// Sends a request to the daemon, and decodes its JSON response. The body of a refusal becomes the message of the
+/// failure.
 async fn call<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
     let response = client::request(&config.run_dir, method, path).await;
     match response.map_err(Failure::unavailable)? {

@@ -26,7 +26,7 @@ pub async fn rotate_key(config: &Config) -> Result {
     }
 }
 
-/// Only the daemon and `heddle cleanup` remove the barriers.
+/// `heddle block-unencrypted`. Only the daemon and `heddle cleanup` remove what it sets up.
 pub fn block_unencrypted(config: &Config) -> Result {
     if config.encryption == Encryption::Required {
         commands::block_unencrypted(config).map_err(Failure::unavailable)?;

@@ -1,17 +1,19 @@
 //! `heddle events`: the events as lines of text.
 
-use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cli_common::output::{Failure, Format, Result, is_reader_gone, label, wrapped};
+use cli_common::output::{Failure, Format, Result, is_reader_gone, label, wrapped_line};
 use diagnosis::client;
 use node_api::config::Config;
 use node_api::socket::events::Event;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The columns of the time and the label before the text of an event.
+const HEAD_WIDTH: usize = 22;
 
+/// Prints the events. With `follow`, it then prints new ones until nothing reads the output any more.
 pub async fn run(config: &Config, follow: bool, format: Format) -> Result {
     let mut events = request(config).await.map_err(Failure::unavailable)?;
     format.print(&events[..], text)?;
@@ -21,8 +23,11 @@ pub async fn run(config: &Config, follow: bool, format: Format) -> Result {
         let Ok(current) = request(config).await else {
             continue;
         };
-        let new = current.iter().filter(|event| !events.contains(event));
-        let new: Vec<Event> = new.cloned().collect();
+        let new: Vec<Event> = current
+            .iter()
+            .filter(|event| !events.contains(event))
+            .cloned()
+            .collect();
         if !new.is_empty() {
             format.print(&new[..], text)?;
         }
@@ -35,7 +40,7 @@ async fn request(config: &Config) -> std::result::Result<Vec<Event>, client::Err
     client::get(&config.run_dir, "/events").await
 }
 
-/// The newest event is the last. Times are in UTC.
+/// A line for each event, and below it its remedy. The newest event is the last. Times are in UTC.
 pub fn text(events: &[Event], columns: usize) -> String {
     let mut text = String::new();
     for Event {
@@ -49,13 +54,9 @@ pub fn text(events: &[Event], columns: usize) -> String {
         let time = at.strftime("%m-%d %H:%M:%SZ");
         let head = format!("{time}  {:<4} ", label(details.severity));
         let event = format!("{}: {}{repetitions}", details.object, details.text);
-        let _ = writeln!(text, "{}", wrapped(columns, &head, &event));
+        text += &wrapped_line(columns, &head, &event);
         if let Some(remedy) = &details.remedy {
-            let _ = writeln!(
-                text,
-                "{}",
-                wrapped(columns, &format!("{:<22}-> ", ""), remedy)
-            );
+            text += &wrapped_line(columns, &format!("{:<HEAD_WIDTH$}-> ", ""), remedy);
         }
     }
     text

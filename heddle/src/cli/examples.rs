@@ -1,10 +1,8 @@
 //! The examples at the end of the help of the commands.
 
-use std::fmt::Write;
-
 use clap::Command;
 
-/// A purpose and a command line. Its first argument names the command whose help shows the example.
+/// A purpose and a command line. The line's first word names the command whose help shows the example.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str)] = &[
     ("Create a cluster; traffic between its nodes is not encrypted", "init"),
@@ -52,17 +50,17 @@ pub fn add(command: Command) -> Command {
     let mut examples = String::new();
     for (purpose, line) in EXAMPLES {
         if line.split(' ').next() == Some(command.get_name()) {
-            let _ = write!(examples, "\n  # {purpose}\n  sudo heddle {line}");
+            examples += &format!("\n  # {purpose}\n  sudo heddle {line}");
         }
     }
     if examples.is_empty() {
         return command;
     }
-    let description = command.get_after_help().map(|text| format!("{text}\n\n"));
-    command.after_help(format!(
-        "{}Examples:{examples}",
-        description.unwrap_or_default()
-    ))
+    let after_help = match command.get_after_help() {
+        Some(description) => format!("{description}\n\nExamples:{examples}"),
+        None => format!("Examples:{examples}"),
+    };
+    command.after_help(after_help)
 }
 
 #[cfg(test)]

@@ -28,10 +28,12 @@ pub fn open(config: &Config) -> Result<()> {
 /// Removes our rules, and returns what was removed.
 pub fn close(config: &Config) -> Result<Vec<String>> {
     let mut closed = Vec::new();
-    if ufw::close()? {
+    let had_ufw_rules = ufw::close()?;
+    if had_ufw_rules {
         closed.push("the rules in ufw".to_owned());
     }
-    if firewalld::close(&openings(config))? {
+    let had_firewalld_rules = firewalld::close(&openings(config))?;
+    if had_firewalld_rules {
         closed.push("the rules in firewalld".to_owned());
     }
     Ok(closed)

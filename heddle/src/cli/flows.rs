@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cli_common::options::Flows;
 use cli_common::output::{
-    Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped,
+    Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped_line,
 };
 use diagnosis::client;
 use diagnosis::directory::Directory;
@@ -25,9 +25,10 @@ use self::table::time;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is in the history within this time, so `--follow` asks for this much of the past again.
 const RECORDING_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// The footer counts further nodes.
+/// If a note concerns more nodes than this, it counts them instead of naming them.
 const MAX_NAMED_NODES: usize = 5;
-/// `route` is that of the daemon for one node or for all.
+
+/// Prints the flows that the options select. `route` is the daemon's route for the flows of this node or of all nodes.
 pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
     let pod = match &options.pod {
         Some(text) => Some(Directory::read(config).await.container_name(text)?),
@@ -36,78 +37,111 @@ pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
     let filter = Filter {
         refused: options.refused,
         subject: options.subject,
-        namespace: options.namespace.filter(|_| !options.all_namespaces),
+        namespace: if options.all_namespaces {
+            None
+        } else {
+            options.namespace
+        },
         pod,
         port: options.port,
         ..options.period.filter()
     };
-    let request = async |filter: &Filter| {
-        let path = format!("{route}?{}", filter.to_query());
-        client::get_slowly::<Listing>(&config.run_dir, &path).await
-    };
-    let mut previous = request(&filter).await.map_err(Failure::unavailable)?;
-    options.format.print(&previous, |listing, columns| {
+    let listing = request(config, route, &filter)
+        .await
+        .map_err(Failure::unavailable)?;
+    options.format.print(&listing, |listing, columns| {
         table_of(&listing.flows, columns) + &footer(listing, columns)
     })?;
-    if previous.flows.is_empty() && !filter.matches_pod(None) {
-        check_names(config, &filter).await;
+    // Only a filter without names matches an end that is no pod.
+    let selects_pods = !filter.matches_pod(None);
+    if listing.flows.is_empty() && selects_pods {
+        warn_about_unknown_names(config, &filter).await;
     }
-    if !options.follow {
-        return Ok(exit_code(previous.missing.is_empty()));
+    if options.follow {
+        follow(config, route, &filter, listing, options.format).await?;
+        return Ok(ExitCode::SUCCESS);
     }
+    Ok(exit_code(listing.missing.is_empty()))
+}
+
+async fn request(
+    config: &Config,
+    route: &str,
+    filter: &Filter,
+) -> std::result::Result<Listing, client::Error> {
+    let path = format!("{route}?{}", filter.to_query());
+    client::get_slowly(&config.run_dir, &path).await
+}
+
+/// Prints the changes since the listing `previous`, again and again, until nothing reads the output any more.
+async fn follow(
+    config: &Config,
+    route: &str,
+    filter: &Filter,
+    mut previous: Listing,
+    format: Format,
+) -> Result<()> {
     while !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
-        let reported = previous.nodes.iter().map(|node| node.until).min();
-        let since = reported.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
+        let oldest_report = previous.nodes.iter().map(|node| node.until).min();
+        // A time that is out of range sets no limit.
+        let since = oldest_report.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
         let recent = Filter {
             since: since.max(filter.since),
             ..filter.clone()
         };
-        // The daemon does not respond while it is restarted.
-        if let Ok(current) = request(&recent).await {
-            print_changes(&previous, &current, options.format)?;
-            previous = current;
-        }
+        // The daemon does not respond while it is restarted. The next request covers the missed time.
+        let Ok(current) = request(config, route, &recent).await else {
+            continue;
+        };
+        print_changes(&previous, &current, format)?;
+        previous = current;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-/// Says if no pod has the names of the filter. Without policies, only the pods of this node are known.
-async fn check_names(config: &Config, filter: &Filter) {
-    let (is_known, place) =
-        match client::get_slowly::<Vec<Pod>>(&config.run_dir, "/policy/pods").await {
-            Ok(pods) => (
-                pods.iter().any(|pod| filter.matches_pod(Some(pod))),
-                "the cluster",
-            ),
-            Err(_) => {
-                let ends = client::get_slowly::<Vec<End>>(&config.run_dir, "/pods/names").await;
-                (
-                    ends.iter()
-                        .flatten()
-                        .any(|end| filter.matches_pod(end.pod.as_deref())),
-                    "this node",
-                )
+/// Prints a hint if no pod has the names in the filter, since they may be misspelt.
+async fn warn_about_unknown_names(config: &Config, filter: &Filter) {
+    match client::get_slowly::<Vec<Pod>>(&config.run_dir, "/policy/pods").await {
+        Ok(pods) => {
+            if !pods.iter().any(|pod| filter.matches_pod(Some(pod))) {
+                print_no_match("the cluster", filter);
             }
-        };
-    if !is_known {
-        let names = [
-            filter.subject.as_ref().map(ToString::to_string),
-            filter.pod.as_ref().map(|name| format!("the name {name:?}")),
-            filter
-                .namespace
-                .as_ref()
-                .map(|name| format!("the namespace {name:?}")),
-        ];
-        print_error(&format!(
-            "no pod of {place} matches {}: check the spelling",
-            names.iter().flatten().join(" and ")
-        ));
+        }
+        // Without policies, the daemon knows only the pods of this node.
+        Err(_) => {
+            let ends = client::get_slowly::<Vec<End>>(&config.run_dir, "/pods/names").await;
+            if !ends
+                .iter()
+                .flatten()
+                .any(|end| filter.matches_pod(end.pod.as_deref()))
+            {
+                print_no_match("this node", filter);
+            }
+        }
     }
+}
+
+fn print_no_match(place: &str, filter: &Filter) {
+    let mut names = Vec::new();
+    if let Some(subject) = &filter.subject {
+        names.push(subject.to_string());
+    }
+    if let Some(name) = &filter.pod {
+        names.push(format!("the name {name:?}"));
+    }
+    if let Some(name) = &filter.namespace {
+        names.push(format!("the namespace {name:?}"));
+    }
+    print_error(&format!(
+        "no pod of {place} matches {}: check the spelling",
+        names.join(" and ")
+    ));
 }
 
 /// Prints the flows that have new connections, and new omissions.
 fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Result<()> {
+    /// Identifies a flow, and changes with each new connection of it.
     fn state(flow: &Flow) -> impl Eq + Hash {
         let ends = (flow.client.address, flow.server.address);
         (ends, flow.protocol, flow.port, flow.verdict, flow.last)
@@ -122,8 +156,9 @@ fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Resul
         nodes: current.nodes.clone(),
         missing: current.missing.clone(),
     };
-    let (known, mut notes) = (omissions(previous), omissions(current));
-    notes.retain(|note| !known.contains(note));
+    let shown_notes = omissions(previous);
+    let mut notes = omissions(current);
+    notes.retain(|note| !shown_notes.contains(note));
     if changes.flows.is_empty() && notes.is_empty() {
         return Ok(());
     }
@@ -135,60 +170,85 @@ fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Resul
 /// The recorded period, and what is missing from it.
 pub fn footer(listing: &Listing, columns: usize) -> String {
     let nodes = &listing.nodes;
-    let since = nodes.iter().map(|node| node.since).max();
-    let period = since.map(|since| format!("recorded since {} by {}", time(since), names(nodes)));
+    let mut notes = Vec::new();
+    if let Some(since) = nodes.iter().map(|node| node.since).max() {
+        notes.push(format!(
+            "recorded since {} by {}",
+            time(since),
+            node_names(nodes)
+        ));
+    }
     let without_history = nodes.iter().filter(|node| !node.history).collect_vec();
-    let only_refused = (!without_history.is_empty()).then(|| {
-        let nodes = names(without_history);
-        format!("allowed connections are not recorded by {nodes}: set flow_history = true")
-    });
-    let notes = period
-        .into_iter()
-        .chain(only_refused)
-        .chain(omissions(listing));
-    format!("\n{}", note_lines(&notes.collect_vec(), columns))
+    if !without_history.is_empty() {
+        let nodes = node_names(without_history);
+        notes.push(format!(
+            "allowed connections are not recorded by {nodes}: set flow_history = true"
+        ));
+    }
+    notes.extend(omissions(listing));
+    format!("\n{}", note_lines(&notes, columns))
 }
 
+/// A note for each reason why connections are missing from a listing.
 fn omissions(listing: &Listing) -> Vec<String> {
-    let counted = |count: fn(&Coverage) -> u64, what: &str| {
-        let nodes = listing.nodes.iter().filter(|node| count(node) > 0);
-        let sum = nodes.clone().map(count).reduce(u64::saturating_add)?;
-        Some(format!("left out by {}: {sum} {what}", names(nodes)))
-    };
-    let counts = [
-        counted(
+    let nodes = &listing.nodes;
+    let possible_notes = [
+        left_out_note(
+            nodes,
             |node| node.suppressed,
             "refused packets above the rate limit of their source",
         ),
-        counted(
+        left_out_note(
+            nodes,
             |node| node.lost,
             "connections or packets that came faster than they could be recorded",
         ),
-        counted(
+        left_out_note(
+            nodes,
             |node| node.evicted,
             "old flows, because the history was full",
         ),
+        gaps_note(nodes),
     ];
-    let interrupted = listing.nodes.iter().filter(|node| !node.gaps.is_empty());
-    let gaps = interrupted.clone().flat_map(|node| &node.gaps);
-    let last_gap = gaps.clone().max_by_key(|gap| gap.to).map(|gap| {
-        let (nodes, from) = (names(interrupted), time(gap.from));
-        format!(
-            "gaps in the records of {nodes}: {}, the last from {from}",
-            gaps.count()
-        )
-    });
-    let missing = listing.missing.iter();
-    let missing = missing.map(|missing| format!("{} is missing: {}", missing.node, missing.cause));
-    counts
-        .into_iter()
-        .flatten()
-        .chain(last_gap)
-        .chain(missing)
-        .collect()
+    let mut notes = possible_notes.into_iter().flatten().collect_vec();
+    for missing in &listing.missing {
+        notes.push(format!("{} is missing: {}", missing.node, missing.cause));
+    }
+    notes
 }
 
-fn names<'a>(nodes: impl IntoIterator<Item = &'a Coverage>) -> String {
+/// The note about one counter of omissions, with its sum and the nodes that have any. `None` if no node has.
+fn left_out_note(
+    nodes: &[Coverage],
+    counter: fn(&Coverage) -> u64,
+    description: &str,
+) -> Option<String> {
+    let affected = nodes.iter().filter(|node| counter(node) > 0).collect_vec();
+    if affected.is_empty() {
+        return None;
+    }
+    let sum = nodes.iter().map(counter).fold(0, u64::saturating_add);
+    Some(format!(
+        "left out by {}: {sum} {description}",
+        node_names(affected)
+    ))
+}
+
+/// The note about the periods in which nodes did not record. `None` if there are none.
+fn gaps_note(nodes: &[Coverage]) -> Option<String> {
+    let gaps = nodes.iter().flat_map(|node| &node.gaps).collect_vec();
+    let last_gap = gaps.iter().max_by_key(|gap| gap.to)?;
+    let interrupted = nodes.iter().filter(|node| !node.gaps.is_empty());
+    Some(format!(
+        "gaps in the records of {}: {}, the last from {}",
+        node_names(interrupted),
+        gaps.len(),
+        time(last_gap.from)
+    ))
+}
+
+/// The names of the nodes, or their number if there are many.
+fn node_names<'a>(nodes: impl IntoIterator<Item = &'a Coverage>) -> String {
     let names = nodes.into_iter().map(|node| &*node.node).collect_vec();
     if names.len() > MAX_NAMED_NODES {
         format!("{} nodes", names.len())
@@ -200,6 +260,6 @@ fn names<'a>(nodes: impl IntoIterator<Item = &'a Coverage>) -> String {
 fn note_lines(notes: &[String], columns: usize) -> String {
     notes
         .iter()
-        .map(|note| wrapped(columns, "note ", note) + "\n")
+        .map(|note| wrapped_line(columns, "note ", note))
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cli_common::output::{Format, Result, wrapped};
+use cli_common::output::{Format, Result, wrapped_line};
 use diagnosis::gc::{self, Leftover};
 use node_api::config::Config;
 
@@ -25,7 +25,7 @@ pub fn text(leftovers: &[Leftover], dry_run: bool, columns: usize) -> String {
             "{} {} of container {container}",
             leftover.kind, leftover.object
         );
-        wrapped(columns, head, &object) + "\n"
+        wrapped_line(columns, head, &object)
     });
     lines.collect()
 }

@@ -12,8 +12,10 @@ pub async fn flannel_etcd(config: &Config, flannel_prefix: &str, format: Format)
         let message = r#"cannot import subnets from etcd: set "membership" to "etcd" first"#;
         return Err(Failure::configuration(message));
     }
-    let imported = import_flannel(config, flannel_prefix).await;
-    format.print(&imported.map_err(Failure::unavailable)?[..], text)?;
+    let imported = import_flannel(config, flannel_prefix)
+        .await
+        .map_err(Failure::unavailable)?;
+    format.print(&imported[..], text)?;
     Ok(ExitCode::SUCCESS)
 }
 

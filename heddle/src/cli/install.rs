@@ -55,25 +55,22 @@ pub struct Install {
 impl Install {
     pub async fn run(self, settings: &Settings) -> Result {
         let options = self.options(settings)?;
-        if let Some(dir) = &options.daemon_dir
-            && options.uninstall
+        let removes_daemon = options.uninstall
             && !options.dry_run
-            && installer::is_installed(dir)
-        {
-            let config = settings.load_optional()?;
-            if installer::has_docker() && docker_driver::remove(&config).await? {
-                print("removed Docker's network \"heddle\"")?;
-            }
-            let removed = removal::clean_node(&config, false).await?;
-            removed
-                .iter()
-                .try_for_each(|removed| print(&format!("removed {removed}")))?;
+            && options
+                .daemon_dir
+                .as_deref()
+                .is_some_and(installer::is_installed);
+        if removes_daemon {
+            remove_daemon_objects(settings).await?;
         }
-        run_installer(&options, |_| true).map(|()| ExitCode::SUCCESS)
+        run_installer(&options, |_notice| true)?;
+        Ok(ExitCode::SUCCESS)
     }
 
     fn options(self, settings: &Settings) -> Result<Options> {
         let prefix = installer::resolve(&self.prefix)?;
+        // A removal includes the daemon, unless it is limited to one plugin directory.
         let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
         Ok(Options {
             from: self.from,
@@ -82,9 +79,10 @@ impl Install {
             with_conf: self.with_conf,
             conflist: conflist(settings),
             daemon_dir: with_daemon.then(|| prefix.join("bin")),
-            daemon_files: match self.daemon && !self.uninstall {
-                true => daemon_files(&prefix)?,
-                false => Vec::new(),
+            daemon_files: if self.daemon && !self.uninstall {
+                daemon_files(&prefix)?
+            } else {
+                Vec::new()
             },
             replace: self.replace,
             dry_run: self.dry_run,
@@ -93,8 +91,24 @@ impl Install {
     }
 }
 
-/// Installs what this machine lacks to be a node, for `heddle init` and `heddle join`, and prints only changes and problems. The
-/// configuration is theirs to write.
+/// Removes Docker's network and what the daemon created on this node, and prints each object.
+async fn remove_daemon_objects(settings: &Settings) -> Result<()> {
+    let config = settings.load_optional()?;
+    if installer::has_docker() {
+        let was_removed = docker_driver::remove(&config).await?;
+        if was_removed {
+            print("removed Docker's network \"heddle\"")?;
+        }
+    }
+    removal::expect_stopped_daemon(&config).await?;
+    for removed in removal::clean_node(&config)? {
+        print(&format!("removed {removed}"))?;
+    }
+    Ok(())
+}
+
+/// Installs what this machine lacks to be a node, and prints only changes and problems. This is for `heddle init` and
+/// `heddle join`, which write the configuration themselves.
 pub(super) fn install_node(settings: &Settings) -> Result<()> {
     let options = Options {
         conflist: conflist(settings),
@@ -108,8 +122,9 @@ pub(super) fn install_node(settings: &Settings) -> Result<()> {
     })
 }
 
+/// Runs the installer, and prints the notices that `is_printed` selects.
 fn run_installer(options: &Options, is_printed: impl Fn(&Notice) -> bool) -> Result<()> {
-    // A failure to print must not interrupt the installation.
+    // A failure to print must not interrupt the installation, so the first one is returned at the end.
     let mut output = Ok(());
     installer::run(options, &mut |notice| {
         if output.is_ok() && is_printed(notice) {
@@ -119,7 +134,8 @@ fn run_installer(options: &Options, is_printed: impl Fn(&Notice) -> bool) -> Res
     output
 }
 
-/// An invalid configuration must not prevent an installation, which can be an upgrade that makes it valid.
+/// The path of the daemon's conflist. `None`, which selects the default, if the configuration is invalid: that must not
+/// prevent an installation, which can be an upgrade that makes it valid.
 fn conflist(settings: &Settings) -> Option<PathBuf> {
     let config = settings.load_optional().ok()?;
     Some(config.conflist_path())

@@ -45,21 +45,10 @@ impl Names {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         let config = &settings.load_optional()?;
         match self.change {
-            None => {
-                let body = request(config, Method::GET, PATH).await?;
-                let mut names: Vec<ListedName> =
-                    serde_json::from_slice(&body).map_err(client::Error::from)?;
-                names.sort_unstable();
-                self.format.print(&names[..], text)?;
-            }
+            None => list(config, self.format).await?,
             Some(Change::Add { name, address }) => {
                 for address in addresses(config, &address).await? {
-                    let selection = Selection {
-                        name: name.clone(),
-                        address: Some(address),
-                    };
-                    request(config, Method::PUT, &selection.path()).await?;
-                    print(&format!("added {name} for {address}"))?;
+                    add(config, &name, address).await?;
                 }
             }
             Some(Change::Remove {
@@ -79,7 +68,14 @@ impl Names {
     }
 }
 
-/// The addresses of a container, or the given one.
+async fn list(config: &Config, format: Format) -> Result<()> {
+    let body = request(config, Method::GET, PATH).await?;
+    let mut names: Vec<ListedName> = serde_json::from_slice(&body).map_err(client::Error::from)?;
+    names.sort_unstable();
+    format.print(&names[..], text)
+}
+
+/// The addresses that an argument stands for: itself if it is an address, or else those of the container that it names.
 async fn addresses(config: &Config, text: &str) -> Result<Vec<IpAddr>> {
     let addresses = Directory::read(config).await.addresses(text)?;
     if addresses.is_empty() {
@@ -90,6 +86,16 @@ async fn addresses(config: &Config, text: &str) -> Result<Vec<IpAddr>> {
     Ok(addresses)
 }
 
+async fn add(config: &Config, name: &str, address: IpAddr) -> Result<()> {
+    let selection = Selection {
+        name: name.to_owned(),
+        address: Some(address),
+    };
+    request(config, Method::PUT, &selection.path()).await?;
+    print(&format!("added {name} for {address}"))
+}
+
+/// Removes a name from one address, or without an address from all addresses of this node.
 async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<()> {
     let selection = Selection {
         name: name.to_owned(),
@@ -100,6 +106,8 @@ async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<
     print(&format!("removed {name} from {place}"))
 }
 
+/// Sends a request to the daemon, and returns the body of its response. The body of a refusal becomes the message of
+/// the failure.
 pub(super) async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
     let response = client::request(&config.run_dir, method, path).await;
     match response.map_err(Failure::unavailable)? {

@@ -1,7 +1,5 @@
 //! The list of commands in `heddle --help`, in groups. clap can only list them all under one heading.
 
-use std::fmt::Write;
-
 /// A title, and the commands with a summary that fits a line of 80 columns. `heddle COMMAND --help` has the full description.
 type Group = (&'static str, &'static [(&'static str, &'static str)]);
 
@@ -61,13 +59,13 @@ const GROUPS: [Group; 5] = [
 pub fn help_template() -> String {
     let mut list = String::new();
     for (title, commands) in GROUPS {
-        let _ = writeln!(list, " {title}");
+        list += &format!(" {title}\n");
         let width = commands
             .iter()
             .map(|(name, _)| name.len())
             .fold(0, usize::max);
         for (name, summary) in commands {
-            let _ = writeln!(list, "  {name:width$}  {summary}");
+            list += &format!("  {name:width$}  {summary}\n");
         }
     }
     format!(

@@ -1,9 +1,9 @@
 //! `heddle peers` and `heddle nodes`: the other nodes as tables.
 
-use std::fmt::{Display, Write};
+use std::fmt::Display;
 use std::process::ExitCode;
 
-use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped};
+use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped_line};
 use itertools::Itertools;
 use node_api::status::{Peer, PeerState, Status};
 
@@ -16,12 +16,15 @@ pub fn nodes(status: &Status, format: Format) -> Result {
 /// `heddle peers`.
 pub fn peers(status: &Status, format: Format) -> Result {
     format.print(status, peers_text)?;
-    let mut peers = status.peers.values();
-    Ok(exit_code(
-        peers.all(|peer| peer.state == PeerState::Established),
-    ))
+    let are_all_established = status
+        .peers
+        .values()
+        .all(|peer| peer.state == PeerState::Established);
+    Ok(exit_code(are_all_established))
 }
 
+/// The text of `heddle peers`: the table of the peers, with encryption that of the tunnels, and the reasons for
+/// problems.
 pub fn peers_text(status: &Status, columns: usize) -> String {
     let header = [
         "PEER",
@@ -47,7 +50,7 @@ pub fn peers_text(status: &Status, columns: usize) -> String {
 pub fn brief_text(status: &Status, columns: usize) -> String {
     let mut rows = vec![["PEER", "ENDPOINT", "STATE", "PATH", "RTT"].map(str::to_owned)];
     for (name, peer) in &status.peers {
-        let [name, endpoint, state, path, _, rtt, ..] = row(name, peer);
+        let [name, endpoint, state, path, _mtu, rtt, ..] = row(name, peer);
         rows.push([name, endpoint, state, path, rtt]);
     }
     table(columns, &rows) + &reasons(status, columns)
@@ -57,18 +60,19 @@ pub fn brief_text(status: &Status, columns: usize) -> String {
 fn reasons(status: &Status, columns: usize) -> String {
     let mut text = String::new();
     for (name, peer) in &status.peers {
-        let relay = peer
-            .relay
-            .as_ref()
-            .map(|relay| format!("through {}, because {}", relay.node, relay.reason));
-        for reason in peer.reason.iter().chain(&relay) {
-            let _ = writeln!(text, "{}", wrapped(columns, &format!("{name}: "), reason));
+        let head = format!("{name}: ");
+        if let Some(reason) = &peer.reason {
+            text += &wrapped_line(columns, &head, reason);
+        }
+        if let Some(relay) = &peer.relay {
+            let reason = format!("through {}, because {}", relay.node, relay.reason);
+            text += &wrapped_line(columns, &head, &reason);
         }
     }
     text
 }
 
-/// The encrypted connections.
+/// The table of the WireGuard tunnels: a header, and a row for each peer.
 fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
     let header = ["PEER", "LAST HANDSHAKE", "RECEIVED", "SENT", "ROUTE"].map(str::to_owned);
     let peers = status.peers.iter().map(|(name, peer)| {
@@ -90,36 +94,41 @@ fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
     std::iter::once(header).chain(peers).collect()
 }
 
-/// This node is the first one.
+/// The text of `heddle nodes`: a row for this node and for each peer, then since when nodes are down.
 pub fn nodes_text(status: &Status, columns: usize) -> String {
     let header = ["NODE", "STATE", "ENDPOINT", "POD CIDRS"].map(str::to_owned);
     let own = [
         status.node.clone(),
         "this node".to_owned(),
         or_dash(status.endpoints.first()),
-        join(&status.pod_cidrs),
+        list_or_none(&status.pod_cidrs),
     ];
     let peers = status.peers.iter().map(|(name, peer)| {
         [
             name.clone(),
             peer.state.to_string(),
             endpoint(peer),
-            join(&peer.pod_cidrs),
+            list_or_none(&peer.pod_cidrs),
         ]
     });
     let rows = [header, own].into_iter().chain(peers).collect_vec();
     let mut text = table(columns, &rows);
     for (name, peer) in &status.peers {
         if let Some(since) = peer.down_since {
-            let _ = writeln!(text, "{name}: down since {since}");
+            text += &format!("{name}: down since {since}\n");
         }
     }
     text
 }
 
+/// The cells of a peer, in the order of the header in [`peers_text`].
 fn row(name: &str, peer: &Peer) -> [String; 8] {
     // The last measurement would make a node that is down look alive.
-    let rtt_us = peer.rtt_us.filter(|_| peer.state != PeerState::Down);
+    let rtt_us = if peer.state == PeerState::Down {
+        None
+    } else {
+        peer.rtt_us
+    };
     [
         name.to_owned(),
         endpoint(peer),
@@ -128,7 +137,7 @@ fn row(name: &str, peer: &Peer) -> [String; 8] {
         or_dash(peer.mtu),
         or_dash(rtt_us.map(round_trip)),
         or_dash(peer.loss_percent.map(|loss| format!("{loss} %"))),
-        join(&peer.pod_cidrs),
+        list_or_none(&peer.pod_cidrs),
     ]
 }
 
@@ -144,7 +153,7 @@ fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
-pub fn join(values: &[impl Display]) -> String {
+pub fn list_or_none(values: &[impl Display]) -> String {
     if values.is_empty() {
         "none".into()
     } else {

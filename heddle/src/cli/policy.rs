@@ -5,28 +5,38 @@ mod preview;
 mod records;
 mod suggest;
 
-use std::fmt::Write;
-use std::net::IpAddr;
 use std::process::ExitCode;
 
-use cli_common::output::{Failure, Format, Result, wrapped};
+use cli_common::options::{self, PolicyCommand};
+use cli_common::output::{Failure, Format, Result, wrapped_line};
 use diagnosis::client;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 use policy::description::Description;
 use policy::{ChainName, RuleSet, Verdict};
 
-pub use self::connection::trace;
-pub use self::preview::preview;
-pub use self::suggest::suggest;
+pub async fn run(config: &Config, options: options::Policy) -> Result {
+    match options.command {
+        None => list(config, options.format).await,
+        Some(PolicyCommand::Preview(options)) => preview::preview(options, config).await,
+        Some(PolicyCommand::Suggest(options)) => suggest::suggest(options, config).await,
+        Some(PolicyCommand::Trace {
+            from,
+            to,
+            port,
+            proto,
+        }) => connection::trace(config, &from, &to, port, &proto).await,
+    }
+}
 
-/// Without a subcommand.
-pub async fn list(config: &Config, format: Format) -> Result {
+/// `heddle policy` without a subcommand.
+async fn list(config: &Config, format: Format) -> Result {
     let description = request(config).await?;
     format.print(&description, text)?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// The pods of this node and the rules for them, as the daemon enforces them.
 async fn request(config: &Config) -> Result<Description> {
     let (status, body) = client::request(&config.run_dir, hyper::Method::GET, "/policy")
         .await
@@ -42,7 +52,8 @@ async fn request(config: &Config) -> Result<Description> {
     Ok(serde_json::from_slice(&body)?)
 }
 
-/// What decides about connections, in the order of evaluation.
+/// Describes which connections a chain allows, by naming its policies and those of the chains that follow it. Without a
+/// chain, all are allowed.
 fn policies(rules: &RuleSet, chain: Option<&ChainName>) -> String {
     let Some(chain) = chain.and_then(|name| rules.chains.get(name)) else {
         return "all".to_owned();
@@ -58,22 +69,16 @@ fn policies(rules: &RuleSet, chain: Option<&ChainName>) -> String {
     format!("by the rules of {names}, others: {}", policies(rules, next))
 }
 
-/// A line for each pod.
+/// For each pod, its addresses and the policies for each direction.
 pub fn text(description: &Description, columns: usize) -> String {
     let rules = &description.rules;
     let mut text = String::new();
     for (pod, addresses) in &description.pods {
-        let chain = |chains: &std::collections::BTreeMap<IpAddr, ChainName>| {
-            let chain = addresses.iter().find_map(|address| chains.get(address));
-            policies(rules, chain)
-        };
-        let _ = writeln!(text, "{pod} ({})", addresses.iter().join(", "));
+        text += &format!("{pod} ({})\n", addresses.iter().join(", "));
         for (direction, chains) in [("ingress", &rules.ingress), ("egress", &rules.egress)] {
-            let _ = writeln!(
-                text,
-                "{}",
-                wrapped(columns, &format!("{direction:>9}: "), &chain(chains))
-            );
+            let chain = addresses.iter().find_map(|address| chains.get(address));
+            let head = format!("{direction:>9}: ");
+            text += &wrapped_line(columns, &head, &policies(rules, chain));
         }
     }
     if description.pods.is_empty() {

@@ -20,7 +20,8 @@ use super::{Cli, Settings};
 /// The root directory of the container. A running command has a shared lock on it.
 const LOCK: &str = "/";
 const MAX_IDLE_SECONDS: u32 = 60;
-/// The pod shares the PID namespace of the node.
+const COPY_BUFFER_BYTES: usize = 32 * 1024;
+/// The mount namespace of the node. Process 1 is the node's, because the pod shares its PID namespace.
 const HOST_MOUNTS: &str = "/proc/1/ns/mnt";
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +53,8 @@ impl Remote {
             Self::Host { arguments } => run_on_host(&settings.config, arguments).await,
             Self::Attached { arguments } => {
                 thread::spawn(|| {
-                    copy(io::stdin(), io::sink()).ok();
+                    // An error means that the client has left, just as the end of the input does.
+                    let _ = copy(io::stdin(), io::sink());
                     process::exit(0)
                 });
                 run(parse(arguments)).await
@@ -63,42 +65,53 @@ impl Remote {
     }
 }
 
+/// Returns when no command has held the [`LOCK`] for a minute.
 fn hold() -> Result {
     let mut idle_seconds = 0;
     while idle_seconds < MAX_IDLE_SECONDS {
         thread::sleep(Duration::from_secs(1));
+        // The lock is released at once. Any failure to get it counts as a running command, so that none is cut off.
         let is_idle = File::open(LOCK)?.try_lock().is_ok();
         idle_seconds = if is_idle { idle_seconds + 1 } else { 0 };
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// setns(2) changes the mount namespace only while the process has one thread.
+/// Runs a command in the mount namespace of the node, with the container's configuration file. That file stays
+/// reachable through its open descriptor.
 async fn run_on_host(config: &Path, arguments: Vec<String>) -> Result {
     let lock = File::open(LOCK)?;
     lock.lock_shared()?;
     let config = File::open(config)
         .map_err(|error| Failure::configuration(format!("{}: {error}", config.display())))?;
-    File::open(HOST_MOUNTS)
-        .and_then(|namespace| Ok(setns(namespace, CloneFlags::CLONE_NEWNS)?))
-        .map_err(|error| {
-            Failure::unavailable(format!(
-                "cannot enter the mount namespace of the node: {error}: the pod must be privileged"
-            ))
-        })?;
+    enter_host_mounts().map_err(|error| {
+        Failure::unavailable(format!(
+            "cannot enter the mount namespace of the node: {error}: the pod must be privileged"
+        ))
+    })?;
     let mut cli = parse(arguments);
     cli.settings.config = format!("/proc/self/fd/{}", config.as_raw_fd()).into();
     run(cli).await
 }
 
+/// Enters the mount namespace of the node. setns(2) allows that only while the process has one thread.
+fn enter_host_mounts() -> io::Result<()> {
+    let namespace = File::open(HOST_MOUNTS)?;
+    setns(namespace, CloneFlags::CLONE_NEWNS)?;
+    Ok(())
+}
+
+/// Parses the arguments of the inner command, or ends the process with clap's message.
 fn parse(arguments: Vec<String>) -> Cli {
     Cli::parse_from(["heddle".to_owned()].into_iter().chain(arguments))
 }
 
+/// Runs the inner command. Its future is boxed, because this is a recursion of `Command::run`.
 async fn run(cli: Cli) -> Result {
     Box::pin(cli.command.run(&cli.settings)).await
 }
 
+/// Copies the standard input to the daemon's socket, and the responses to the standard output, until one side closes.
 fn relay(path: &Path) -> Result {
     let socket = UnixStream::connect(path).map_err(|source| {
         let socket = path.to_owned();
@@ -106,20 +119,25 @@ fn relay(path: &Path) -> Result {
     })?;
     let requests = socket.try_clone()?;
     thread::spawn(move || {
-        copy(io::stdin(), &requests).ok();
-        requests.shutdown(Shutdown::Both).ok();
+        // An error means that the client or the daemon has left, which ends the relay as the end of the input does.
+        let _ = copy(io::stdin(), &requests);
+        // This ends the copy of the responses. It fails only if the socket is disconnected already.
+        let _ = requests.shutdown(Shutdown::Both);
     });
     copy(&socket, io::stdout())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Unlike [`io::copy`], this flushes each piece.
+/// Copies until the end of the input. Unlike [`io::copy`], this flushes each piece.
 fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
-    let mut buffer = vec![0; 32 << 10];
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {
         match from.read(&mut buffer) {
             Ok(0) => return Ok(()),
-            Ok(length) => to.write_all(&buffer[..length]).and_then(|()| to.flush())?,
+            Ok(length) => {
+                to.write_all(&buffer[..length])?;
+                to.flush()?;
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

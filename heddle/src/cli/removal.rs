@@ -1,4 +1,4 @@
-//! `heddle forget` and `heddle cleanup`: they interrupt traffic if the node is still in use, and then need `--force`.
+//! `heddle forget` and `heddle cleanup`. Both interrupt traffic if the node is still in use, and then need `--force`.
 
 use std::process::ExitCode;
 
@@ -10,11 +10,11 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 use node_api::view::printable_name;
 
-use super::{electors, firewall};
+use super::{electors, firewall, status};
 
+/// `heddle forget`: releases the node CIDRs of another node.
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
-    let status = client::get(&config.run_dir, "/status").await;
-    let status: Status = status.map_err(Failure::unavailable)?;
+    let status = status::request(config).await?;
     let obstacle = match config.membership {
         MembershipKind::Gossip | MembershipKind::Etcd => obstacle(&status, node, force),
         MembershipKind::Static => {
@@ -40,7 +40,7 @@ pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     }
 }
 
-/// `heddle forget --stolen`.
+/// `heddle forget --stolen`: expels a node, replaces the gossip key, and prints which nodes have the new key.
 pub async fn forget_stolen(config: &Config, node: &str) -> Result {
     let obstacle = if config.membership != MembershipKind::Gossip {
         Some(
@@ -57,8 +57,7 @@ pub async fn forget_stolen(config: &Config, node: &str) -> Result {
         return Err(Failure::new(format!("cannot forget {node:?}: {obstacle}")));
     }
     electors::expel(config, node).await?;
-    let status = client::get(&config.run_dir, "/status").await;
-    let status: Status = status.map_err(Failure::unavailable)?;
+    let status = status::request(config).await?;
     let (down, running): (Vec<_>, Vec<_>) = status
         .peers
         .keys()
@@ -81,7 +80,7 @@ pub async fn forget_stolen(config: &Config, node: &str) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Why a node must not be forgotten.
+/// Why a node must not be forgotten; `None` if it may be.
 fn obstacle(status: &Status, node: &str, force: bool) -> Option<String> {
     if node == status.node {
         return Some("this is the node itself: stop its daemon, run heddle cleanup, then forget it on another node".into());
@@ -89,8 +88,8 @@ fn obstacle(status: &Status, node: &str, force: bool) -> Option<String> {
     if force {
         return None;
     }
-    match status.peers.get(node).map(|peer| peer.state.to_string()) {
-        Some(state) if state == "unreachable" || state == "down" => None,
+    match status.peers.get(node).map(|peer| peer.state) {
+        Some(PeerState::Unreachable | PeerState::Down) => None,
         Some(state) => Some(format!(
             "its state is {state}, and its pods would lose their connectivity: stop its daemon first, or use --force"
         )),
@@ -106,24 +105,32 @@ pub fn check_cleanup(config: &Config) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
+/// `heddle cleanup`.
 pub async fn cleanup(config: &Config, force: bool) -> Result {
-    let removed = clean_node(config, force).await?;
-    print(&match removed.is_empty() {
-        true => "nothing to remove".to_owned(),
-        false => format!("removed: {}", removed.join(", ")),
-    })?;
+    if !force {
+        expect_stopped_daemon(config).await?;
+    }
+    let removed = clean_node(config)?;
+    if removed.is_empty() {
+        print("nothing to remove")?;
+    } else {
+        print(&format!("removed: {}", removed.join(", ")))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes everything that the daemon created, and returns it.
-pub async fn clean_node(config: &Config, force: bool) -> Result<Vec<String>> {
-    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
-    let is_stopped = matches!(response, Err(client::Error::Connect { .. }));
-    if !is_stopped && !force {
+/// Fails if the daemon runs, since it would undo a cleanup.
+pub async fn expect_stopped_daemon(config: &Config) -> Result<()> {
+    if status::is_daemon_running(config).await {
         return Err(Failure::new(
             "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle), or use --force",
         ));
     }
+    Ok(())
+}
+
+/// Removes everything that the daemon created, and our rules in the host's firewall. Returns what was removed.
+pub fn clean_node(config: &Config) -> Result<Vec<String>> {
     let mut removed = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
     removed.extend(firewall::close(config)?);
     Ok(removed)

@@ -9,26 +9,38 @@ use diagnosis::report::{Responses, report};
 use diagnosis::{client, cluster, services};
 use node_api::config::Config;
 
-/// `has_all_nodes` adds the state of the other nodes.
-pub async fn run(config: &Config, directory: &Path, has_all_nodes: bool) -> Result {
-    let path = report(config, responses(config, has_all_nodes).await, directory)?;
+/// The nodes whose state is in the archive.
+#[derive(Clone, Copy, Debug)]
+pub enum ReportScope {
+    ThisNode,
+    AllNodes,
+}
+
+/// Writes the archive to a directory, and prints its path.
+pub async fn run(config: &Config, directory: &Path, scope: ReportScope) -> Result {
+    let responses = request_responses(config, scope).await;
+    let path = report(config, responses, directory)?;
     print(&path.display().to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// For `kubectl heddle report`.
+/// Writes the archive of all nodes to the standard output, for `kubectl heddle report`.
 pub async fn stream(config: &Config) -> Result {
-    diagnosis::report::stream(config, responses(config, true).await)?;
+    let responses = request_responses(config, ReportScope::AllNodes).await;
+    diagnosis::report::stream(config, responses)?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn responses(config: &Config, has_all_nodes: bool) -> Responses {
+/// Asks the daemons for the content of the archive. A request that fails is passed on with its error.
+async fn request_responses(config: &Config, scope: ReportScope) -> Responses {
     let status = client::get(&config.run_dir, "/status").await;
     let events = client::get(&config.run_dir, "/events").await;
-    let nodes = match &status {
-        _ if !has_all_nodes => None,
-        Ok(status) => Some(cluster::nodes(status, config.probe_port).await),
-        Err(error) => Some(Err(io::Error::other(error.to_string()))),
+    let nodes = match (scope, &status) {
+        (ReportScope::ThisNode, _) => None,
+        (ReportScope::AllNodes, Ok(status)) => {
+            Some(cluster::nodes(status, config.probe_port).await)
+        }
+        (ReportScope::AllNodes, Err(error)) => Some(Err(io::Error::other(error.to_string()))),
     };
     Responses {
         status,

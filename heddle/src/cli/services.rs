@@ -1,9 +1,8 @@
 //! `heddle services`: a table of Services, or the frontends and endpoints of one.
 
-use std::fmt::Write;
 use std::process::ExitCode;
 
-use cli_common::output::{Failure, Format, Result, table, wrapped};
+use cli_common::output::{Failure, Format, Result, table, wrapped_line};
 use diagnosis::services;
 use itertools::Itertools;
 use node_api::config::Config;
@@ -12,9 +11,10 @@ use node_api::status::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
 };
 
-/// The number of frontends of a port in the table.
+/// The table lists at most this number of frontends of a port, and counts the others.
 const LISTED_FRONTENDS: usize = 6;
 
+/// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table.
 pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Result {
     let services = services::list(config, scope.clone())
         .await
@@ -53,7 +53,7 @@ pub fn text(services: &[ListedService], columns: usize) -> String {
         }));
         let announced = service.external_addresses.iter().filter_map(announcement);
         for note in announced.chain(problems(service)) {
-            let _ = writeln!(notes, "{}", wrapped(columns, &format!("{name}: "), &note));
+            notes += &wrapped_line(columns, &format!("{name}: "), &note);
         }
     }
     table(columns, &rows) + &notes
@@ -63,10 +63,11 @@ pub fn text(services: &[ListedService], columns: usize) -> String {
 pub fn details(service: &ListedService, columns: usize) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
-        let _ = writeln!(text, "{}", wrapped(columns, &format!("{name:>9}: "), value));
+        text += &wrapped_line(columns, &format!("{name:>9}: "), value);
     };
     line("service", &service.name);
-    let (internal, external) = (service.internal_policy, service.external_policy);
+    let internal = service.internal_policy;
+    let external = service.external_policy;
     line(
         "policies",
         &format!("internal {internal:?}, external {external:?}"),
@@ -99,54 +100,78 @@ pub fn details(service: &ListedService, columns: usize) -> String {
     text
 }
 
+/// The number of endpoints in each state, such as `3 ready (1 unused), 1 terminating`.
 fn endpoint_counts(endpoints: &[ListedEndpoint]) -> String {
+    if endpoints.is_empty() {
+        return "none".into();
+    }
+    let unused_ready = endpoints
+        .iter()
+        .filter(|endpoint| endpoint.state == EndpointState::Ready && endpoint.unused.is_some())
+        .count();
     let states = endpoints.iter().map(|endpoint| endpoint.state).sorted();
-    let mut counts: Vec<_> = states
-        .dedup_with_count()
-        .map(|(count, state)| format!("{count} {state}"))
-        .collect();
-    let is_passed_over = |endpoint: &&ListedEndpoint| {
-        endpoint.state == EndpointState::Ready && endpoint.unused.is_some()
-    };
-    match endpoints.iter().filter(is_passed_over).count() {
-        0 if counts.is_empty() => return "none".into(),
-        0 => {}
-        unused => counts[0] += &format!(" ({unused} unused)"),
+    let mut counts = Vec::new();
+    for (count, state) in states.dedup_with_count() {
+        if state == EndpointState::Ready && unused_ready > 0 {
+            counts.push(format!("{count} {state} ({unused_ready} unused)"));
+        } else {
+            counts.push(format!("{count} {state}"));
+        }
     }
     counts.join(", ")
 }
 
+/// The addresses of the first frontends, and the number of the others.
 fn frontend_addresses(frontends: &[ListedFrontend]) -> String {
-    let mut addresses = frontends.iter().map(|frontend| frontend.address);
-    let listed = addresses.by_ref().take(LISTED_FRONTENDS).join(", ");
-    match addresses.len() {
-        0 if listed.is_empty() => "none".into(),
+    if frontends.is_empty() {
+        return "none".into();
+    }
+    let listed = frontends
+        .iter()
+        .take(LISTED_FRONTENDS)
+        .map(|frontend| frontend.address)
+        .join(", ");
+    match frontends.len().saturating_sub(LISTED_FRONTENDS) {
         0 => listed,
         more => format!("{listed} and {more} more"),
     }
 }
 
+/// Says which nodes announce an external address, and how. `None` if this node knows of no announcement.
 fn announcement(external: &ExternalAddress) -> Option<String> {
-    let protocol = if external.address.is_ipv4() {
-        "ARP"
-    } else {
-        "NDP"
-    };
-    let peers = &external.bgp_peers;
-    let ways = [
-        (external.holder.as_ref()).map(|holder| format!("by {holder} with {protocol}")),
-        (!peers.is_empty())
-            .then(|| format!("by this node with BGP to {}", peers.iter().join(", "))),
-    ];
-    let ways = ways.into_iter().flatten().join(", and ");
-    (!ways.is_empty()).then(|| format!("{} is announced {ways}", external.address))
+    let mut announcers = Vec::new();
+    if let Some(holder) = &external.holder {
+        let protocol = if external.address.is_ipv4() {
+            "ARP"
+        } else {
+            "NDP"
+        };
+        announcers.push(format!("by {holder} with {protocol}"));
+    }
+    if !external.bgp_peers.is_empty() {
+        let peers = external.bgp_peers.iter().join(", ");
+        announcers.push(format!("by this node with BGP to {peers}"));
+    }
+    if announcers.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{} is announced {}",
+        external.address,
+        announcers.join(", and ")
+    ))
 }
 
-fn problems(service: &ListedService) -> impl Iterator<Item = String> {
-    let truncation = "it has more ports or endpoints than are listed";
-    (service.problems.iter())
-        .map(|problem| format!("{}: {}", problem.text, problem.remedy))
-        .chain(service.is_truncated.then(|| truncation.to_owned()))
+/// The problems of a Service with their remedies, and a note if its listing is incomplete.
+fn problems(service: &ListedService) -> Vec<String> {
+    let mut problems = Vec::new();
+    for problem in &service.problems {
+        problems.push(format!("{}: {}", problem.text, problem.remedy));
+    }
+    if service.is_truncated {
+        problems.push("it has more ports or endpoints than are listed".to_owned());
+    }
+    problems
 }
 
 fn port_title(port: &ListedPort) -> String {
@@ -159,7 +184,7 @@ fn frontend_line(frontend: &ListedFrontend) -> String {
         frontend.address, frontend.kind, frontend.endpoints
     );
     if let Some(count) = frontend.external_endpoints {
-        let _ = write!(line, ", {count} for outside clients");
+        line += &format!(", {count} for outside clients");
     }
     line
 }
@@ -167,11 +192,11 @@ fn frontend_line(frontend: &ListedFrontend) -> String {
 fn endpoint_line(endpoint: &ListedEndpoint) -> String {
     let mut line = endpoint.address.to_string();
     if let Some(node) = &endpoint.node {
-        let _ = write!(line, " on {node}");
+        line += &format!(" on {node}");
     }
-    let _ = write!(line, ", {}", endpoint.state);
+    line += &format!(", {}", endpoint.state);
     if let Some(reason) = &endpoint.unused {
-        let _ = write!(line, ", unused: {reason}");
+        line += &format!(", unused: {reason}");
     }
     line
 }

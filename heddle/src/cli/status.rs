@@ -2,17 +2,19 @@
 
 mod verdict;
 
-use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use cli_common::options;
-use cli_common::output::{Failure, Result, exit_code, is_reader_gone, wrapped};
+use cli_common::output::{
+    Failure, Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, wrapped_line,
+};
 use diagnosis::client;
+use hyper::Method;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 use tokio::time::sleep;
 
-use super::peers::{self, join};
+use super::peers::{self, list_or_none};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// More rows would push the verdict off a terminal of 24 lines.
@@ -40,6 +42,7 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
         match request(config).await {
             Ok(status) if status.ready => break status,
             result if Instant::now() >= deadline => break result?,
+            // The daemon is not ready, or does not respond yet.
             _ => sleep(POLL_INTERVAL).await,
         }
     };
@@ -51,7 +54,7 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
             continue;
         };
         // The table of the peers is left out, because round trip times change with each probe.
-        if view.summary(&current, usize::MAX) != view.summary(&status, usize::MAX) {
+        if view.summary(&current, UNLIMITED_COLUMNS) != view.summary(&status, UNLIMITED_COLUMNS) {
             format.print(&current, text)?;
             status = current;
         }
@@ -65,7 +68,14 @@ pub async fn request(config: &Config) -> Result<Status> {
     status.map_err(Failure::unavailable)
 }
 
+/// Whether a daemon accepts connections on its socket. One that then fails to respond still runs.
+pub async fn is_daemon_running(config: &Config) -> bool {
+    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
+    !matches!(response, Err(client::Error::Connect { .. }))
+}
+
 impl View {
+    /// The summary, and the table of the peers if there are only a few.
     pub fn text(self, status: &Status, columns: usize) -> String {
         let summary = self.summary(status, columns);
         if (1..=MAX_LISTED_PEERS).contains(&status.peers.len()) {
@@ -74,6 +84,7 @@ impl View {
         summary
     }
 
+    /// The verdict, then the facts and remarks about this node.
     fn summary(self, status: &Status, columns: usize) -> String {
         let mut text = verdict::text(status, self.membership, columns) + "\n";
         let mut lines = facts(status);
@@ -82,11 +93,7 @@ impl View {
         }
         lines.extend(remarks(status));
         for (name, value) in lines {
-            let _ = writeln!(
-                text,
-                "{}",
-                wrapped(columns, &format!("{name:>10}: "), &value)
-            );
+            text += &wrapped_line(columns, &format!("{name:>10}: "), &value);
         }
         text
     }
@@ -95,6 +102,7 @@ impl View {
 /// A name and a value.
 type Line = (&'static str, String);
 
+/// The lines that are always shown, and one for each optional feature that is on.
 fn facts(status: &Status) -> Vec<Line> {
     let underlay = status.underlay.as_deref().unwrap_or("none");
     let mut lines = vec![
@@ -103,10 +111,10 @@ fn facts(status: &Status) -> Vec<Line> {
             format!("{} (heddle {})", status.node, status.version),
         ),
         ("state", readiness(status.ready).to_owned()),
-        ("pod CIDRs", join(&status.pod_cidrs)),
+        ("pod CIDRs", list_or_none(&status.pod_cidrs)),
         (
             "underlay",
-            format!("{underlay}, {}", join(&status.endpoints)),
+            format!("{underlay}, {}", list_or_none(&status.endpoints)),
         ),
         (
             "MTU",
@@ -142,6 +150,7 @@ fn facts(status: &Status) -> Vec<Line> {
     lines
 }
 
+/// The lines of `--verbose`.
 fn internals(status: &Status) -> Vec<Line> {
     let mut lines = vec![
         (
@@ -169,17 +178,14 @@ fn internals(status: &Status) -> Vec<Line> {
             ),
         };
         lines.push(("fast path", state));
-        lines.extend(
-            fast_path
-                .obstacles
-                .iter()
-                .map(|obstacle| ("slow path", obstacle.clone())),
-        );
+        for obstacle in &fast_path.obstacles {
+            lines.push(("slow path", obstacle.clone()));
+        }
     }
     lines
 }
 
-/// The most serious ones are last.
+/// The notes, dropped packets, warnings and problems. The most serious lines are last.
 fn remarks(status: &Status) -> Vec<Line> {
     let notes = status.notes.iter().map(|note| ("note", note.clone()));
     let drops = status.drops.iter().map(|(reason, count)| {

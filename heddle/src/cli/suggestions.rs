@@ -12,13 +12,15 @@ const SYNONYMS: [(&str, &str); 3] = [
     ("ping", "trace"),
 ];
 
-/// Suggests the command for a synonym, and no hidden command.
+/// Corrects the suggestions in clap's error about an unknown command: a synonym gets the command that it stands for,
+/// and hidden commands are left out.
 pub fn improve(mut error: Error) -> Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
     let synonym = SYNONYMS.iter().find(|(name, _)| name == typed);
-    let mut commands = match (synonym, error.remove(ContextKind::SuggestedSubcommand)) {
+    let clap_suggestions = error.remove(ContextKind::SuggestedSubcommand);
+    let mut commands = match (synonym, clap_suggestions) {
         (Some((_, command)), _) => vec![(*command).to_owned()],
         (None, Some(ContextValue::Strings(similar))) => similar,
         (None, _) => Vec::new(),

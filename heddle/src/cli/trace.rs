@@ -1,88 +1,98 @@
 //! `heddle trace`: the hops as lines of text.
 
-use std::fmt::Write;
-
-use cli_common::output::{Format, Result, exit_code, print_error, wrapped};
+use cli_common::options;
+use cli_common::output::{Result, exit_code, print_error, wrapped_line};
 use diagnosis::trace::{self, Counters, Hop, Packet, Trace};
 use diagnosis::{client, services};
 use node_api::config::Config;
 
-pub async fn run(
-    config: &Config,
-    ends: [&str; 2],
-    packet: Packet,
-    live: bool,
-    format: Format,
-) -> Result {
-    let status = client::get(&config.run_dir, "/status").await;
-    let resolved = trace::resolve(config, status.as_ref().ok(), ends).await?;
-    let ends = resolved.each_ref().map(String::as_str);
-    let names = services::names(config, ends[1]).await;
-    let mut trace = trace::trace(config, status.as_ref().ok(), &names, ends, packet)?;
-    trace::apply_networks(config, status.as_ref().ok(), &mut trace, packet).await;
+/// Follows a packet through the kernel's state, applies the rules of networks and policies, and prints the hops.
+pub async fn run(config: &Config, options: options::Trace) -> Result {
+    let packet = Packet {
+        port: options.port,
+        protocol: options.proto,
+    };
+    // The trace also works without the daemon. Its absence is reported with the result.
+    let response = client::get(&config.run_dir, "/status").await;
+    let status = response.as_ref().ok();
+    let [from, to] = trace::resolve(config, status, [&options.from, &options.to]).await?;
+    let names = services::names(config, &to).await;
+    let mut trace = trace::trace(config, status, &names, [&from, &to], packet)?;
+    trace::apply_networks(config, status, &mut trace, packet).await;
     trace::apply_policies(config, &mut trace, packet).await;
-    if live {
-        trace::live(&config.network, &mut trace, ends[0], packet)?;
+    if options.live {
+        trace::live(&config.network, &mut trace, &from, packet)?;
     }
-    if let Err(error) = &status {
+    if let Err(error) = &response {
         print_error(&format!(
             "{error}; this trace uses only the state of the kernel"
         ));
     }
-    format.print(&trace, text)?;
+    options.format.print(&trace, text)?;
     Ok(exit_code(trace.arrives))
 }
 
+/// The hops, the endpoints of a Service, the result of `--live`, and whether the packet arrives.
 fn text(trace: &Trace, columns: usize) -> String {
     let mut text = format!("{} -> {}\n", trace.src, trace.dst);
     for (number, hop) in (1..).zip(&trace.hops) {
-        let mark = if hop.problem.is_some() { 'X' } else { ' ' };
-        let head = format!("{mark} {number:>2} {:<8} ", hop.place);
-        let indent = " ".repeat(head.chars().count());
-        let _ = writeln!(text, "{}", wrapped(columns, &head, &describe(hop)));
-        if let Some(lost) = hop.counters.and_then(lost_packets) {
-            let _ = writeln!(text, "{}", wrapped(columns, &indent, &lost));
-        }
-        if let Some(problem) = &hop.problem {
-            let _ = writeln!(text, "{}", wrapped(columns, &indent, &problem.reason));
-            let _ = writeln!(
-                text,
-                "{}",
-                wrapped(columns, &format!("{indent}-> "), &problem.remedy)
-            );
-        }
+        text += &hop_lines(number, hop, columns);
     }
-    let backends = trace.service.iter().flat_map(|service| &service.backends);
-    for backend in backends {
-        let (mark, result) = match backend.arrives {
-            Some(true) => (' ', ": arrives"),
-            Some(false) => ('X', ": does not arrive"),
-            None => (' ', ": not traced"),
+    for backend in trace.service.iter().flat_map(|service| &service.backends) {
+        let mark = if backend.arrives == Some(false) {
+            'X'
+        } else {
+            ' '
         };
-        let _ = writeln!(text, "{mark}    backend  {}{result}", backend.address);
+        let result = match backend.arrives {
+            Some(true) => "arrives",
+            Some(false) => "does not arrive",
+            None => "not traced",
+        };
+        text += &format!("{mark}    backend  {}: {result}\n", backend.address);
     }
     if let Some(live) = trace.live {
-        let response = match live.is_answered {
-            true => "the destination responded",
-            false => "no response; a firewall in the pod can be the cause",
+        let response = if live.is_answered {
+            "the destination responded"
+        } else {
+            "no response; a firewall in the pod can be the cause"
         };
-        let _ = writeln!(text, "{} marked packets sent: {response}", live.sent);
+        text += &format!("{} marked packets sent: {response}\n", live.sent);
     }
-    let _ = match (trace.arrives, trace.mtu) {
-        (true, Some(mtu)) => writeln!(text, "arrives; packets of up to {mtu} bytes"),
-        (true, None) => writeln!(text, "arrives"),
-        (false, _) => writeln!(text, "does not arrive"),
-    };
+    if !trace.arrives {
+        text += "does not arrive\n";
+    } else if let Some(mtu) = trace.mtu {
+        text += &format!("arrives; packets of up to {mtu} bytes\n");
+    } else {
+        text += "arrives\n";
+    }
     text
 }
 
+/// The line of a hop, and below it its dropped packets, its problem and the remedy. An X marks a hop with a problem.
+fn hop_lines(number: usize, hop: &Hop, columns: usize) -> String {
+    let mark = if hop.problem.is_some() { 'X' } else { ' ' };
+    let head = format!("{mark} {number:>2} {:<8} ", hop.place);
+    let indent = " ".repeat(head.chars().count());
+    let mut text = wrapped_line(columns, &head, &describe(hop));
+    if let Some(lost) = hop.counters.and_then(lost_packets) {
+        text += &wrapped_line(columns, &indent, &lost);
+    }
+    if let Some(problem) = &hop.problem {
+        text += &wrapped_line(columns, &indent, &problem.reason);
+        text += &wrapped_line(columns, &format!("{indent}-> "), &problem.remedy);
+    }
+    text
+}
+
+/// The kernel object of a hop, what it does with the packet, and whether `--live` has captured the packet there.
 fn describe(hop: &Hop) -> String {
     let mut text = hop.object.clone();
     if !hop.effect.is_empty() {
-        let _ = write!(text, ": {}", hop.effect);
+        text += &format!(": {}", hop.effect);
     }
     if let Some(mtu) = hop.mtu {
-        let _ = write!(text, ", mtu {mtu}");
+        text += &format!(", mtu {mtu}");
     }
     if !hop.ours && hop.problem.is_some() {
         text += " (not created by Heddle)";
@@ -95,6 +105,7 @@ fn describe(hop: &Hop) -> String {
     text
 }
 
+/// Says how many packets an interface has dropped; `None` if it has dropped none.
 fn lost_packets(counters: Counters) -> Option<String> {
     let Counters {
         rx_packets,

@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(Serialize)]
 struct Versions {
     heddle: &'static str,
-    /// `None` if it does not respond.
+    /// `None` if the daemon does not respond.
     daemon: Option<String>,
 }
 
@@ -19,9 +19,10 @@ pub async fn run(config: &Config, format: Format) -> Result {
     let status = client::get::<Status>(&config.run_dir, "/status").await;
     let versions = Versions {
         heddle: env!("CARGO_PKG_VERSION"),
+        // A missing daemon is a result of this command, not a failure. `heddle status` shows the error.
         daemon: status.ok().map(|status| status.version),
     };
-    format.print(&versions, |Versions { heddle, daemon }, _| {
+    format.print(&versions, |Versions { heddle, daemon }, _columns| {
         let daemon = daemon.as_deref().unwrap_or("does not respond");
         format!("heddle {heddle}\ndaemon {daemon}")
     })?;

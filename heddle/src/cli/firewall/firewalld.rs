@@ -1,4 +1,5 @@
-//! firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the running and in the permanent configuration, so that no reload is needed.
+//! Opens and closes ports in firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the running and in the
+//! permanent configuration, so that no reload is needed.
 
 use std::fs;
 
@@ -13,27 +14,32 @@ const SERVICE: &str = "org.fedoraproject.FirewallD1";
 const ROOT: &str = "/org/fedoraproject/FirewallD1";
 const ZONE_FILES: &str = "/etc/firewalld/zones";
 
-/// Adds the missing rules and sources if firewalld runs, and returns them.
+/// Adds the missing rules and sources if firewalld runs, and returns a description of each opening that was missing.
+///
+/// Ports are opened by rich rules in the zone of the uplink. Forwarding is allowed by making the range of the cluster a
+/// source of the trusted zone.
 pub(super) fn open(config: &Config, needed: &[Opening]) -> Result<Vec<String>> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(Vec::new());
     };
     let uplink = inspect::uplink(&mut Handle::new()?, config)?.name;
-    let zone = firewalld.zone_of(&uplink)?;
+    let uplink_zone = firewalld.zone_of(&uplink)?;
     let mut opened = Vec::new();
     for opening in needed {
-        let (zone, item, values) = match opening {
-            Opening::Forwarding(range) => (
-                FIREWALLD_TRUSTED_ZONE,
-                Item::Source,
-                vec![range.to_string()],
-            ),
-            Opening::Ports { .. } => (zone.as_str(), Item::RichRule, opening.firewalld_rules()),
-        };
         let mut is_new = false;
-        for value in values {
-            is_new |= firewalld.add(zone, item, &value)?;
-        }
+        let zone = match opening {
+            Opening::Forwarding(range) => {
+                is_new =
+                    firewalld.add(FIREWALLD_TRUSTED_ZONE, ZoneItem::Source, &range.to_string())?;
+                FIREWALLD_TRUSTED_ZONE
+            }
+            Opening::Ports { .. } => {
+                for rule in opening.firewalld_rules() {
+                    is_new |= firewalld.add(&uplink_zone, ZoneItem::RichRule, &rule)?;
+                }
+                uplink_zone.as_str()
+            }
+        };
         if is_new {
             opened.push(format!("{opening}, in the zone {zone}"));
         }
@@ -49,7 +55,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     };
     let mut rules = Vec::new();
     for zone in firewalld.zones()? {
-        for rule in firewalld.list(&zone, Item::RichRule)? {
+        for rule in firewalld.list(&zone, ZoneItem::RichRule)? {
             if rule.contains(FIREWALLD_PRIORITY) {
                 rules.push((zone.clone(), rule));
             }
@@ -58,41 +64,41 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     if rules.is_empty() {
         return Ok(false);
     }
-    let trusted = Zone::all(FIREWALLD_TRUSTED_ZONE, &mut firewalld)?;
-    for zone in &trusted {
-        let sources = firewalld.list(zone, Item::Source)?;
-        let is_ours = |source: &&String| {
-            needed.iter().any(|opening| matches!(opening, Opening::Forwarding(range) if range.to_string() == **source))
-        };
-        for source in sources.iter().filter(is_ours) {
-            firewalld.call_zone(
-                zone,
-                &format!("remove{}", Item::Source.name()),
-                &[Argument::String(source)],
-            )?;
+    for zone in firewalld.find_zone(FIREWALLD_TRUSTED_ZONE)? {
+        for source in firewalld.list(&zone, ZoneItem::Source)? {
+            if is_forwarded_range(&source, needed) {
+                firewalld.remove(&zone, ZoneItem::Source, &source)?;
+            }
         }
     }
     for (zone, rule) in rules {
-        firewalld.call_zone(
-            &zone,
-            &format!("remove{}", Item::RichRule.name()),
-            &[Argument::String(&rule)],
-        )?;
+        firewalld.remove(&zone, ZoneItem::RichRule, &rule)?;
     }
     Ok(true)
 }
 
-/// A stopped firewalld cannot be asked to remove them.
+/// Whether a source of a zone is one of the ranges that [`open`] adds for `needed`.
+fn is_forwarded_range(source: &str, needed: &[Opening]) -> bool {
+    needed.iter().any(|opening| match opening {
+        Opening::Forwarding(range) => range.to_string() == source,
+        Opening::Ports { .. } => false,
+    })
+}
+
+/// Warns about each zone file that contains our rules, because a stopped firewalld cannot be asked to remove them.
 fn warn_about_stored_rules() {
-    for file in fs::read_dir(ZONE_FILES)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-    {
-        let is_zone = file.extension().is_some_and(|extension| extension == "xml");
-        if is_zone && fs::read_to_string(&file).is_ok_and(|text| text.contains(FIREWALLD_PRIORITY))
-        {
+    // Most hosts have no firewalld. The warning is only a hint, so a file that cannot be read is left out too.
+    let Ok(entries) = fs::read_dir(ZONE_FILES) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        let file = entry.path();
+        if file.extension().is_none_or(|extension| extension != "xml") {
+            continue;
+        }
+        let has_our_rules =
+            fs::read_to_string(&file).is_ok_and(|text| text.contains(FIREWALLD_PRIORITY));
+        if has_our_rules {
             print_error(&format!(
                 "warning: firewalld does not run, so {} keeps the rules with {FIREWALLD_PRIORITY}: start it, and run `heddle cleanup`",
                 file.display()
@@ -104,33 +110,21 @@ fn warn_about_stored_rules() {
 /// A zone in one of the two configurations.
 #[derive(Clone, Debug)]
 enum Zone {
-    /// Its name.
+    /// A zone of the running configuration, by its name.
     Running(String),
-    /// The path of its object.
+    /// A zone of the permanent configuration, by the path of its D-Bus object.
     Permanent(String),
-}
-
-impl Zone {
-    fn all(name: &str, firewalld: &mut Firewalld) -> Result<[Self; 2]> {
-        let path = firewalld.call(
-            &format!("{ROOT}/config"),
-            ".config",
-            "getZoneByName",
-            &[Argument::String(name)],
-        )?;
-        Ok([Self::Running(name.to_owned()), Self::Permanent(text(path))])
-    }
 }
 
 /// What a zone contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Item {
+enum ZoneItem {
     RichRule,
     Source,
 }
 
-impl Item {
-    /// As in the names of the methods.
+impl ZoneItem {
+    /// The word in the names of the D-Bus methods, such as `addRichRule` and `getSources`.
     fn name(self) -> &'static str {
         match self {
             Self::RichRule => "RichRule",
@@ -139,6 +133,7 @@ impl Item {
     }
 }
 
+/// A connection to the system bus, on which firewalld runs.
 struct Firewalld(Bus);
 
 impl Firewalld {
@@ -151,46 +146,61 @@ impl Firewalld {
         Ok(is_running.then_some(Self(bus)))
     }
 
+    /// The name of the zone of an interface: the one to which it is assigned, or else the default zone.
     fn zone_of(&mut self, interface: &str) -> Result<String> {
-        let zone = text(self.call(
+        let reply = self.call(
             ROOT,
             ".zone",
             "getZoneOfInterface",
             &[Argument::String(interface)],
-        )?);
+        )?;
+        let zone = reply_string(reply);
         if zone.is_empty() {
-            return self.call(ROOT, "", "getDefaultZone", &[]).map(text);
+            return self.call(ROOT, "", "getDefaultZone", &[]).map(reply_string);
         }
         Ok(zone)
     }
 
+    /// The zone with this name in the running and in the permanent configuration.
+    fn find_zone(&mut self, name: &str) -> Result<[Zone; 2]> {
+        let config = format!("{ROOT}/config");
+        let path = self.call(
+            &config,
+            ".config",
+            "getZoneByName",
+            &[Argument::String(name)],
+        )?;
+        Ok([
+            Zone::Running(name.to_owned()),
+            Zone::Permanent(reply_string(path)),
+        ])
+    }
+
+    /// All zones, each in both configurations.
     fn zones(&mut self) -> Result<Vec<Zone>> {
         let mut zones = Vec::new();
-        for name in texts(self.call(ROOT, ".zone", "getZones", &[])?) {
-            zones.extend(Zone::all(&name, self)?);
+        for name in reply_strings(self.call(ROOT, ".zone", "getZones", &[])?) {
+            zones.extend(self.find_zone(&name)?);
         }
         Ok(zones)
     }
 
-    fn list(&mut self, zone: &Zone, item: Item) -> Result<Vec<String>> {
+    fn list(&mut self, zone: &Zone, item: ZoneItem) -> Result<Vec<String>> {
         self.call_zone(zone, &format!("get{}s", item.name()), &[])
-            .map(texts)
+            .map(reply_strings)
     }
 
-    /// Returns whether one of the configurations lacked the value.
-    fn add(&mut self, zone: &str, item: Item, value: &str) -> Result<bool> {
+    /// Adds a rich rule or a source to a zone in both configurations. Returns whether one of them lacked it.
+    fn add(&mut self, zone: &str, item: ZoneItem, value: &str) -> Result<bool> {
         let mut is_new = false;
-        for zone in Zone::all(zone, self)? {
-            if self
-                .list(&zone, item)?
-                .iter()
-                .any(|existing| existing == value)
-            {
+        for zone in self.find_zone(zone)? {
+            let present = self.list(&zone, item)?;
+            if present.iter().any(|existing| existing == value) {
                 continue;
             }
             let mut arguments = vec![Argument::String(value)];
-            if item == Item::RichRule && matches!(zone, Zone::Running(_)) {
-                // No timeout.
+            if item == ZoneItem::RichRule && matches!(zone, Zone::Running(_)) {
+                // The running configuration also takes a timeout for the rule: 0 is none.
                 arguments.push(Argument::Integer(0));
             }
             self.call_zone(&zone, &format!("add{}", item.name()), &arguments)?;
@@ -199,6 +209,16 @@ impl Firewalld {
         Ok(is_new)
     }
 
+    fn remove(&mut self, zone: &Zone, item: ZoneItem, value: &str) -> Result<()> {
+        self.call_zone(
+            zone,
+            &format!("remove{}", item.name()),
+            &[Argument::String(value)],
+        )?;
+        Ok(())
+    }
+
+    /// Calls a method of a zone. A running zone is named in the first argument; a permanent one is an object of its own.
     fn call_zone(&mut self, zone: &Zone, member: &str, arguments: &[Argument]) -> Result<Reply> {
         match zone {
             Zone::Running(name) => self.call(
@@ -211,7 +231,7 @@ impl Firewalld {
         }
     }
 
-    /// `interface` is what follows the name of the service.
+    /// Calls a method of firewalld. `interface` is the part of the interface's name after [`SERVICE`].
     fn call(
         &mut self,
         path: &str,
@@ -234,16 +254,18 @@ impl Firewalld {
     }
 }
 
-fn text(reply: Reply) -> String {
+/// The string in a reply; empty for a reply of another type.
+fn reply_string(reply: Reply) -> String {
     match reply {
         Reply::String(text) => text,
         _ => String::new(),
     }
 }
 
-fn texts(reply: Reply) -> Vec<String> {
+/// The strings in a reply; none for a reply of another type.
+fn reply_strings(reply: Reply) -> Vec<String> {
     match reply {
-        Reply::Strings(texts) => texts,
+        Reply::Strings(strings) => strings,
         _ => Vec::new(),
     }
 }

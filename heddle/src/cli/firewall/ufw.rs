@@ -1,4 +1,4 @@
-//! ufw, which has no other interface than its command.
+//! Opens and closes ports in ufw, which has no other interface than its command.
 
 use std::fs;
 use std::process::Command;
@@ -7,7 +7,7 @@ use base::IpFamily;
 use cli_common::output::{Failure, Result};
 use diagnosis::firewall::{Opening, UFW_COMMENT};
 
-/// The rules that were added by the command; it exists wherever ufw has been installed.
+/// The rules that were added by the command. This file exists wherever ufw has been installed.
 const USER_RULES: &str = "/etc/ufw/user.rules";
 /// A rule that differs from an existing one only in one of these words, or in its comment, replaces that one.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
@@ -21,12 +21,12 @@ pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
     let supported = needed
         .iter()
         .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
-    let added = ufw("show added")?;
+    let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
     let mut missing: Vec<String> = supported.flat_map(Opening::ufw_rules).collect();
     missing.retain(|rule| !existing.contains(&packets_of(rule)));
     for rule in &missing {
-        ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
+        run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
     }
     Ok(missing)
 }
@@ -36,16 +36,17 @@ pub(super) fn close() -> Result<bool> {
     if !is_installed() {
         return Ok(false);
     }
-    let added = ufw("show added")?;
+    let added = run_ufw("show added")?;
     let own: Vec<&str> = listed(&added)
         .filter(|(_, comment)| *comment == Some(UFW_COMMENT))
         .map(|(rule, _)| rule)
         .collect();
     for rule in &own {
-        ufw(&match rule.strip_prefix("route ") {
+        let deletion = match rule.strip_prefix("route ") {
             Some(rest) => format!("route delete {rest}"),
             None => format!("delete {rule}"),
-        })?;
+        };
+        run_ufw(&deletion)?;
     }
     Ok(!own.is_empty())
 }
@@ -78,13 +79,14 @@ fn is_set(file: &str, variable: &str) -> bool {
         .is_some_and(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes"))
 }
 
-/// A package that was removed without `purge` leaves its files in /etc.
+/// Whether ufw's rules and its program exist. A package that was removed without `purge` leaves its files in /etc.
 fn is_installed() -> bool {
     fs::exists(USER_RULES).is_ok_and(|exists| exists) && installer::find_in_path("ufw").is_some()
 }
 
+/// Runs ufw with arguments that are separated by spaces, and returns its output.
 #[allow(clippy::disallowed_methods, reason = "ufw has no other interface")]
-fn ufw(arguments: &str) -> Result<String> {
+fn run_ufw(arguments: &str) -> Result<String> {
     let program = installer::find_in_path("ufw").unwrap_or_else(|| "ufw".into());
     let output = Command::new(program)
         .args(arguments.split(' '))
@@ -94,11 +96,10 @@ fn ufw(arguments: &str) -> Result<String> {
         Ok(output) if output.status.success() => {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        Ok(output) => String::from_utf8_lossy(&output.stderr)
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
+        Ok(output) => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            stderr.lines().next().unwrap_or_default().to_owned()
+        }
         Err(error) => error.to_string(),
     };
     Err(Failure::new(format!("`ufw {arguments}` failed ({cause})")))

@@ -1,112 +1,164 @@
-//! Flows as a table. In a terminal it has fewer details, and shortened names if they do not fit.
+//! Renders flows as a table. For a terminal, the table has fewer details, and names are shortened if they do not fit.
 
 use std::net::SocketAddr;
 
-use cli_common::output::table;
+use cli_common::output::{UNLIMITED_COLUMNS, column_widths, table};
 use flows::{End, Flow};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
 use node_api::escape;
 
+/// No name is shortened to fewer characters.
 const MIN_NAME: usize = 8;
+/// A shortened name keeps at most this number of its last characters.
+const MAX_NAME_TAIL: usize = 5;
+/// The spaces between the six columns from LAST to PORT.
+const GAPS_WIDTH: usize = 5 * "  ".len();
 const HEADER: [&str; 8] = [
     "FIRST", "LAST", "COUNT", "VERDICT", "CLIENT", "SERVER", "PORT", "DETAILS",
 ];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Layout {
+    /// All details: for `-o wide`, pipes and files.
+    Wide,
+    /// What fits a terminal.
+    Terminal,
+}
 
 /// A header, and one row for each flow. Times are in UTC.
 pub fn table_of(flows: &[Flow], columns: usize) -> String {
     lines(Some(HEADER.map(str::to_owned)), flows, columns)
 }
 
+/// The table, optionally with a header. In a terminal it lacks the column FIRST.
 pub fn lines(header: Option<[String; 8]>, flows: &[Flow], columns: usize) -> String {
-    let is_wide = columns == usize::MAX;
+    let layout = if columns == UNLIMITED_COLUMNS {
+        Layout::Wide
+    } else {
+        Layout::Terminal
+    };
     let rows = header
         .into_iter()
-        .chain(flows.iter().map(|flow| row(flow, is_wide)));
-    if is_wide {
+        .chain(flows.iter().map(|flow| row(flow, layout)));
+    if layout == Layout::Wide {
         return table(columns, &rows.collect_vec());
     }
-    let mut rows = rows.map(|[_, rest @ ..]| rest).collect_vec();
-    let [last, count, verdict, client, server, port] = std::array::from_fn(|column| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    });
-    let space = columns.saturating_sub(last + count + verdict + port + 5 * "  ".len());
-    for row in &mut rows {
-        for (cell, other) in row[3..5].iter_mut().zip([server, client]) {
-            shorten(cell, (space - other.min(space.div_ceil(2))).max(MIN_NAME));
-        }
+    let mut rows = rows.map(|[_first, rest @ ..]| rest).collect_vec();
+    let [
+        last,
+        count,
+        verdict,
+        client_width,
+        server_width,
+        port,
+        _details,
+    ] = column_widths(&rows);
+    // Client and server share the space that the other columns leave; DETAILS can move to the next line. Each gets
+    // half of it, and what the other one does not need.
+    let space = columns.saturating_sub(last + count + verdict + port + GAPS_WIDTH);
+    let half = space.div_ceil(2);
+    let max_client = (space - server_width.min(half)).max(MIN_NAME);
+    let max_server = (space - client_width.min(half)).max(MIN_NAME);
+    for [_last, _count, _verdict, client, server, ..] in &mut rows {
+        shorten(client, max_client);
+        shorten(server, max_server);
     }
     table(columns, &rows)
 }
 
-/// The end of a pod's name tells it from the other replicas.
+/// Cuts a name to `width` by replacing its middle. Its end is kept, because it tells a pod from the other replicas.
 fn shorten(name: &mut String, width: usize) {
-    let (length, tail) = (name.chars().count(), (width / 3).min(5));
-    if length > width {
-        *name = name
-            .chars()
-            .take(width - tail - 1)
-            .chain(['…'])
-            .chain(name.chars().skip(length - tail))
-            .collect();
+    let length = name.chars().count();
+    if length <= width {
+        return;
     }
+    let tail_length = (width / 3).min(MAX_NAME_TAIL);
+    let head: String = name.chars().take(width - tail_length - 1).collect();
+    let tail: String = name.chars().skip(length - tail_length).collect();
+    *name = format!("{head}…{tail}");
 }
 
-fn row(flow: &Flow, is_wide: bool) -> [String; 8] {
-    let is_recent = Timestamp::now().duration_since(flow.last) < SignedDuration::from_hours(24);
-    let service = flow.service.as_ref().map(|service| match &service.name {
-        Some(name) => format!("Service {name}:{}", service.port),
-        None => format!("through {}", SocketAddr::new(service.address, service.port)),
-    });
-    let details = [
-        Some(flow.reason.to_string()).filter(|reason| !reason.is_empty()),
-        flow.unanswered.then(|| "unanswered".into()),
-        flow.domain().map(|_| format!("at {}", flow.server.address)),
-        flow.dns.as_ref().and_then(|dns| dns.remark()),
-        service,
-        flow.masqueraded_by
-            .as_ref()
-            .map(|node| format!("masqueraded by {node}")),
-        place(&flow.client)
-            .filter(|_| is_wide)
-            .map(|place| format!("from {place}")),
-        place(&flow.server)
-            .filter(|_| is_wide)
-            .map(|place| format!("to {place}")),
-    ];
+/// The cells of a flow, in the order of [`HEADER`].
+fn row(flow: &Flow, layout: Layout) -> [String; 8] {
+    let last = match layout {
+        Layout::Wide => time(flow.last),
+        Layout::Terminal => short_time(flow.last),
+    };
+    let server = match flow.domain() {
+        Some(domain) => domain.to_string(),
+        None => flow.server.to_string(),
+    };
     let cells = [
         time(flow.first),
-        if is_wide {
-            time(flow.last)
-        } else {
-            flow.last
-                .strftime(if is_recent { "%H:%M:%SZ" } else { "%m-%d" })
-                .to_string()
-        },
+        last,
         flow.count.to_string(),
         flow.verdict.to_string(),
         flow.client.to_string(),
-        flow.domain()
-            .map_or_else(|| flow.server.to_string(), ToString::to_string),
+        server,
         flow.destination(),
-        details.iter().flatten().join("; "),
+        details(flow, layout).join("; "),
     ];
     cells.map(|cell| escape(&cell).into_owned())
 }
 
-/// The workload, address and node of a pod.
+/// The parts of the column DETAILS.
+fn details(flow: &Flow, layout: Layout) -> Vec<String> {
+    let mut details = Vec::new();
+    let reason = flow.reason.to_string();
+    if !reason.is_empty() {
+        details.push(reason);
+    }
+    if flow.unanswered {
+        details.push("unanswered".to_owned());
+    }
+    // The column SERVER shows the domain name instead of the address.
+    if flow.domain().is_some() {
+        details.push(format!("at {}", flow.server.address));
+    }
+    if let Some(remark) = flow.dns.as_ref().and_then(|dns| dns.remark()) {
+        details.push(remark);
+    }
+    if let Some(service) = &flow.service {
+        details.push(match &service.name {
+            Some(name) => format!("Service {name}:{}", service.port),
+            None => format!("through {}", SocketAddr::new(service.address, service.port)),
+        });
+    }
+    if let Some(node) = &flow.masqueraded_by {
+        details.push(format!("masqueraded by {node}"));
+    }
+    if layout == Layout::Wide {
+        if let Some(place) = place(&flow.client) {
+            details.push(format!("from {place}"));
+        }
+        if let Some(place) = place(&flow.server) {
+            details.push(format!("to {place}"));
+        }
+    }
+    details
+}
+
+/// The workload, address and node of a pod. `None` for a node, and for an end whose node is unknown.
 fn place(end: &End) -> Option<String> {
-    let node = end.node.as_ref().filter(|_| !end.is_node)?;
-    let workload = end.pod.as_ref().and_then(|pod| pod.workload.as_ref());
-    let workload = workload.map(|workload| format!("{} {} at ", workload.kind, workload.name));
-    Some(format!(
-        "{}{} on {node}",
-        workload.unwrap_or_default(),
-        end.address
-    ))
+    if end.is_node {
+        return None;
+    }
+    let node = end.node.as_ref()?;
+    let address = end.address;
+    Some(
+        match end.pod.as_ref().and_then(|pod| pod.workload.as_ref()) {
+            Some(workload) => format!("{} {} at {address} on {node}", workload.kind, workload.name),
+            None => format!("{address} on {node}"),
+        },
+    )
+}
+
+/// The time of day if it is within the last 24 hours, and otherwise the date.
+fn short_time(time: Timestamp) -> String {
+    let is_recent = Timestamp::now().duration_since(time) < SignedDuration::from_hours(24);
+    let pattern = if is_recent { "%H:%M:%SZ" } else { "%m-%d" };
+    time.strftime(pattern).to_string()
 }
 
 pub fn time(time: Timestamp) -> String {

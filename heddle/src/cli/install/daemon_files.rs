@@ -22,12 +22,12 @@ const UNITS: [(&str, &str); 2] = [
         include_str!("../../../../conf/heddle-early.service"),
     ),
 ];
-/// Installed only if Docker is.
+/// The unit of the driver for Docker, which is installed only if Docker is.
 const DOCKER_UNIT: (&str, &str) = (
     "heddle-docker.service",
     include_str!("../../../../conf/heddle-docker.service"),
 );
-/// The program in these units.
+/// The path of the program in the text of the units. The installation replaces it by the real one.
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "share/bash-completion/completions/heddle"),
@@ -40,36 +40,45 @@ pub fn daemon_files(prefix: &Path) -> Result<Vec<NewFile>> {
     let program = prefix.join("bin/heddle");
     let bytes = fs::read("/proc/self/exe")
         .map_err(|error| Failure::new(format!("cannot read the running program: {error}")))?;
-    let file = |path: PathBuf, bytes: Vec<u8>| NewFile {
-        path,
-        bytes,
-        mode: 0o644,
-    };
     let mut files = vec![NewFile {
+        path: program.clone(),
+        bytes,
         mode: 0o755,
-        ..file(program.clone(), bytes)
     }];
-    for (name, unit) in UNITS
-        .into_iter()
-        .chain(installer::has_docker().then_some(DOCKER_UNIT))
-    {
-        let unit = unit.replace(UNIT_PROGRAM, &program.to_string_lossy());
-        files.push(file(
+
+    let mut units = UNITS.to_vec();
+    if installer::has_docker() {
+        units.push(DOCKER_UNIT);
+    }
+    for (name, template) in units {
+        let unit = template.replace(UNIT_PROGRAM, &program.to_string_lossy());
+        files.push(public_file(
             Path::new(UNIT_DIRECTORY).join(name),
             unit.into_bytes(),
         ));
     }
     if !Path::new(CONFIG).exists() {
+        // Only the owner may read the configuration, since it contains the gossip key.
         files.push(NewFile {
+            path: CONFIG.into(),
+            bytes: new_configuration()?.into_bytes(),
             mode: 0o600,
-            ..file(CONFIG.into(), new_configuration()?.into_bytes())
         });
     }
     for (shell, path) in COMPLETIONS {
-        files.push(file(prefix.join(path), completion_script(shell)));
+        files.push(public_file(prefix.join(path), completion_script(shell)));
     }
     for (name, page) in manual_pages()? {
-        files.push(file(prefix.join("share/man/man1").join(name), page));
+        files.push(public_file(prefix.join("share/man/man1").join(name), page));
     }
     Ok(files)
+}
+
+/// A file that all users can read.
+fn public_file(path: PathBuf, bytes: Vec<u8>) -> NewFile {
+    NewFile {
+        path,
+        bytes,
+        mode: 0o644,
+    }
 }

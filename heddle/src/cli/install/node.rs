@@ -13,8 +13,10 @@ const PACKAGED_PROGRAM: &str = "/usr/bin/heddle";
 const PACKAGED_PLUGINS: &str = "/usr/lib/heddle/heddle-cni";
 pub const DEFAULT_PREFIX: &str = "/usr/local";
 
-/// From a package, only the plugins. Otherwise also the daemon, without its configuration.
+/// The options for the installer. If this program is from a package, only the plugins are installed; otherwise also
+/// the daemon, without its configuration.
 pub fn options() -> Result<Options> {
+    // The path is unknown only without /proc, and then `daemon_files` fails with a message.
     let program = env::current_exe().unwrap_or_default();
     if program == Path::new(PACKAGED_PROGRAM) && Path::new(PACKAGED_PLUGINS).is_file() {
         return Ok(Options {
@@ -33,12 +35,16 @@ pub fn options() -> Result<Options> {
     })
 }
 
-/// An installed program keeps its prefix.
+/// The prefix below which the daemon is installed: that of the running program if it was installed, or else the default.
 fn prefix(program: &Path) -> &Path {
-    let bin = program.parent().filter(|dir| dir.ends_with("bin"));
-    let bin = bin.filter(|bin| installer::is_installed(bin));
-    bin.and_then(Path::parent)
-        .unwrap_or(Path::new(DEFAULT_PREFIX))
+    if let Some(bin) = program.parent()
+        && bin.ends_with("bin")
+        && installer::is_installed(bin)
+        && let Some(prefix) = bin.parent()
+    {
+        return prefix;
+    }
+    Path::new(DEFAULT_PREFIX)
 }
 
 /// `heddle-cni` beside the program, as in an archive, or else the installed one.
@@ -47,5 +53,6 @@ fn plugins(program: &Path) -> Result<PathBuf> {
     if beside.is_file() {
         return Ok(beside);
     }
-    Ok(installer::installed_plugins()?.0.join("heddle-cni"))
+    let (bin_dir, _conf_dir) = installer::installed_plugins()?;
+    Ok(bin_dir.join("heddle-cni"))
 }

@@ -1,7 +1,11 @@
-//! `heddle policy trace`: what the policies of this node decide about a connection. They see it after the endpoint of a Service is chosen.
+//! `heddle policy trace`: what the policies of this node decide about a connection.
+//!
+//! The command gets the compiled rules from the daemon, turns both ends into addresses, and evaluates the rules for
+//! each pair of addresses. The policies see a connection after the endpoint of a Service is chosen, so the address of a
+//! Service is replaced by each of its endpoints.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::directory::Directory;
@@ -22,52 +26,42 @@ use super::request;
 const IPVS_INTERFACE: &str = "kube-ipvs0";
 /// NodeLocal DNSCache exempts this port of its addresses from NAT. One of them can be the cluster IP of the DNS Service.
 const DNS_PORT: u16 = 53;
+/// Addresses for documentation (RFC 5737, RFC 3849), which stand for any host outside of the cluster.
+const ANY_HOST_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 0);
+const ANY_HOST_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
 
+/// Prints the verdict for each pair of addresses of `from` and `to`. The exit code is 0 if all are allowed.
 pub async fn trace(
     config: &Config,
-    [from, to]: [&str; 2],
+    from: &str,
+    to: &str,
     port: Option<u16>,
     protocol: &str,
 ) -> Result {
     let protocol = Protocol::from_keyword(protocol)
         .ok_or_else(|| Failure::new(format!("{protocol} is no protocol: use tcp, udp or sctp")))?;
+    let port = port.map(|port| (protocol, port));
     let description = request(config).await?;
     let directory = Directory::read(config).await;
-    // An address stands for itself, not for both addresses of its pod.
-    let pod_name = |text: &str| match text.parse::<IpAddr>() {
-        Ok(_) => Ok(text.to_owned()),
-        Err(_) => directory.container_name(text),
-    };
-    let (from, to) = (&pod_name(from)?, &pod_name(to)?);
-    let (sources, port) = (
-        addresses(&description, from)?,
-        port.map(|port| (protocol, port)),
-    );
+    let from = &canonical_name(&directory, from)?;
+    let to = &canonical_name(&directory, to)?;
+    let sources = addresses_of(&description, from)?;
     let mut lookups = BTreeMap::new();
-    for source in &sources {
-        let (_, body) = client::request(
-            &config.run_dir,
-            hyper::Method::GET,
-            &format!("/policy/lookups/{source}"),
-        )
-        .await
-        .map_err(Failure::unavailable)?;
-        // A daemon of an earlier release lacks the route.
-        lookups.insert(*source, serde_json::from_slice(&body).unwrap_or_default());
+    for &source in &sources {
+        lookups.insert(source, request_lookups(config, source).await?);
     }
-    let (addresses, dns_cache) = local_addresses()?;
-    let node = Node {
+    let tracer = Tracer {
         config,
         description,
-        addresses,
+        local: local_addresses()?,
         lookups,
-        dns_cache,
         names: services::names(config, to).await,
     };
+    // An IPv4 address has the syntax of a domain name, but no top-level domain ends with a digit.
     let domain = domain_name(to).filter(|name| !name.ends_with(|last: char| last.is_ascii_digit()));
     let destinations = match &domain {
-        Some(name) => node.resolve(name, port)?,
-        None => self::addresses(&node.description, to)?,
+        Some(name) => tracer.trace_resolution(name, port)?,
+        None => addresses_of(&tracer.description, to)?,
     };
     let pairs: Vec<_> = sources
         .into_iter()
@@ -81,115 +75,174 @@ pub async fn trace(
     }
     let mut is_allowed = !pairs.is_empty();
     for (source, destination) in pairs {
-        is_allowed &= node.trace(source, destination, port)?;
+        is_allowed &= tracer.trace(source, destination, port)?;
     }
     Ok(exit_code(is_allowed))
 }
 
-struct Node<'a> {
+/// The name under which the policies know a pod. An address stands for itself, not for both addresses of its pod.
+fn canonical_name(directory: &Directory, text: &str) -> Result<String> {
+    let is_address = text.parse::<IpAddr>().is_ok();
+    if is_address {
+        return Ok(text.to_owned());
+    }
+    Ok(directory.container_name(text)?)
+}
+
+/// The DNS answers that the daemon has seen for the pod with this address.
+async fn request_lookups(config: &Config, source: IpAddr) -> Result<Lookups> {
+    let path = format!("/policy/lookups/{source}");
+    let response = client::request(&config.run_dir, hyper::Method::GET, &path).await;
+    let (_, body) = response.map_err(Failure::unavailable)?;
+    // A daemon of an earlier release lacks the route.
+    Ok(serde_json::from_slice(&body).unwrap_or_default())
+}
+
+/// What this node knows for the verdicts. Each method that prints verdicts returns whether all of them allow the
+/// connection.
+struct Tracer<'a> {
     config: &'a Config,
     description: Description,
-    addresses: Vec<IpAddr>,
-    dns_cache: Vec<IpAddr>,
+    local: LocalAddresses,
     names: ServiceNames,
-    /// By the address of the source.
+    /// The DNS answers that each source has received, by the address of the source.
     lookups: BTreeMap<IpAddr, Lookups>,
 }
 
-/// Each method that prints verdicts returns whether all of them allow the connection.
-impl Node<'_> {
+/// The verdict about a connection between two addresses.
+struct ExplainedVerdict {
+    is_allowed: bool,
+    explanation: String,
+}
+
+impl ExplainedVerdict {
+    fn allowed(explanation: &str) -> Self {
+        Self {
+            is_allowed: true,
+            explanation: explanation.to_owned(),
+        }
+    }
+}
+
+impl Tracer<'_> {
+    /// Prints the verdict for a destination, or those for its endpoints if it is the address of a Service.
     fn trace(
         &self,
         source: IpAddr,
         destination: IpAddr,
         port: Option<(Protocol, u16)>,
     ) -> Result<bool> {
-        let mut ports = self.service_ports(source, destination);
-        ports.retain(|port| port.port != DNS_PORT || !self.dns_cache.contains(&destination));
-        let is_node = self.addresses.contains(&destination);
-        let is_wanted = |found: &&ClientPort| match port {
-            Some(port) => (found.protocol, found.port) == port,
-            None => !is_node,
-        };
-        let wanted: Vec<_> = ports.iter().filter(is_wanted).collect();
-        if wanted.is_empty() && !ports.is_empty() && !is_node {
-            let existing = ports.iter().map(port_name).join(", ");
-            return Err(Failure::new(format!(
-                "the Service at {destination} has no such port: use one of {existing}"
-            )));
-        }
-        if wanted.is_empty() && !is_node && self.names.is_in_service_cidr {
-            return Err(Failure::new(format!(
-                "no Service has the address {destination}: heddle services shows the addresses"
-            )));
-        }
-        if wanted.is_empty() {
-            let (is_allowed, verdict) = if source == destination {
-                (true, "allowed: the packets never leave their sender".into())
+        let service_ports = self.selected_service_ports(source, destination, port)?;
+        if service_ports.is_empty() {
+            let verdict = if source == destination {
+                ExplainedVerdict::allowed("allowed: the packets never leave their sender")
             } else {
                 self.verdict(source, destination, port)
             };
-            print(&format!("{source} -> {destination}: {verdict}"))?;
-            return Ok(is_allowed);
+            print(&format!(
+                "{source} -> {destination}: {}",
+                verdict.explanation
+            ))?;
+            return Ok(verdict.is_allowed);
         }
         let mut is_allowed = true;
-        for port in wanted {
-            is_allowed &= self.trace_service(source, destination, port)?;
+        for service_port in &service_ports {
+            is_allowed &= self.trace_service(source, destination, service_port)?;
         }
         Ok(is_allowed)
     }
 
-    /// The addresses that the source has received for a name. If there are none, it prints what an answer would change.
-    fn resolve(&self, name: &str, port: Option<(Protocol, u16)>) -> Result<Vec<IpAddr>> {
+    /// The ports of Services at `destination` that `port` selects; none if the connection goes to no Service.
+    ///
+    /// Without `port`, all ports of a Service are selected, but no node port. Fails if the address can only be that of a
+    /// Service, and there is no such Service or port.
+    fn selected_service_ports(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        port: Option<(Protocol, u16)>,
+    ) -> Result<Vec<ClientPort>> {
+        let mut existing = self.service_ports(source, destination);
+        if self.local.dns_cache.contains(&destination) {
+            existing.retain(|service_port| service_port.port != DNS_PORT);
+        }
+        let is_this_node = self.local.all.contains(&destination);
+        let is_selected = |service_port: &ClientPort| match port {
+            Some((protocol, number)) => {
+                service_port.protocol == protocol && service_port.port == number
+            }
+            None => !is_this_node,
+        };
+        let (selected, others): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_selected);
+        if !selected.is_empty() || is_this_node {
+            return Ok(selected);
+        }
+        if !others.is_empty() {
+            let existing = others.iter().map(port_name).join(", ");
+            return Err(Failure::new(format!(
+                "the Service at {destination} has no such port: use one of {existing}"
+            )));
+        }
+        if self.names.is_in_service_cidr {
+            return Err(Failure::new(format!(
+                "no Service has the address {destination}: heddle services shows the addresses"
+            )));
+        }
+        Ok(Vec::new())
+    }
+
+    /// Prints whether the source has resolved a domain name, and returns the addresses that it has received. If there
+    /// are none, it also prints the verdict that an answer would lead to.
+    fn trace_resolution(&self, name: &str, port: Option<(Protocol, u16)>) -> Result<Vec<IpAddr>> {
         let rules = &self.description.rules;
-        let Some((source, lookups)) = self
+        let known_source = self
             .lookups
             .iter()
-            .find(|(source, _)| rules.known.contains(source))
-        else {
+            .find(|(source, _)| rules.known.contains(source));
+        let Some((source, lookups)) = known_source else {
             return Err(Failure::new(format!(
                 "only the node of a pod knows its addresses for {name}: run the command there"
             )));
         };
-        let all = self.lookups.values().flat_map(|lookups| &lookups.addresses);
-        let (valid, expired): (Vec<_>, Vec<_>) = all
+        let answers = self.lookups.values().flat_map(|lookups| &lookups.addresses);
+        let (valid, expired): (Vec<_>, Vec<_>) = answers
             .filter(|(_, lookup)| lookup.all_names().contains(&name.into()))
             .partition(|(_, lookup)| !lookup.is_expired);
-        if valid.is_empty() {
-            let (protocol, port) = port.unzip();
-            // The addresses for documentation stand for any host.
-            let host = if source.is_ipv4() {
-                IpAddr::from([203, 0, 113, 0])
-            } else {
-                IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0])
-            };
-            let verdict =
-                explain(&rules.decide_named(*source, host, &[name.into()], protocol, port));
-            let remark = Lookup {
-                is_expired: !expired.is_empty(),
-                untrusted_resolver: lookups.untrusted_resolver,
-                ..Lookup::default()
-            }
-            .remark();
-            let cause = remark
-                .as_deref()
-                .unwrap_or("this node has read no answer with an address outside of the cluster");
-            print(&format!(
-                "{name} is not resolved: {cause}\nafter an answer, unless a rule for its address or an alias decides: {verdict}"
-            ))?;
-        } else {
+        if !valid.is_empty() {
             print(&format!("{name} is resolved"))?;
+            return Ok(valid.into_iter().map(|(address, _)| *address).collect());
         }
-        Ok(valid.into_iter().map(|(address, _)| *address).collect())
+
+        let (protocol, port) = port.unzip();
+        let any_host = match source {
+            IpAddr::V4(_) => IpAddr::V4(ANY_HOST_IPV4),
+            IpAddr::V6(_) => IpAddr::V6(ANY_HOST_IPV6),
+        };
+        let decision = rules.decide_named(*source, any_host, &[name.into()], protocol, port);
+        let verdict = explain(&decision);
+        let failed_lookup = Lookup {
+            is_expired: !expired.is_empty(),
+            untrusted_resolver: lookups.untrusted_resolver,
+            ..Lookup::default()
+        };
+        let remark = failed_lookup.remark();
+        let cause = remark
+            .as_deref()
+            .unwrap_or("this node has read no answer with an address outside of the cluster");
+        print(&format!(
+            "{name} is not resolved: {cause}\nafter an answer, unless a rule for its address or an alias decides: {verdict}"
+        ))?;
+        Ok(Vec::new())
     }
 
+    /// The ports of Services at an address, with the endpoints that they have for `source`.
     fn service_ports(&self, source: IpAddr, address: IpAddr) -> Vec<ClientPort> {
         if self.is_pod(address) {
             return Vec::new();
         }
         let origin = if self.description.pods.values().flatten().contains(&source) {
             Origin::LocalPod
-        } else if self.is_pod(source) || self.addresses.contains(&source) {
+        } else if self.is_pod(source) || self.local.all.contains(&source) {
             Origin::Cluster
         } else {
             Origin::Outside
@@ -198,14 +251,18 @@ impl Node<'_> {
             address: source,
             origin,
         };
-        service::ports_at(address, client, &self.addresses, &self.names).unwrap_or_else(|error| {
-            print_error(&format!(
-                "the verdict is wrong if {address} belongs to a Service; run the command on the node itself, or with the address of an endpoint: {error}"
-            ));
-            Vec::new()
-        })
+        match service::ports_at(address, client, &self.local.all, &self.names) {
+            Ok(ports) => ports,
+            Err(error) => {
+                print_error(&format!(
+                    "the verdict is wrong if {address} belongs to a Service; run the command on the node itself, or with the address of an endpoint: {error}"
+                ));
+                Vec::new()
+            }
+        }
     }
 
+    /// Prints the verdict for each endpoint of a port of a Service. A port without endpoints counts as refused.
     fn trace_service(&self, source: IpAddr, address: IpAddr, port: &ClientPort) -> Result<bool> {
         let endpoints = &port.endpoints;
         let count = match endpoints.len() {
@@ -213,7 +270,8 @@ impl Node<'_> {
             1 => "1 endpoint".to_owned(),
             count => format!("{count} endpoints"),
         };
-        let (name, number) = (&port.name, port_name(port));
+        let name = &port.name;
+        let number = port_name(port);
         let remark = port.remark.iter().map(|text| format!(": {text}")).join("");
         print(&escape(&format!(
             "{address} port {number} is the Service {name}, with {count}{remark}"
@@ -221,55 +279,66 @@ impl Node<'_> {
         let mut are_allowed = !endpoints.is_empty();
         for endpoint in endpoints {
             let target = Some((port.protocol, endpoint.port()));
-            let (is_allowed, verdict) = self.verdict(source, endpoint.ip(), target);
+            let verdict = self.verdict(source, endpoint.ip(), target);
             let place = self.place(endpoint.ip());
-            print(&format!("{source} -> {endpoint} ({place}): {verdict}"))?;
-            are_allowed &= is_allowed;
+            print(&format!(
+                "{source} -> {endpoint} ({place}): {}",
+                verdict.explanation
+            ))?;
+            are_allowed &= verdict.is_allowed;
         }
         Ok(are_allowed)
     }
 
-    /// Protocols without ports, such as ICMP, are compared with rules for all ports only.
+    /// Evaluates the rules for one connection. Without `port`, which stands for protocols such as ICMP, only the rules for
+    /// all ports apply.
     fn verdict(
         &self,
         source: IpAddr,
         destination: IpAddr,
         port: Option<(Protocol, u16)>,
-    ) -> (bool, String) {
-        if self.addresses.contains(&source) {
-            return (
-                true,
-                "connections from this node are not restricted on it".into(),
+    ) -> ExplainedVerdict {
+        if self.local.all.contains(&source) {
+            return ExplainedVerdict::allowed(
+                "connections from this node are not restricted on it",
             );
         }
         let (protocol, port) = port.unzip();
         let rules = &self.description.rules;
-        let lookup = self
-            .lookups
-            .get(&source)
-            .map(|all| {
-                all.addresses
-                    .get(&destination)
-                    .cloned()
-                    .unwrap_or_else(|| Lookup {
-                        untrusted_resolver: all.untrusted_resolver,
-                        ..Lookup::default()
-                    })
-            })
-            .unwrap_or_default();
+        let lookup = self.lookup(source, destination);
         let decision =
             rules.decide_named(source, destination, &lookup.valid_names(), protocol, port);
-        let remark = lookup
-            .remark()
-            .filter(|_| decision.is_refused() && !self.is_pod(destination));
-        (
-            decision.is_allowed(),
-            [explain(&decision)].into_iter().chain(remark).join("; "),
-        )
+        let mut explanation = explain(&decision);
+        // The remark says why a rule with domain names may not have applied.
+        if decision.is_refused()
+            && !self.is_pod(destination)
+            && let Some(remark) = lookup.remark()
+        {
+            explanation += &format!("; {remark}");
+        }
+        ExplainedVerdict {
+            is_allowed: decision.is_allowed(),
+            explanation,
+        }
     }
 
+    /// The domain names under which `source` knows `destination`, which may be none.
+    fn lookup(&self, source: IpAddr, destination: IpAddr) -> Lookup {
+        let Some(lookups) = self.lookups.get(&source) else {
+            return Lookup::default();
+        };
+        match lookups.addresses.get(&destination) {
+            Some(lookup) => lookup.clone(),
+            None => Lookup {
+                untrusted_resolver: lookups.untrusted_resolver,
+                ..Lookup::default()
+            },
+        }
+    }
+
+    /// Says where an endpoint is; for a pod of this node, that is its name.
     fn place(&self, address: IpAddr) -> &str {
-        if self.addresses.contains(&address) {
+        if self.local.all.contains(&address) {
             return "this node";
         }
         let mut pods = self.description.pods.iter();
@@ -280,37 +349,52 @@ impl Node<'_> {
         }
     }
 
+    /// Whether an address belongs to a pod of any node.
     fn is_pod(&self, address: IpAddr) -> bool {
         let mut cidrs = self.config.cluster_cidrs.iter();
         self.description.rules.known.contains(&address) || cidrs.any(|cidr| cidr.contains(address))
     }
 }
 
-/// The addresses of this node, and among them those of NodeLocal DNSCache.
-pub fn local_addresses() -> Result<(Vec<IpAddr>, Vec<IpAddr>)> {
+/// The addresses on the interfaces of this node.
+#[derive(Default)]
+pub struct LocalAddresses {
+    /// All addresses, except those of Services that kube-proxy has added in its mode `ipvs`.
+    pub all: Vec<IpAddr>,
+    /// The addresses of NodeLocal DNSCache.
+    pub dns_cache: Vec<IpAddr>,
+}
+
+pub fn local_addresses() -> Result<LocalAddresses> {
     let mut handle = netlink::Handle::new()?;
     let links = handle.links()?;
-    let index = |name| {
+    let index_of = |name| {
         links
             .iter()
             .find(|link| link.name == name)
             .map(|link| link.index)
     };
-    let (ipvs, dns) = (index(IPVS_INTERFACE), index(DNS_CACHE_INTERFACE));
-    let (mut all, mut dns_cache) = (Vec::new(), Vec::new());
+    let ipvs_index = index_of(IPVS_INTERFACE);
+    let dns_cache_index = index_of(DNS_CACHE_INTERFACE);
+    let mut local = LocalAddresses::default();
     for address in handle.addresses(None)? {
-        let (link, ip) = (Some(address.index), address.network.ip());
-        all.extend((link != ipvs).then_some(ip));
-        dns_cache.extend((link == dns).then_some(ip));
+        let ip = address.network.ip();
+        if ipvs_index != Some(address.index) {
+            local.all.push(ip);
+        }
+        if dns_cache_index == Some(address.index) {
+            local.dns_cache.push(ip);
+        }
     }
-    Ok((all, dns_cache))
+    Ok(local)
 }
 
 fn port_name(port: &ClientPort) -> String {
     format!("{}/{}", port.port, port.protocol.keyword())
 }
 
-fn addresses(description: &Description, name: &str) -> Result<Vec<IpAddr>> {
+/// The addresses that an argument stands for: itself if it is an address, or else those of the local pod with this name.
+fn addresses_of(description: &Description, name: &str) -> Result<Vec<IpAddr>> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
@@ -321,6 +405,7 @@ fn addresses(description: &Description, name: &str) -> Result<Vec<IpAddr>> {
     })
 }
 
+/// A decision in words, with the policies that have made it.
 fn explain(decision: &Decision) -> String {
     match decision {
         Decision::Allowed { egress, ingress } => {
@@ -335,7 +420,7 @@ fn explain(decision: &Decision) -> String {
             rule,
             policies,
         } => {
-            let direction = name(*direction);
+            let direction = direction_name(*direction);
             match rule {
                 Some(rule) => format!("refused: {direction} denied by {}", rule.policy),
                 None => format!(
@@ -346,12 +431,12 @@ fn explain(decision: &Decision) -> String {
         }
         Decision::Pending { direction, policy } => format!(
             "pending: an {} rule of {policy} needs the pods of other nodes, which the API server has not listed yet; new connections are dropped until then",
-            name(*direction)
+            direction_name(*direction)
         ),
     }
 }
 
-fn name(direction: Direction) -> &'static str {
+fn direction_name(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "ingress",
         Direction::Egress => "egress",

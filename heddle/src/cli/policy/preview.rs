@@ -7,7 +7,7 @@ use std::path::Path;
 
 use cli_common::manifests::{self, read_each};
 use cli_common::options;
-use cli_common::output::{Failure, Result, exit_code, print_error, wrapped};
+use cli_common::output::{Failure, Result, exit_code, print_error, wrapped_line};
 use flows::{Flow, MIN_PERIOD, Preview, Proposal};
 use itertools::Itertools;
 use node_api::config::Config;
@@ -17,8 +17,9 @@ use crate::cli::flows::table_of;
 
 const STANDARD_INPUT: &str = "-";
 
+/// Evaluates the recorded connections with the proposed policies. An incomplete preview without a refusal fails.
 pub async fn preview(options: options::Preview, config: &Config) -> Result {
-    let proposal = proposal(&options)?;
+    let proposal = read_proposal(&options)?;
     let objects = records::objects(config).await?;
     proposal.check(&objects).map_err(Failure::invalid_input)?;
     let (pods, listing) = records::traffic(config, options.period).await?;
@@ -27,26 +28,24 @@ pub async fn preview(options: options::Preview, config: &Config) -> Result {
         .format
         .print(&preview, text)
         .map_err(Failure::into_unavailable)?;
-    match preview
-        .basis
-        .problems
-        .first()
-        .or(preview.basis.decisive_gaps.first())
-    {
-        Some(problem) if preview.refused.is_empty() => Err(Failure::unavailable(format!(
+    let refuses_nothing = preview.refused.is_empty();
+    let basis = &preview.basis;
+    let incompleteness = basis.problems.first().or(basis.decisive_gaps.first());
+    if refuses_nothing && let Some(problem) = incompleteness {
+        return Err(Failure::unavailable(format!(
             "the preview is incomplete: {problem}"
-        ))),
-        _ => Ok(exit_code(preview.refused.is_empty())),
+        )));
     }
+    Ok(exit_code(refuses_nothing))
 }
 
-fn proposal(options: &options::Preview) -> Result<Proposal> {
+/// The policies to apply and to delete, from the files and names in the options.
+fn read_proposal(options: &options::Preview) -> Result<Proposal> {
     let paths = options.filename.iter().chain(&options.delete);
-    if paths
+    let uses_of_stdin = paths
         .filter(|path| *path == Path::new(STANDARD_INPUT))
-        .count()
-        > 1
-    {
+        .count();
+    if uses_of_stdin > 1 {
         return Err(Failure::invalid_input(
             "the standard input can be read only once: name \"-\" once",
         ));
@@ -56,26 +55,27 @@ fn proposal(options: &options::Preview) -> Result<Proposal> {
         ..Proposal::default()
     };
     let mut skipped = Vec::new();
-    for contents in read_each(&options.filename, options.recursive, |bytes| {
+    let files_to_apply = read_each(&options.filename, options.recursive, |bytes| {
         manifests::read(bytes, &options.namespace)
-    })? {
+    })?;
+    for contents in files_to_apply {
         for policy in contents.policies {
             proposal.apply(policy);
         }
         proposal.new_namespaces.extend(contents.namespaces);
         skipped.extend(contents.skipped);
     }
-    proposal.deleted.extend(
-        read_each(&options.delete, options.recursive, |bytes| {
-            manifests::names(bytes, &options.namespace)
-        })?
-        .concat(),
-    );
+    let names_to_delete = read_each(&options.delete, options.recursive, |bytes| {
+        manifests::names(bytes, &options.namespace)
+    })?;
+    proposal.deleted.extend(names_to_delete.concat());
     for name in &options.delete_policy {
-        let namespace = (!name.contains('/')).then_some(&options.namespace);
-        proposal
-            .deleted
-            .insert(namespace.into_iter().chain([name]).join("/"));
+        let full_name = if name.contains('/') {
+            name.clone()
+        } else {
+            format!("{}/{name}", options.namespace)
+        };
+        proposal.deleted.insert(full_name);
     }
     if !skipped.is_empty() {
         print_error(&format!(
@@ -91,61 +91,76 @@ fn proposal(options: &options::Preview) -> Result<Proposal> {
     Ok(proposal)
 }
 
+/// The proposal, the flows whose verdict would change, a summary, and what is missing from the records.
 fn text(preview: &Preview, columns: usize) -> String {
     let Preview {
         applied,
         deleted,
-        refused,
-        allowed,
         flows,
         warnings,
         basis,
+        ..
     } = preview;
-    let line = |head: &str, text: &str| wrapped(columns, head, text) + "\n";
+    let line = |head: &str, text: &str| wrapped_line(columns, head, text);
     let mut text = String::new();
-    for (head, names) in [("apply:  ", applied), ("delete: ", deleted)] {
-        text.extend((!names.is_empty()).then(|| line(head, &names.join(", "))));
+    if !applied.is_empty() {
+        text += &line("apply:  ", &applied.join(", "));
     }
-    if !refused.is_empty() {
-        let flows = refused
+    if !deleted.is_empty() {
+        text += &line("delete: ", &deleted.join(", "));
+    }
+    text += &changed_flows(preview, columns);
+
+    let refused = preview.refused.len();
+    let allowed = preview.allowed.len();
+    let period = basis.period();
+    let summary = format!(
+        "newly refused: {refused}, newly allowed: {allowed}; flows recorded {period}: {flows}"
+    );
+    text.push('\n');
+    text += &line("", &summary);
+    for problem in &basis.problems {
+        text += &line("BAD  ", problem);
+    }
+    for gap in &basis.gaps {
+        let label = if basis.decisive_gaps.contains(gap) {
+            "BAD  "
+        } else {
+            "note "
+        };
+        text += &line(label, gap);
+    }
+    for warning in warnings {
+        text += &line("note ", warning);
+    }
+    text
+}
+
+/// A table of the flows that would be refused. The flows that would be allowed have a table for each reason of their
+/// present refusal.
+fn changed_flows(preview: &Preview, columns: usize) -> String {
+    let mut text = String::new();
+    if !preview.refused.is_empty() {
+        let flows = preview
+            .refused
             .iter()
             .map(|change| change.flow.clone())
             .collect_vec();
         text += &format!("\nwould be refused:\n{}", table_of(&flows, columns));
     }
     let mut by_reason: BTreeMap<String, Vec<Flow>> = BTreeMap::new();
-    for change in allowed {
+    for change in &preview.allowed {
+        let reason = change.current_reason.to_string();
         by_reason
-            .entry(change.current_reason.to_string())
+            .entry(reason)
             .or_default()
             .push(change.flow.clone());
     }
     for (reason, flows) in by_reason {
-        let heading = line(
-            "",
-            &format!("would be allowed, and are refused at present ({reason}):"),
-        );
-        text += &format!("\n{heading}{}", table_of(&flows, columns));
+        let heading = format!("would be allowed, and are refused at present ({reason}):");
+        text.push('\n');
+        text += &wrapped_line(columns, "", &heading);
+        text += &table_of(&flows, columns);
     }
-    let (refused, allowed, period) = (refused.len(), allowed.len(), basis.period());
-    text.push('\n');
-    text += &line(
-        "",
-        &format!(
-            "newly refused: {refused}, newly allowed: {allowed}; flows recorded {period}: {flows}"
-        ),
-    );
-    text.extend(basis.problems.iter().map(|problem| line("BAD  ", problem)));
-    text.extend(basis.gaps.iter().map(|gap| {
-        line(
-            if basis.decisive_gaps.contains(gap) {
-                "BAD  "
-            } else {
-                "note "
-            },
-            gap,
-        )
-    }));
-    text.extend(warnings.iter().map(|warning| line("note ", warning)));
     text
 }

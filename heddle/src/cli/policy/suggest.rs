@@ -13,31 +13,47 @@ use node_api::config::Config;
 use super::connection::local_addresses;
 use super::records;
 
+/// Prints the suggested policies for one namespace, or for each that has allowed flows. If the records are incomplete,
+/// it fails after printing them.
 pub async fn suggest(options: Suggest, config: &Config) -> Result {
     let objects = records::objects(config).await?;
-    let wanted = options.namespace.filter(|_| !options.all_namespaces);
-    if let Some(namespace) = wanted.as_ref().filter(|name| !objects.has_namespace(name)) {
+    let wanted = if options.all_namespaces {
+        None
+    } else {
+        options.namespace
+    };
+    if let Some(namespace) = &wanted
+        && !objects.has_namespace(namespace)
+    {
         return Err(Failure::invalid_input(format!(
             "there is no namespace {namespace:?}: kubectl get namespaces shows the names"
         )));
     }
-    let ((pods, mut listing), mut surroundings) = tokio::try_join!(
+    let (traffic, mut surroundings) = tokio::try_join!(
         records::traffic(config, options.period),
         records::surroundings(config)
     )?;
+    let (pods, mut listing) = traffic;
     if !options.domains {
-        listing.flows.iter_mut().for_each(|flow| flow.dns = None);
+        // Without their domain names, the hosts outside of the cluster are allowed by their addresses.
+        for flow in &mut listing.flows {
+            flow.dns = None;
+        }
     }
-    (_, surroundings.dns_caches) = local_addresses()?;
-    surroundings
-        .dns_caches
-        .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
-    let (mut files, mut problem) = (Vec::new(), None);
-    let names = objects.namespaces.iter().map(|namespace| &namespace.name);
-    for name in names
-        .filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name))
+    surroundings.dns_caches = dns_cache_addresses()?;
+
+    let mut names = objects
+        .namespaces
+        .iter()
+        .map(|namespace| &namespace.name)
         .sorted()
-    {
+        .collect_vec();
+    if let Some(wanted) = &wanted {
+        names.retain(|name| *name == wanted);
+    }
+    let mut files = Vec::new();
+    let mut problem = None;
+    for name in names {
         let suggestion = Suggestion::new(name, &objects, &pods, &listing, &surroundings);
         // Without flows, the result would only cut the namespace off.
         if suggestion.flows > 0 {
@@ -57,9 +73,17 @@ pub async fn suggest(options: Suggest, config: &Config) -> Result {
         )));
     }
     print(&files.join("\n---\n"))?;
-    problem.map_or(Ok(ExitCode::SUCCESS), |problem| {
-        Err(Failure::unavailable(format!(
+    match problem {
+        Some(problem) => Err(Failure::unavailable(format!(
             "the suggestion is incomplete: {problem}"
-        )))
-    })
+        ))),
+        None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// The addresses of NodeLocal DNSCache on this node, without the IPv6 link-local address that any interface has.
+fn dns_cache_addresses() -> Result<Vec<IpAddr>> {
+    let mut addresses = local_addresses()?.dns_cache;
+    addresses.retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+    Ok(addresses)
 }

@@ -17,6 +17,9 @@ use crate::cli::Settings;
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 
+/// Stands in for the cluster CIDRs while they are unknown, because a configuration without any cannot be parsed.
+const PLACEHOLDER_CIDR: &str = "10.32.0.0/12";
+
 /// A configuration that lacks the keys of the cluster.
 pub struct Draft {
     text: ConfigText,
@@ -27,19 +30,19 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// The existing text with a new gossip key and the options of the command line.
+    /// The existing text with a new gossip key and the options of the command line. Fails if the host still has the
+    /// state of a node.
     pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
-        // Only to obtain the local keys from a file without cluster CIDRs.
-        let mut complete = text.clone();
-        complete.unset(PUBLIC_ADDRESS)?;
+        // This copy is parsed only to learn the settings of this host, such as its name and its uplink.
+        let mut provisional = text.clone();
+        provisional.unset(PUBLIC_ADDRESS)?;
         set_public_address(&mut text, start.public_address.as_ref())?;
-        complete.set(&Table::from_iter([(
-            "cluster_cidrs".to_owned(),
-            vec!["10.32.0.0/12"].into(),
-        )]))?;
-        let mut local = complete
+        let mut placeholder = Table::new();
+        placeholder.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
+        provisional.set(&placeholder)?;
+        let mut local = provisional
             .parse(host_addresses)
             .map_err(Failure::configuration)?;
         if Identity::load(&local.state_dir).is_some() {
@@ -50,14 +53,16 @@ impl Draft {
             )));
         }
         local.electors.clear();
+        let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
             text,
-            endpoints: inspect::uplink(&mut Handle::new()?, &local).map(|uplink| uplink.endpoints),
+            endpoints: uplink.map(|uplink| uplink.endpoints),
             node_name: local.node_name,
         })
     }
 
-    /// The configuration with the keys of the cluster, if a daemon can run with it on this host.
+    /// Adds the keys of the cluster in `values`, and returns the text with its parsed form. Fails if a daemon cannot
+    /// run with this configuration on this host.
     pub fn complete(
         mut self,
         values: &Table,
@@ -66,7 +71,8 @@ impl Draft {
         let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
         let endpoints = inspect::uplink(&mut handle, &config)?.endpoints;
-        config.validate_for_host(&endpoints, &inspect::foreign_routes(&mut handle, &config)?)?;
+        let foreign_routes = inspect::foreign_routes(&mut handle, &config)?;
+        config.validate_for_host(&endpoints, &foreign_routes)?;
         if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
             let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
             return Err(problem.with_remedy(features::WIREGUARD.remedy()));
@@ -75,32 +81,41 @@ impl Draft {
     }
 }
 
+/// Sets the key `public_address`. Without an address, a value in the text stays.
 pub fn set_public_address(
     text: &mut ConfigText,
     address: Option<&PublicAddress>,
 ) -> std::result::Result<(), Problem> {
-    text.set(&Table::from_iter(address.map(|address| {
-        (PUBLIC_ADDRESS.to_owned(), address.to_string().into())
-    })))
+    let mut values = Table::new();
+    if let Some(address) = address {
+        values.insert(PUBLIC_ADDRESS.to_owned(), address.to_string().into());
+    }
+    text.set(&values)
 }
 
-/// For a host that is a node already: fails if an option differs from its configuration. `option` is such an option of the command itself.
-pub fn expect_unchanged(settings: &Settings, start: &Start, option: Option<&str>) -> Result<()> {
-    let file = Config::load(&settings.config, Table::new(), host_addresses)
+/// For a host that is a node already: fails if an option differs from its configuration file. This compares the options
+/// that `init` and `join` share. `differing_option` is an option of the command itself that the caller found to differ.
+pub fn expect_unchanged(
+    settings: &Settings,
+    start: &Start,
+    differing_option: Option<&str>,
+) -> Result<()> {
+    let in_file = Config::load(&settings.config, Table::new(), host_addresses)
         .map_err(Failure::configuration)?;
-    let given = settings.load()?;
-    let name = (given.node_name != file.node_name).then_some("--node-name");
-    let underlay = (given.underlay != file.underlay).then_some("--underlay");
-    let is_other = start.public_address.is_some() && start.public_address != file.public_address;
-    match option
-        .or(name)
-        .or(underlay)
-        .or(is_other.then_some("--public-address"))
-    {
-        None => Ok(()),
-        Some(option) => Err(Failure::new(format!(
-            "{option} differs from {}, by which this host is a node already: change this file, or run `heddle leave` first",
-            settings.config.display()
-        ))),
-    }
+    let with_options = settings.load()?;
+    let option = if let Some(option) = differing_option {
+        option
+    } else if with_options.node_name != in_file.node_name {
+        "--node-name"
+    } else if with_options.underlay != in_file.underlay {
+        "--underlay"
+    } else if start.public_address.is_some() && start.public_address != in_file.public_address {
+        "--public-address"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!(
+        "{option} differs from {}, by which this host is a node already: change this file, or run `heddle leave` first",
+        settings.config.display()
+    )))
 }

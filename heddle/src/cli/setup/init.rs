@@ -1,6 +1,7 @@
 //! `heddle init`: the first node of a cluster.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -13,9 +14,9 @@ use node_api::names::PROTOCOL;
 use node_api::overlap;
 use overlay_daemon::commands::resolve_reach;
 use overlay_daemon::inspect;
-use toml::Table;
+use toml::{Table, Value};
 
-use super::draft::{AUTOMATIC_ELECTORS, Draft};
+use super::draft::{AUTOMATIC_ELECTORS, Draft, expect_unchanged};
 use super::invitation::{conditions, invitation};
 use super::private_token;
 use super::readiness::Role;
@@ -25,12 +26,16 @@ use crate::cli::Settings;
 
 /// The second bytes of the candidates in 10.0.0.0/8, without the defaults of podman (10.88) and of Kubernetes (10.96, 10.244).
 const PRIVATE_RANGES: [u8; 11] = [32, 48, 64, 112, 128, 144, 160, 176, 192, 208, 224];
+const PRIVATE_PREFIX: u8 = 12;
 /// For hosts with a route to all of 10.0.0.0/8: a part of the shared address space (RFC 6598), and the range for benchmarks (RFC 2544).
 const OTHER_RANGES: [(Ipv4Addr, u8); 2] = [
     (Ipv4Addr::new(100, 96, 0, 0), 12),
     (Ipv4Addr::new(198, 18, 0, 0), 15),
 ];
-/// Shorter routes are default routes, also the two halves that VPNs use.
+/// The second groups of the IPv6 candidates, from fd00:32::/48 to fd00:ff::/48.
+const IPV6_RANGES: RangeInclusive<u16> = 0x32..=0xff;
+const IPV6_PREFIX: u8 = 48;
+/// Routes with a shorter prefix count as default routes, also the two halves that VPNs use.
 const MIN_ROUTE_PREFIX: u8 = 8;
 
 #[derive(Debug, Args)]
@@ -54,56 +59,48 @@ pub struct Init {
 impl Init {
     pub async fn run(self, settings: &Settings) -> Result {
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
-        let new = if text.names_cluster() {
-            self.expect_options(&settings.load()?, settings)?;
+        let new_text = if text.names_cluster() {
+            let differing_option = self.differing_option(&settings.load()?);
+            expect_unchanged(settings, &self.start, differing_option)?;
             None
         } else {
             Some(self.configure(text, settings).await?)
         };
-        let status = self.start.run(settings, new.as_ref(), Role::First).await?;
+        let status = self
+            .start
+            .run(settings, new_text.as_ref(), Role::First)
+            .await?;
         let config = settings.load()?;
-        if config.membership == MembershipKind::Gossip {
-            print(&conditions(&config))?;
-            if config.public_address.is_none() {
-                let endpoints = inspect::uplink(&mut Handle::new()?, &config)?.endpoints;
-                if let Some(advice) = private_token::advice(&endpoints) {
-                    print(&advice)?;
-                }
+        if config.membership != MembershipKind::Gossip {
+            return Ok(ExitCode::SUCCESS);
+        }
+        print(&conditions(&config))?;
+        if config.public_address.is_none() {
+            let endpoints = inspect::uplink(&mut Handle::new()?, &config)?.endpoints;
+            if let Some(advice) = private_token::advice(&endpoints) {
+                print(&advice)?;
             }
-            print(&match status {
-                None => "then: `heddle token create` prints the token for `heddle join` on the other nodes".into(),
-                Some(_) => invitation(&Limits::default().create(&config).await?),
-            })?;
+        }
+        // Only a running daemon can create a token.
+        if status.is_some() {
+            let token = Limits::default().create(&config).await?;
+            print(&invitation(&token))?;
+        } else {
+            print(
+                "then: `heddle token create` prints the token for `heddle join` on the other nodes",
+            )?;
         }
         Ok(ExitCode::SUCCESS)
     }
 
+    /// The configuration of a new cluster with this host as its only elector. The file is not written yet.
     async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
-        let mut values = Table::new();
-        let texts =
-            |cidrs: &[IpNetwork]| cidrs.iter().map(ToString::to_string).collect_vec().into();
-        if !self.cidrs.is_empty() {
-            values.insert("cluster_cidrs".into(), texts(&self.cidrs));
-        } else if !text.has_own("cluster_cidrs") {
-            values.insert("cluster_cidrs".into(), texts(&free_ranges()?));
-        }
-        for key in ["names", AUTOMATIC_ELECTORS] {
-            if !text.has_own(key) {
-                values.insert(key.into(), true.into());
-            }
-        }
-        if self.encrypt {
-            values.insert("encryption".into(), "required".into());
-        }
-        if self.multicast {
-            values.insert("multicast".into(), true.into());
-        }
+        let mut values = self.cluster_values(&text)?;
         let draft = Draft::new(text, settings, &self.start)?;
-        let elector = draft.endpoints.clone()?.into_iter().take(1);
-        values.insert(
-            "electors".into(),
-            elector.map(|ip| ip.to_string()).collect_vec().into(),
-        );
+        let mut electors = draft.endpoints.clone()?;
+        // The first address names this host.
+        electors.truncate(1);
+        values.insert("electors".into(), string_array(&electors));
         let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
         if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
         {
@@ -117,27 +114,49 @@ impl Init {
         Ok(text)
     }
 
-    /// An option must not be ignored.
-    fn expect_options(&self, config: &Config, settings: &Settings) -> Result<()> {
-        let differences = [
-            (
-                "--cidr",
-                self.cidrs
-                    .iter()
-                    .any(|cidr| !config.cluster_cidrs.contains(cidr)),
-            ),
-            (
-                "--encrypt",
-                self.encrypt && config.encryption != Encryption::Required,
-            ),
-            ("--multicast", self.multicast && !config.multicast),
-        ];
-        let option = differences
-            .into_iter()
-            .find(|(_, differs)| *differs)
-            .map(|(option, _)| option);
-        super::draft::expect_unchanged(settings, &self.start, option)
+    /// The keys of a new cluster: the options, and defaults for the keys that `text` does not set.
+    fn cluster_values(&self, text: &ConfigText) -> Result<Table> {
+        let mut values = Table::new();
+        if !self.cidrs.is_empty() {
+            values.insert("cluster_cidrs".into(), string_array(&self.cidrs));
+        } else if !text.has_own("cluster_cidrs") {
+            values.insert("cluster_cidrs".into(), string_array(&free_ranges()?));
+        }
+        for key in ["names", AUTOMATIC_ELECTORS] {
+            if !text.has_own(key) {
+                values.insert(key.into(), true.into());
+            }
+        }
+        if self.encrypt {
+            values.insert("encryption".into(), "required".into());
+        }
+        if self.multicast {
+            values.insert("multicast".into(), true.into());
+        }
+        Ok(values)
     }
+
+    /// The first option that contradicts an existing configuration, and would be ignored because the file is kept.
+    fn differing_option(&self, config: &Config) -> Option<&'static str> {
+        if self
+            .cidrs
+            .iter()
+            .any(|cidr| !config.cluster_cidrs.contains(cidr))
+        {
+            Some("--cidr")
+        } else if self.encrypt && config.encryption != Encryption::Required {
+            Some("--encrypt")
+        } else if self.multicast && !config.multicast {
+            Some("--multicast")
+        } else {
+            None
+        }
+    }
+}
+
+/// A TOML array with the values as strings.
+fn string_array(values: &[impl ToString]) -> Value {
+    values.iter().map(ToString::to_string).collect_vec().into()
 }
 
 /// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table.
@@ -150,27 +169,35 @@ fn free_ranges() -> Result<Vec<IpNetwork>> {
     let v4 = v4.ok_or_else(|| {
         Failure::new("this host has routes to all usual private ranges: name one for the containers with --cidr")
     })?;
+    // A kernel without IPv6 lacks this sysctl.
     let has_ipv6 =
         sysctl::get("net/ipv6/conf/default/disable_ipv6").is_ok_and(|value| value == "0");
-    Ok([v4].into_iter().chain(v6.filter(|_| has_ipv6)).collect())
+    let mut ranges = vec![v4];
+    if has_ipv6 && let Some(v6) = v6 {
+        ranges.push(v6);
+    }
+    Ok(ranges)
 }
 
-/// Of IPv4 and of IPv6.
+/// The first IPv4 candidate and the first IPv6 candidate that overlap none of the routes, default routes aside.
 fn first_free(routes: &[IpNetwork]) -> (Option<IpNetwork>, Option<IpNetwork>) {
     let is_free = |range: &IpNetwork| {
         !routes
             .iter()
             .any(|route| route.prefix() >= MIN_ROUTE_PREFIX && overlap(*range, *route))
     };
-    let private = PRIVATE_RANGES.map(|byte| (Ipv4Addr::new(10, byte, 0, 0), 12));
-    let mut v4 = private
+    // `IpNetwork::new` fails only for an invalid prefix, and these are constants.
+    let private = PRIVATE_RANGES.map(|byte| (Ipv4Addr::new(10, byte, 0, 0), PRIVATE_PREFIX));
+    let free_ipv4 = private
         .into_iter()
         .chain(OTHER_RANGES)
-        .filter_map(|(ip, prefix)| IpNetwork::new(ip.into(), prefix).ok());
-    let mut v6 = (0x32..=0xff).filter_map(|group| {
-        IpNetwork::new(Ipv6Addr::new(0xfd00, group, 0, 0, 0, 0, 0, 0).into(), 48).ok()
-    });
-    (v4.find(is_free), v6.find(is_free))
+        .filter_map(|(ip, prefix)| IpNetwork::new(ip.into(), prefix).ok())
+        .find(is_free);
+    let free_ipv6 = IPV6_RANGES
+        .map(|group| Ipv6Addr::new(0xfd00, group, 0, 0, 0, 0, 0, 0))
+        .filter_map(|ip| IpNetwork::new(ip.into(), IPV6_PREFIX).ok())
+        .find(is_free);
+    (free_ipv4, free_ipv6)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use node_api::config::{Config, Encryption};
 
 /// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public address.
 const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
-/// `install.sh` downloads from the address in this variable, and passes the address that it has used on in it.
+/// The variable with the address from which `install.sh` downloads. The script also sets it for the command that it runs.
 const RELEASE_URL: &str = "HEDDLE_RELEASE_URL";
 
 /// Where a host without Heddle gets the programs.
@@ -48,25 +48,37 @@ pub fn conditions(config: &Config) -> String {
 
 /// The commands for a host with Heddle, and for one without.
 pub fn invitation(token: &str) -> String {
-    let sudo = env::var_os("SUDO_USER").map_or("", |_| "sudo ");
+    let sudo = if env::var_os("SUDO_USER").is_some() {
+        "sudo "
+    } else {
+        ""
+    };
     text(token, sudo, &Programs::find())
 }
 
 impl Programs {
+    /// The address from which this host was installed, or else that of the release, or else the local files.
     fn find() -> Self {
         let release = (!REPOSITORY.is_empty()).then(|| {
             let repository = REPOSITORY.trim_end_matches('/');
             let version = env!("CARGO_PKG_VERSION");
             format!("{repository}/releases/download/v{version}")
         });
-        let used = env::var(RELEASE_URL).ok().filter(|url| !url.is_empty());
-        match (used, release) {
-            (Some(used), release) if release.as_ref() != Some(&used) => Self::Mirror(used),
-            (_, Some(release)) => Self::Release(release),
-            (_, None) => Self::on_this_host(),
+        // The variable is unset unless `install.sh` runs this command.
+        if let Ok(used) = env::var(RELEASE_URL)
+            && !used.is_empty()
+            && release.as_ref() != Some(&used)
+        {
+            return Self::Mirror(used);
+        }
+        match release {
+            Some(release) => Self::Release(release),
+            None => Self::on_this_host(),
         }
     }
 
+    /// The running program, and `heddle-cni` beside it or else in a plugin directory. The paths are only advice for the
+    /// operator, so one that cannot be found is replaced by the most likely one.
     fn on_this_host() -> Self {
         let heddle = env::current_exe().unwrap_or_else(|_| "heddle".into());
         let beside = heddle.with_file_name("heddle-cni");
@@ -78,12 +90,14 @@ impl Programs {
     }
 }
 
-/// `echo` is a part of the shell, so no process has the token in its arguments. The script is an argument of `sh` for the same reason:
-/// standard input stays free for the token.
+/// The invitation. `sudo` is empty or `"sudo "`.
+///
+/// The token is piped from `echo`, which is a part of the shell, so that no process has it in its arguments. The script
+/// is therefore an argument of `sh`: standard input stays free for the token.
 fn text(token: &str, sudo: &str, programs: &Programs) -> String {
     let as_root = |command: &str| format!("    echo {token} | {sudo}{command} join -\n");
-    let download = |variable: &str, url: &str| {
-        let script = format!("{variable}sh -c \"$(curl -fsSL {url}/install.sh)\" sh");
+    let download = |env_prefix: &str, url: &str| {
+        let script = format!("{env_prefix}sh -c \"$(curl -fsSL {url}/install.sh)\" sh");
         format!("this command also installs it:\n\n{}", as_root(&script))
     };
     let without_heddle = match programs {

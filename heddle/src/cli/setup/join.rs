@@ -7,7 +7,9 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
-use overlay_daemon::commands::{Token, find_public_address, request_admission, resolve_reach};
+use overlay_daemon::commands::{
+    Admission, Token, find_public_address, request_admission, resolve_reach,
+};
 
 use super::draft::{Draft, set_public_address};
 use super::readiness::Role;
@@ -17,7 +19,7 @@ use crate::cli::{Settings, firewall};
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
 const AWAITED_PEERS: usize = 2;
-/// More than any token has, with the text around it.
+/// The bytes that are read from standard input: more than any token has, with the text around it.
 const MAX_INPUT: u64 = 4096;
 
 #[derive(Debug, Args)]
@@ -48,42 +50,55 @@ impl Join {
         rejoin::print_succession(&admission, &draft.node_name)?;
         let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
         resolve_reach(&config, None).await.map_err(unsuitable)?;
-        // Before the issuer dials back: a closed port would make this host count as hidden behind NAT.
-        let result = async {
-            self.start.open_firewall(&config)?;
-            Ok(find_public_address(&token, &admission, &config).await?)
+        let public_address = match self.open_and_test_ports(&token, &admission, &config).await {
+            Ok(address) => address,
+            Err(failure) => {
+                close_firewall(&config);
+                return Err(failure);
+            }
         };
-        let public = result
-            .await
-            .inspect_err(|_: &Failure| close_firewall(&config))?;
-        set_public_address(&mut text, public.as_ref())?;
-        self.start
-            .run(
-                settings,
-                Some(&text),
-                Role::Joining(admission.nodes.min(AWAITED_PEERS)),
-            )
-            .await?;
-        match public {
-            Some(PublicAddress::Auto) if admission.is_by_global_ipv6() => {
-                print("the other nodes reach this host by IPv6")?
-            }
-            Some(PublicAddress::Hidden) if admission.is_by_global_ipv6() => print(
-                "this host cannot be dialed by IPv6: it dials the other nodes, or reaches them through an elector",
-            )?,
-            Some(PublicAddress::Auto) => {
-                print("this host is behind NAT, and its router forwards the ports")?
-            }
-            Some(PublicAddress::Hidden) => print(
-                "this host is behind NAT: it dials the other nodes, or reaches them through an elector",
-            )?,
-            _ => {}
+        set_public_address(&mut text, public_address.as_ref())?;
+        let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
+        self.start.run(settings, Some(&text), role).await?;
+        if let Some(address) = &public_address
+            && let Some(remark) = reachability_remark(address, &admission)
+        {
+            print(remark)?;
         }
         Ok(ExitCode::SUCCESS)
     }
+
+    /// Opens the firewall, and lets the issuer dial back. Returns the value for `public_address`, if the host needs one.
+    async fn open_and_test_ports(
+        &self,
+        token: &Token,
+        admission: &Admission,
+        config: &Config,
+    ) -> Result<Option<PublicAddress>> {
+        // The firewall comes first: a closed port would make this host count as hidden behind NAT.
+        self.start.open_firewall(config)?;
+        Ok(find_public_address(token, admission, config).await?)
+    }
 }
 
-/// Standard input may have the token in several lines.
+/// Tells the operator how the other nodes reach this host, if the command has found that out.
+fn reachability_remark(address: &PublicAddress, admission: &Admission) -> Option<&'static str> {
+    let is_by_ipv6 = admission.is_by_global_ipv6();
+    match address {
+        PublicAddress::Auto if is_by_ipv6 => Some("the other nodes reach this host by IPv6"),
+        PublicAddress::Hidden if is_by_ipv6 => Some(
+            "this host cannot be dialed by IPv6: it dials the other nodes, or reaches them through an elector",
+        ),
+        PublicAddress::Auto => Some("this host is behind NAT, and its router forwards the ports"),
+        PublicAddress::Hidden => Some(
+            "this host is behind NAT: it dials the other nodes, or reaches them through an elector",
+        ),
+        _ => None,
+    }
+}
+
+/// Parses the argument, or for `-` standard input. There the token may have several lines, so lines are read until they
+/// form a token, the input ends, or a person enters an empty line.
 fn read_token(argument: &str) -> Result<Token> {
     if argument != "-" {
         return Ok(argument.parse()?);
@@ -92,12 +107,13 @@ fn read_token(argument: &str) -> Result<Token> {
     let mut input = io::stdin().lock().take(MAX_INPUT);
     let mut pasted = Vec::new();
     loop {
-        let start = pasted.len();
-        let length = input.read_until(b'\n', &mut pasted)?;
+        let line_start = pasted.len();
+        let line_length = input.read_until(b'\n', &mut pasted)?;
         let token = String::from_utf8_lossy(&pasted).parse::<Token>();
         let has_text = !pasted.trim_ascii().is_empty();
-        let has_given_up = is_terminal && has_text && pasted[start..].trim_ascii().is_empty();
-        if token.is_ok() || length == 0 || has_given_up {
+        let has_given_up = is_terminal && has_text && pasted[line_start..].trim_ascii().is_empty();
+        let is_at_end = line_length == 0;
+        if token.is_ok() || is_at_end || has_given_up {
             return Ok(token?);
         }
         if is_terminal && has_text {
@@ -106,14 +122,15 @@ fn read_token(argument: &str) -> Result<Token> {
     }
 }
 
-/// A join that fails before it has written the configuration leaves nothing open.
+/// Closes the firewall again, so that a join that fails before it has written the configuration leaves nothing open.
 fn close_firewall(config: &Config) {
     if let Err(error) = firewall::close(config) {
         print_error(&format!("warning: {error}"));
     }
 }
 
-/// The remedies for the first node do not apply: the cluster has chosen its ranges.
+/// The failure for a host that cannot run with the cluster's configuration. The usual remedy for `cluster_cidrs` is
+/// replaced, since the cluster has chosen its ranges.
 fn unsuitable(mut problem: Problem) -> Failure {
     if problem.subject == "\"cluster_cidrs\"" {
         problem.remedy = Some(

@@ -37,8 +37,9 @@ impl Leave {
             print("this host is in no cluster")?;
             return Ok(ExitCode::SUCCESS);
         }
-        check(&config)?;
+        check_can_leave(&config)?;
         let is_released = match tell_peers(&config).await {
+            // With --force, the node leaves without telling its peers. The last line says how to release its CIDRs.
             Err(_) if self.force => false,
             result => result?,
         };
@@ -46,11 +47,12 @@ impl Leave {
         if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));
         }
-        // Before the cleanup, so that the operator learns of it.
+        // The cleanup would also close the firewall, but this command prints nothing of what the cleanup removes.
         for rules in firewall::close(&config)? {
             print(&format!("removed {rules}"))?;
         }
-        removal::clean_node(&config, false).await?;
+        removal::expect_stopped_daemon(&config).await?;
+        removal::clean_node(&config)?;
         if settings.config.exists() {
             text.forget_cluster()?;
             text.unset(PUBLIC_ADDRESS)?;
@@ -68,7 +70,8 @@ impl Leave {
     }
 }
 
-fn check(config: &Config) -> Result<()> {
+/// Fails if the cluster does not use gossip, or if this node still has containers.
+fn check_can_leave(config: &Config) -> Result<()> {
     if config.membership != MembershipKind::Gossip {
         return Err(Failure::new(
             "cannot leave: \"membership\" is not \"gossip\": stop the daemon, and run `heddle cleanup`",
@@ -82,15 +85,17 @@ fn check(config: &Config) -> Result<()> {
     })
 }
 
-/// Returns whether the cluster needs no further command to release the node CIDRs.
+/// Lets the daemon tell its peers that this node leaves. Returns whether the cluster needs no further command to release
+/// the node CIDRs, which is so if a peer can be reached or there is none.
 async fn tell_peers(config: &Config) -> Result<bool> {
-    if !service::is_running(config).await {
+    if !status::is_daemon_running(config).await {
         return Err(Failure::unavailable(
             "cannot leave: the daemon does not run, so the other nodes would not learn of it: start it, or use --force",
         ));
     }
     let peers = status::request(config).await?.peers;
-    electors::resign(config).await;
+    // If this fails and the node stays an elector, the daemon refuses the next request, with the reason and the remedy.
+    let _ = electors::resign(config).await;
     ask_daemon::<()>(config, Method::POST, "/leave").await?;
     sleep(FAREWELL).await;
     let is_lost = |state| matches!(state, PeerState::Down | PeerState::Unreachable);

@@ -1,4 +1,5 @@
-//! Tells that hosts in other networks cannot use a token. The evidence for a cloud is local: no metadata service is asked.
+//! Warns that hosts in other networks cannot use a token that has only private addresses. The evidence for a cloud is
+//! local: no metadata service is asked.
 
 use std::fs;
 use std::net::IpAddr;
@@ -49,15 +50,20 @@ pub fn advice(endpoints: &[IpAddr]) -> Option<String> {
     })
 }
 
+/// The name of the cloud in which this machine runs, according to its firmware or to cloud-init.
 fn cloud() -> Option<String> {
     // A machine without such a file gives no evidence.
     let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
-    let mut clouds = CLOUDS.into_iter();
-    let found = clouds.find(|(_, file, text)| read(&Path::new(FIRMWARE).join(file)).contains(text));
-    if let Some((cloud, ..)) = found {
-        return Some(cloud.to_owned());
+    for (cloud, file, signature) in CLOUDS {
+        let content = read(&Path::new(FIRMWARE).join(file));
+        if content.contains(signature) {
+            return Some(cloud.to_owned());
+        }
     }
     let id = read(Path::new(CLOUD_ID));
     let id = id.trim();
-    (!LOCAL_IDS.contains(&id)).then(|| id.escape_debug().to_string())
+    if LOCAL_IDS.contains(&id) {
+        return None;
+    }
+    Some(id.escape_debug().to_string())
 }

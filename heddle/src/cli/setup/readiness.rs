@@ -20,32 +20,25 @@ const LISTED_PEERS: usize = 3;
 /// What the node is in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It needs no peer.
+    /// The first node, which needs no peer.
     First,
-    /// It has to reach a peer, if the cluster has any. The command waits until it knows this number of them.
+    /// A further node, which has to reach a peer if the cluster has any. The command waits until the node knows this
+    /// number of peers.
     Joining(usize),
 }
 
 /// Returns the status when the node is ready and, if it joins, reaches a peer in both directions.
 pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<Status> {
-    let mut deadline = Instant::now() + timeout;
-    let status = loop {
-        match status::request(config).await {
-            Ok(status)
-                if is_complete(&status, role) || is_cut_off_by_own_firewall(config, &status) =>
-            {
-                break status;
-            }
-            result if Instant::now() >= deadline => break result?,
-            Ok(status) if status.ready && status.peers.values().any(is_reached) => {
-                deadline = deadline.min(Instant::now() + LATE_PEERS);
-            }
-            _ => {}
-        }
-        sleep(POLL_INTERVAL).await;
-    };
+    let status = poll_status(config, role, timeout).await?;
     let blockades = print_blockades(config, Some(&status))?;
-    match failure(config, &status, role, &blockades, timeout) {
+    let failure = if !status.ready {
+        Some(why_not_ready(config, &status, role, timeout))
+    } else if role == Role::First {
+        None
+    } else {
+        why_peers_are_unreached(config, &status, role, &blockades)
+    };
+    match failure {
         None => Ok(status),
         Some(failure) => Err(Failure::new(format!(
             "{failure}; the daemon keeps trying, and `heddle leave --force` undoes this command"
@@ -53,68 +46,96 @@ pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<Stat
     }
 }
 
-/// What does not work, and why; `None` if the command succeeds.
-fn failure(
+/// Requests the status until the node works, waiting cannot help, or the time is over. Returns the last response.
+async fn poll_status(config: &Config, role: Role, timeout: Duration) -> Result<Status> {
+    let mut deadline = Instant::now() + timeout;
+    loop {
+        // A daemon that is still starting does not respond, so a failure counts only at the deadline.
+        let response = status::request(config).await;
+        if let Ok(status) = &response {
+            if is_complete(status, role) || is_cut_off_by_own_firewall(config, status) {
+                return response;
+            }
+            if status.ready && status.peers.values().any(is_reached) {
+                deadline = deadline.min(Instant::now() + LATE_PEERS);
+            }
+        }
+        if Instant::now() >= deadline {
+            return response;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The message for a node that is not ready after the timeout.
+fn why_not_ready(config: &Config, status: &Status, role: Role, timeout: Duration) -> String {
+    let cause = status
+        .problems
+        .first()
+        .map_or("run `heddle doctor`", String::as_str);
+    let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
+    // The issuer has just answered by TCP, and has passed on its keys. NAT and unreadable gossip would cause warnings.
+    // So a node without peers and warnings receives no gossip at all.
+    let is_gossip_lost = matches!(role, Role::Joining(1..))
+        && status.underlay.is_some()
+        && status.pod_cidrs.is_empty()
+        && status.peers.is_empty()
+        && status.warnings.is_empty();
+    if !is_gossip_lost {
+        return failure;
+    }
+    let port = config.gossip_port;
+    format!(
+        "{failure}; the issuer of the token answers by TCP, so if its gossip is missing, allow UDP port {port} between the nodes"
+    )
+}
+
+/// The message for a joining node that is ready, but lacks connectivity. `None` if the command succeeds: it is enough to
+/// reach one peer, unless the firewall of this host is in the way.
+fn why_peers_are_unreached(
     config: &Config,
     status: &Status,
     role: Role,
     blockades: &[Blockade],
-    timeout: Duration,
 ) -> Option<String> {
     let node = &status.node;
-    let own_firewall = |separates: fn(&Blockade) -> bool| {
-        let blockade = blockades
-            .iter()
-            .find(|blockade| blockade.is_certain && separates(blockade))?;
-        Some(format!(
-            "the {} of this host refuses the packets: run the commands above",
-            blockade.chain()
-        ))
-    };
-    if !status.ready {
-        let cause = status
-            .problems
-            .first()
-            .map_or("run `heddle doctor`", String::as_str);
-        let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
-        // The issuer has just answered by TCP, and has passed on its keys. NAT and unreadable gossip cause warnings.
-        let is_gossip_lost = matches!(role, Role::Joining(1..))
-            && status.underlay.is_some()
-            && status.pod_cidrs.is_empty()
-            && status.peers.is_empty()
-            && status.warnings.is_empty();
-        if is_gossip_lost {
-            let port = config.gossip_port;
-            return Some(format!(
-                "{failure}; the issuer of the token answers by TCP, so if its gossip is missing, allow UDP port {port} between the nodes"
-            ));
-        }
-        return Some(failure);
-    }
-    if role == Role::First {
-        return None;
-    }
-    if let Some(cause) = own_firewall(Blockade::separates_containers) {
+    if let Some(cause) = own_firewall_cause(blockades, Blockade::separates_containers) {
         return Some(format!(
             "the containers of {node} reach no other node: {cause}"
         ));
     }
-    let unreached = status.peers.iter().find(|(_, peer)| !is_reached(peer));
-    let reaches_some = status.peers.values().any(is_reached);
-    let own_cause = own_firewall(Blockade::separates_nodes)
-        .filter(|_| !reaches_some || needs_open_ports(config));
-    match (unreached, own_cause) {
-        (Some((name, _)), Some(cause)) => Some(format!("{node} does not reach {name}: {cause}")),
-        (Some((name, peer)), None) if !reaches_some => Some(format!(
-            "{node} reaches no other node: {}{}",
-            obstacle(name, peer),
-            blocked_port(config, peer).unwrap_or_default()
-        )),
-        (None, _) if !reaches_some && role != Role::Joining(0) => {
-            Some(format!("{node} knows no other node: run `heddle doctor`"))
-        }
-        _ => None,
+    if status.peers.is_empty() && role != Role::Joining(0) {
+        return Some(format!("{node} knows no other node: run `heddle doctor`"));
     }
+    let (name, peer) = status.peers.iter().find(|(_, peer)| !is_reached(peer))?;
+    let reaches_none = !status.peers.values().any(is_reached);
+    if (reaches_none || needs_open_ports(config))
+        && let Some(cause) = own_firewall_cause(blockades, Blockade::separates_nodes)
+    {
+        return Some(format!("{node} does not reach {name}: {cause}"));
+    }
+    if reaches_none {
+        let advice = blocked_port(config, peer).unwrap_or_default();
+        return Some(format!(
+            "{node} reaches no other node: {}{advice}",
+            obstacle(name, peer)
+        ));
+    }
+    None
+}
+
+/// Names the first chain of this host that certainly refuses packets, among the blockades that `is_relevant` selects.
+fn own_firewall_cause(
+    blockades: &[Blockade],
+    is_relevant: fn(&Blockade) -> bool,
+) -> Option<String> {
+    let blockade = blockades
+        .iter()
+        .find(|blockade| blockade.is_certain && is_relevant(blockade))?;
+    Some(format!(
+        "the {} of this host refuses the packets: run the commands above",
+        blockade.chain()
+    ))
 }
 
 /// The advice for a peer whose gossip arrives, while its tunnel carries no probes.
@@ -126,21 +147,26 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
     is_blocked.then(|| format!("; its gossip arrives, so allow UDP port {port} between the nodes"))
 }
 
-/// With relays, a node can be the one that dials all others.
+/// Whether the other nodes must be able to dial this one. With relays, a node can be the one that dials all others.
 fn needs_open_ports(config: &Config) -> bool {
     config.relayed_ports().is_none()
 }
 
 /// Prints the chains of this host that refuse what the node needs, with the rules that would accept it, and returns them.
 pub fn print_blockades(config: &Config, status: Option<&Status>) -> Result<Vec<Blockade>> {
-    let mut found = blockades(config, status).unwrap_or_else(|error| {
-        print_error(&format!(
-            "warning: cannot read the rules of this host's firewall: {error}"
-        ));
-        Vec::new()
-    });
-    // A daemon adds its own rules to the chain FORWARD of iptables.
-    found.retain(|blockade| status.is_some() || !blockade.is_opened_by_daemon(config));
+    let mut found = match blockades(config, status) {
+        Ok(found) => found,
+        Err(error) => {
+            print_error(&format!(
+                "warning: cannot read the rules of this host's firewall: {error}"
+            ));
+            return Ok(Vec::new());
+        }
+    };
+    if status.is_none() {
+        // The daemon has not started yet. It will add its own rules to the chain FORWARD of iptables.
+        found.retain(|blockade| !blockade.is_opened_by_daemon(config));
+    }
     for blockade in &found {
         print(&format!(
             "warning: {}: {blockade}. To allow that, run these commands, and save the rules:",
@@ -179,6 +205,7 @@ pub fn print_result(status: &Status, role: Role) -> Result<()> {
     Ok(())
 }
 
+/// Whether there is nothing left to wait for.
 fn is_complete(status: &Status, role: Role) -> bool {
     match role {
         Role::First => status.ready,
@@ -188,34 +215,37 @@ fn is_complete(status: &Status, role: Role) -> bool {
     }
 }
 
-/// Waiting does not help then.
+/// Whether all peers are lost, and the firewall of this host certainly refuses their packets. Waiting does not help then.
 fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
-    let mut peers = status.peers.values();
     let is_lost = |peer: &Peer| {
-        peer.state == PeerState::Unreachable
-            || [peer.received_ipv4, peer.received_ipv6].contains(&Some(Received::None))
+        let receives_nothing = peer.received_ipv4 == Some(Received::None)
+            || peer.received_ipv6 == Some(Received::None);
+        !is_reached(peer) && (peer.state == PeerState::Unreachable || receives_nothing)
     };
-    let is_cut_off = status.ready
-        && !status.peers.is_empty()
-        && peers.all(|peer| is_lost(peer) && !is_reached(peer));
-    is_cut_off
-        && needs_open_ports(config)
-        && blockades(config, Some(status)).is_ok_and(|found| {
-            found
-                .iter()
-                .any(|blockade| blockade.is_certain && blockade.separates_nodes())
-        })
+    let is_cut_off = status.ready && !status.peers.is_empty() && status.peers.values().all(is_lost);
+    if !is_cut_off || !needs_open_ports(config) {
+        return false;
+    }
+    // If the rules cannot be read, the wait goes on. `print_blockades` reports the error after it.
+    let Ok(found) = blockades(config, Some(status)) else {
+        return false;
+    };
+    found
+        .iter()
+        .any(|blockade| blockade.is_certain && blockade.separates_nodes())
 }
 
-/// The peer answers this node's probes, and its own probes arrive, which a firewall that accepts only replies would drop.
+/// Whether packets pass in both directions: the peer answers this node's probes, and its own probes arrive. A firewall
+/// that accepts only replies would drop the latter.
 fn is_reached(peer: &Peer) -> bool {
-    let received = [peer.received_ipv4, peer.received_ipv6];
-    let arrives =
-        |received: &Option<Received>| matches!(received, Some(Received::All | Received::Small));
+    let arrives = |received| matches!(received, Some(Received::All | Received::Small));
+    // Both are `None` if the nodes have no address family in common.
+    let is_unreported = peer.received_ipv4.is_none() && peer.received_ipv6.is_none();
     peer.state == PeerState::Established
-        && (received.iter().any(arrives) || received == [None, None])
+        && (arrives(peer.received_ipv4) || arrives(peer.received_ipv6) || is_unreported)
 }
 
+/// Says why a peer does not count as reached.
 fn obstacle(name: &str, peer: &Peer) -> String {
     match (&peer.reason, peer.state) {
         (_, PeerState::Established) => {

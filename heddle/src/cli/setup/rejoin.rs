@@ -13,6 +13,8 @@ use super::readiness::Role;
 use super::service::{self, Start};
 use crate::cli::Settings;
 
+/// Only starts the daemon if the node has a key of the token's cluster. Otherwise asks the issuer to admit the node again,
+/// and restarts the daemon with the settings in the answer.
 pub async fn run(
     token: &Token,
     text: ConfigText,
@@ -23,8 +25,8 @@ pub async fn run(
     if config.membership != MembershipKind::Gossip {
         return Err(other_cluster(settings));
     }
-    let standing = standing(&config);
-    let node_key = match standing {
+    // A node that still has its own key can prove with it that it is a member.
+    let node_key = match standing(&config) {
         Standing::Ended | Standing::Lost => None,
         Standing::New | Standing::Member(_) if has_key_of(token, &config)? => {
             expect_unchanged(settings, start, None)?;
@@ -37,21 +39,20 @@ pub async fn run(
     expect_unchanged(settings, start, None)?;
     let admission = request_admission(token, &config.node_name, node_key).await?;
     print_succession(&admission, &config.node_name)?;
-    let is_member = admission.admitted_as == Some(AdmittedAs::Member);
-    let text = with_admission(text, &admission, is_member)?;
+    let text = with_admission(text, &admission)?;
     let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
     if admitted.cluster_identity() != config.cluster_identity() {
         return Err(other_cluster(settings));
     }
     service::stop_daemon(settings, &config).await?;
-    if !is_member {
+    if !is_member(&admission) {
         end_installation(&config)?;
     }
     start.run(settings, Some(&text), Role::Joining(1)).await?;
     Ok(())
 }
 
-/// The operator may have chosen the name of another host by mistake.
+/// Prints if this host takes the place of a node with its name, since the operator may have chosen that name by mistake.
 pub fn print_succession(admission: &Admission, name: &str) -> Result<()> {
     if admission.admitted_as == Some(AdmittedAs::Successor) {
         print(&format!(
@@ -61,21 +62,23 @@ pub fn print_succession(admission: &Admission, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Whether the token is for a cluster with a gossip key that this node has, in its file or in force.
 fn has_key_of(token: &Token, config: &Config) -> Result<bool> {
-    // Those of the file may have been replaced, but they identify the token with which this node joined.
+    // The keys in the file may have been replaced, but they identify the token with which this node joined.
     let in_force = keys_in_force(config)?;
     let keys = config.keys.iter().map(Secret::reveal);
     Ok(token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal()))))
 }
 
-/// A member knows the electors, and needs only the keys.
-fn with_admission(
-    mut text: ConfigText,
-    admission: &Admission,
-    is_member: bool,
-) -> Result<ConfigText> {
+/// Whether the issuer has recognised this host as the node that it was.
+fn is_member(admission: &Admission) -> bool {
+    admission.admitted_as == Some(AdmittedAs::Member)
+}
+
+/// The configuration with the settings of an admission. A member knows the electors, and takes only the gossip keys.
+fn with_admission(mut text: ConfigText, admission: &Admission) -> Result<ConfigText> {
     let mut values = admission.settings.clone();
-    if is_member {
+    if is_member(admission) {
         values.retain(|key, _| key == "keys");
     } else {
         text.unset(AUTOMATIC_ELECTORS)?;

@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::client;
-use hyper::Method;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
@@ -17,6 +15,7 @@ use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::readiness::{self, Role};
+use crate::cli::status::is_daemon_running;
 use crate::cli::{Settings, firewall, install};
 
 /// The file that the unit's daemon reads.
@@ -50,23 +49,23 @@ impl Start {
         firewall::open(config)
     }
 
-    /// Installs what is missing, writes a new configuration, opens the firewall, and starts the daemon. Returns the status when the node is
+    /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and starts the daemon. Returns the status when the node is
     /// ready, or `None` if the operator has to start the daemon.
     pub async fn run(
         &self,
         settings: &Settings,
-        new: Option<&ConfigText>,
+        new_text: Option<&ConfigText>,
         role: Role,
     ) -> Result<Option<Status>> {
         if !self.no_install {
             install::install_node(settings)?;
         }
-        if let Some(text) = new {
+        if let Some(text) = new_text {
             text.write()?;
             print(&format!("wrote {}", settings.config.display()))?;
         }
         let config = settings.load()?;
-        if new.is_some() {
+        if new_text.is_some() {
             let arrival = match role {
                 Role::First => Arrival::Configured,
                 Role::Joining(_) => Arrival::Joined,
@@ -77,8 +76,13 @@ impl Start {
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "heddle"])?;
-            systemctl(&[if new.is_some() { "restart" } else { "start" }, "heddle"])?;
-        } else if new.is_some() || !is_running(&config).await {
+            let verb = if new_text.is_some() {
+                "restart"
+            } else {
+                "start"
+            };
+            systemctl(&[verb, "heddle"])?;
+        } else if new_text.is_some() || !is_daemon_running(&config).await {
             let option = if settings.config == Path::new(UNIT_CONFIG) {
                 String::new()
             } else {
@@ -91,11 +95,12 @@ impl Start {
             return Ok(None);
         }
         let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await?;
-        if has_unit(settings)
-            && installer::has_docker()
-            && let Err(error) = docker_driver::wait_for_network().await
-        {
-            print_error(&format!("warning: {error}"));
+        if has_unit(settings) && installer::has_docker() {
+            // systemd has started the driver together with the daemon.
+            let network = docker_driver::wait_for_network().await;
+            if let Err(error) = network {
+                print_error(&format!("warning: {error}"));
+            }
         }
         readiness::print_result(&status, role)?;
         Ok(Some(status))
@@ -105,8 +110,8 @@ impl Start {
 /// Stops the daemon for good, also one that systemd has not started, and Docker's driver.
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     if has_unit(settings) {
-        // The unit is missing if Docker was installed after Heddle.
         if installer::has_docker() {
+            // This fails if Docker was installed after Heddle. The unit is then missing, and there is no driver to stop.
             let _ = systemctl(&["stop", "heddle-docker"]);
         }
         systemctl(&["disable", "--now", "heddle"])?;
@@ -116,25 +121,19 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
 
 /// Stops the daemon until its next start.
 pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
-    if has_unit(settings) && is_running(config).await {
+    if has_unit(settings) && is_daemon_running(config).await {
         systemctl(&["stop", "heddle"])?;
     }
     terminate(config).await
 }
 
-/// Ends a daemon that systemd has not started.
+/// Sends SIGTERM to the daemon that listens on the socket, if there is one, and waits until it has ended.
 async fn terminate(config: &Config) -> Result<()> {
-    let socket = UnixStream::connect(config.run_dir.join(SOCKET)).await;
-    let process = socket
-        .and_then(|socket| socket.peer_cred())
-        .ok()
-        .and_then(|peer| peer.pid());
-    // It is 0 for a process in another PID namespace.
-    if let Some(process) = process.filter(|process| *process > 0) {
-        kill(Pid::from_raw(process), Signal::SIGTERM)?;
+    if let Some(process) = daemon_process(config).await {
+        kill(process, Signal::SIGTERM)?;
     }
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while is_running(config).await {
+    while is_daemon_running(config).await {
         if Instant::now() >= deadline {
             return Err(Failure::new(
                 "the daemon still runs: stop it, then repeat the command, `heddle leave` with --force",
@@ -145,9 +144,15 @@ async fn terminate(config: &Config) -> Result<()> {
     Ok(())
 }
 
-pub async fn is_running(config: &Config) -> bool {
-    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
-    !matches!(response, Err(client::Error::Connect { .. }))
+/// The process that listens on the daemon's socket. `None` if there is none, or if it cannot be identified; [`terminate`]
+/// reports a daemon that keeps running.
+async fn daemon_process(config: &Config) -> Option<Pid> {
+    let socket = UnixStream::connect(config.run_dir.join(SOCKET))
+        .await
+        .ok()?;
+    let id = socket.peer_cred().ok()?.pid()?;
+    // The id is 0 for a process in another PID namespace.
+    (id > 0).then(|| Pid::from_raw(id))
 }
 
 /// Whether systemd manages this host (`sd_booted(3)`), and its unit uses this configuration.
@@ -162,11 +167,10 @@ fn has_unit(settings: &Settings) -> bool {
 fn systemctl(arguments: &[&str]) -> Result<()> {
     let cause = match Command::new("systemctl").args(arguments).output() {
         Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => String::from_utf8_lossy(&output.stderr)
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
+        Ok(output) => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            stderr.lines().next().unwrap_or_default().to_owned()
+        }
         Err(error) => error.to_string(),
     };
     Err(Failure::new(format!(

@@ -1,4 +1,4 @@
-//! `heddle token`.
+//! `heddle token`: asks the daemon of this node to create, list or revoke the tokens with which hosts join.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,12 @@ use overlay_daemon::commands::Token;
 use super::ask_daemon;
 
 const DAY: u32 = 86_400;
+/// The units of a time with their seconds, the largest first.
 const UNITS: [(char, u32); 4] = [('d', DAY), ('h', 3600), ('m', 60), ('s', 1)];
+/// The number of hex digits in the id of a token.
+const ID_LENGTH: usize = 8;
+/// In the request for a token, this number of uses means any number.
+const UNLIMITED_USES: u16 = 0;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -33,7 +38,7 @@ pub enum TokenCommand {
 #[derive(Debug, Args)]
 pub struct Limits {
     /// The time until it expires, such as 90s, 30m, 12h or 7d
-    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_seconds)]
     ttl: u32,
     /// The number of nodes that can use it [default: any]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
@@ -53,7 +58,7 @@ impl TokenCommand {
                 format.print(tokens.as_slice(), list_text)?;
             }
             Self::Revoke { token } => {
-                let id = id(token)?;
+                let id = token_id(&token)?;
                 ask_daemon::<()>(config, Method::POST, &format!("/revoke-token/{id}")).await?;
                 print(&format!("revoked the token {id}"))?;
             }
@@ -72,51 +77,64 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The text of a new token.
+    /// Asks the daemon for a new token with these limits, and returns its text.
     pub async fn create(&self, config: &Config) -> Result<String> {
-        let path = format!("/create-token/{}/{}", self.ttl, self.uses.unwrap_or(0));
+        let path = format!(
+            "/create-token/{}/{}",
+            self.ttl,
+            self.uses.unwrap_or(UNLIMITED_USES)
+        );
         ask_daemon(config, Method::POST, &path).await
     }
 }
 
-fn seconds(text: &str) -> std::result::Result<u32, InvalidTime> {
-    let in_unit = |(unit, seconds): (char, u32)| {
-        text.strip_suffix(unit)?
-            .parse::<u32>()
-            .ok()?
-            .checked_mul(seconds)
-    };
-    UNITS
-        .into_iter()
-        .find_map(in_unit)
-        .filter(|seconds| *seconds > 0)
-        .ok_or(InvalidTime)
+/// Parses a time such as `12h` to a positive number of seconds.
+fn parse_seconds(text: &str) -> std::result::Result<u32, InvalidTime> {
+    for (unit, unit_seconds) in UNITS {
+        let Some(digits) = text.strip_suffix(unit) else {
+            continue;
+        };
+        let number: u32 = digits.parse().map_err(|_| InvalidTime)?;
+        return match number.checked_mul(unit_seconds) {
+            Some(0) | None => Err(InvalidTime),
+            Some(seconds) => Ok(seconds),
+        };
+    }
+    Err(InvalidTime)
 }
 
-fn id(text: String) -> Result<String> {
-    if text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+/// The id that an argument stands for: the argument is an id or a whole token.
+fn token_id(text: &str) -> Result<String> {
+    if text.len() == ID_LENGTH && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(text.to_ascii_lowercase());
     }
-    let token = text.parse::<Token>();
-    token.map(|token| token.id()).map_err(|_| {
-        Failure::new("this is neither a token nor an id that `heddle token list` shows")
-    })
+    match text.parse::<Token>() {
+        Ok(token) => Ok(token.id()),
+        // The parser's error would mislead if the user meant an id.
+        Err(_) => Err(Failure::new(
+            "this is neither a token nor an id that `heddle token list` shows",
+        )),
+    }
 }
 
 fn list_text(tokens: &[ListedToken], columns: usize) -> String {
     let mut rows = vec![["ID", "EXPIRES IN", "USES LEFT"].map(String::from)];
-    rows.extend(tokens.iter().map(|token| {
-        let left = token.expires_in_s;
-        let mut units = UNITS
-            .into_iter()
-            .map(|(unit, seconds)| (left / u64::from(seconds), unit));
-        let (number, unit) = units
-            .find(|(number, _)| *number >= 2)
-            .unwrap_or((left, 's'));
+    for token in tokens {
         let uses = token
             .uses_left
             .map_or("any".into(), |uses| uses.to_string());
-        [token.id.clone(), format!("{number}{unit}"), uses]
-    }));
+        rows.push([token.id.clone(), rounded_time(token.expires_in_s), uses]);
+    }
     table(columns, &rows)
+}
+
+/// A time in the largest unit of which it has at least two, rounded down: `3d`, but `36h`.
+fn rounded_time(seconds: u64) -> String {
+    for (unit, unit_seconds) in UNITS {
+        let number = seconds / u64::from(unit_seconds);
+        if number >= 2 {
+            return format!("{number}{unit}");
+        }
+    }
+    format!("{seconds}s")
 }

@@ -1,28 +1,24 @@
 //! The first lines of `heddle status`: whether the node works, whether traffic is encrypted, and what to run next.
 
-use cli_common::output::{counted, label, wrapped};
+use cli_common::output::{counted, label, wrapped_line};
 use node_api::Severity;
 use node_api::config::{Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 
 use super::{established_peers, readiness};
 
+/// Three lines: the verdict with its label, the state of encryption, and the next command.
 pub fn text(status: &Status, membership: MembershipKind, columns: usize) -> String {
     let severity = severity(status);
-    let lines = [
-        wrapped(
-            columns,
-            &format!("{:<5}", label(severity)),
-            &headline(status),
-        ),
-        wrapped(columns, "     ", &encryption(status)),
-        wrapped(
-            columns,
-            "     -> ",
-            &next_step(status, severity, membership),
-        ),
-    ];
-    lines.join("\n") + "\n"
+    let head = format!("{:<5}", label(severity));
+    let mut text = wrapped_line(columns, &head, &headline(status));
+    text += &wrapped_line(columns, "     ", &encryption(status));
+    text += &wrapped_line(
+        columns,
+        "     -> ",
+        &next_step(status, severity, membership),
+    );
+    text
 }
 
 fn severity(status: &Status) -> Severity {
@@ -50,6 +46,7 @@ fn count_remarks(status: &Status) -> usize {
     status.problems.len() + status.warnings.len()
 }
 
+/// One sentence about whether the node is ready and reaches its peers.
 fn headline(status: &Status) -> String {
     let all = status.peers.len();
     let missing = all - established_peers(status);
@@ -60,11 +57,10 @@ fn headline(status: &Status) -> String {
         (_, 0) => format!("reaches all {all} peers"),
         _ => format!("does not reach {missing} of {all} peers"),
     };
-    let conjunction = if status.ready == (missing == 0) || all == 0 {
-        " and"
-    } else {
-        ", but"
-    };
+    // "but" joins good news with bad news.
+    let reaches_all = missing == 0;
+    let is_contrast = all > 0 && status.ready != reaches_all;
+    let conjunction = if is_contrast { ", but" } else { " and" };
     let remarks = match count_remarks(status) {
         0 => String::new(),
         count => format!("; see {} below", counted(count, "message")),
@@ -76,6 +72,7 @@ fn headline(status: &Status) -> String {
     )
 }
 
+/// One sentence about whether the traffic between nodes is encrypted.
 fn encryption(status: &Status) -> String {
     let mode = status
         .encryption
@@ -102,6 +99,7 @@ fn encryption(status: &Status) -> String {
     }
 }
 
+/// The command that the operator most likely needs next.
 fn next_step(status: &Status, severity: Severity, membership: MembershipKind) -> String {
     let program = if membership == MembershipKind::Kubernetes {
         "kubectl heddle"
