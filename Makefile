@@ -28,6 +28,8 @@ BUILD_FLAGS = $(RUSTFLAGS) $(STATIC) $(if $(findstring linux,$(TARGET)),$(LINUX_
               --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=cargo
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
+# The same commit gets the same random inputs from proptest. The step `properties` of .ci/weekly tries others.
+export PROPTEST_RNG_SEED ?= 1
 OUTPUT   = $(or $(CARGO_TARGET_DIR),target)
 AS_ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 TOOLS   := $(CURDIR)/target/tools

@@ -9,6 +9,7 @@
 //! Rows do not correspond one to one. A node without a name for an address has one row for all pods that had it, a departure can be
 //! allowed at first and refused later, and masquerading gives many clients one address. So `pairing` distributes the counts.
 
+mod matching;
 mod naming;
 mod pairing;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::SignedDuration;
 
+use super::matching::{Matching, Pair};
 use crate::end::End;
 use crate::flow::{Flow, Reason, Verdict};
 use crate::listing::Coverage;
@@ -14,12 +15,13 @@ use crate::node_report::CLOCK_TOLERANCE;
 /// How long Linux retransmits a SYN. Each one counts as a refused arrival, but only the first as a departure.
 const RETRANSMISSIONS: SignedDuration = SignedDuration::from_secs(130);
 
+/// A flow as one node has reported it.
 struct Row<'a> {
     flow: Flow,
     reporter: &'a Coverage,
     /// The part of the count that is in no pair.
     left: u64,
-    /// The indexes of the rows with which it may have connections in common.
+    /// The indexes of the rows that may describe the same connections.
     partners: Vec<usize>,
 }
 
@@ -30,40 +32,46 @@ enum Source {
     Node(Arc<str>),
 }
 
+/// The indexes of the rows with one source, server, protocol and port.
+#[derive(Default)]
+struct Group {
+    departures: Vec<usize>,
+    arrivals: Vec<usize>,
+}
+
 /// Passes flows to `emit` whose counts contain each connection once. Several can have the same ends.
 pub(super) fn pair<'a>(
     reports: impl Iterator<Item = (&'a Coverage, Vec<Flow>)>,
     mut emit: impl FnMut(Flow),
 ) {
     let mut reporters = BTreeMap::new();
-    let rows = reports.flat_map(|(reporter, flows)| {
+    let mut rows = Vec::new();
+    for (reporter, flows) in reports {
         reporters.insert(&*reporter.node, reporter);
-        flows.into_iter().map(move |flow| Row {
+        rows.extend(flows.into_iter().map(|flow| Row {
             left: flow.count,
             flow,
             reporter,
             partners: Vec::new(),
-        })
-    });
-    let mut rows: Vec<Row<'_>> = rows.collect();
+        }));
+    }
     // Masquerading is assumed only for the departures that have not arrived with their own address.
     for source in [Row::own_source, Row::masqueraded_source] {
-        for (departure, arrival) in candidates(&rows, source) {
-            let count = rows[departure].left.min(rows[arrival].left);
+        let mut matching = Matching::new(rows.iter().map(|row| row.left).collect());
+        let candidates = candidates(&rows, source);
+        // Allowed arrivals are served first, because their counts are exact.
+        let have_same_verdict =
+            |a: &Pair, b: &Pair| rows[a.arrival].flow.verdict == rows[b.arrival].flow.verdict;
+        for pairs in candidates.chunk_by(have_same_verdict) {
+            matching.extend(pairs);
+        }
+        for (Pair { departure, arrival }, count) in matching.counts() {
             for (index, partner) in [(departure, arrival), (arrival, departure)] {
                 rows[index].left -= count;
                 rows[index].partners.push(partner);
             }
             if count > 0 {
-                let (departure, arrival) = (&rows[departure].flow, &rows[arrival].flow);
-                let last = departure.last.min(arrival.last);
-                let first = departure.first.max(arrival.first).min(last);
-                emit(Flow {
-                    count,
-                    first,
-                    last,
-                    ..combine(departure, arrival)
-                });
+                emit(common_part(&rows[departure].flow, &rows[arrival].flow, count));
             }
         }
     }
@@ -73,9 +81,21 @@ pub(super) fn pair<'a>(
     }
 }
 
-/// The possible pairs of a departure and an arrival. Allowed arrivals come first, because their counts are exact, and then the nearest.
-fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> Vec<(usize, usize)> {
-    let mut groups: BTreeMap<_, [Vec<usize>; 2]> = BTreeMap::new();
+/// The flow of `count` connections that both rows describe.
+fn common_part(departure: &Flow, arrival: &Flow, count: u64) -> Flow {
+    let last = departure.last.min(arrival.last);
+    let first = departure.first.max(arrival.first).min(last);
+    Flow {
+        count,
+        first,
+        last,
+        ..combine(departure, arrival)
+    }
+}
+
+/// The possible pairs of a departure and an arrival: those with an allowed arrival first, and then the nearest in time.
+fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> Vec<Pair> {
+    let mut groups: BTreeMap<_, Group> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
         let is_relevant = row.left > 0 && (row.is_departure() || row.is_arrival());
         if let Some(source) = source(row).filter(|_| is_relevant) {
@@ -85,20 +105,26 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
                 row.flow.protocol,
                 row.flow.port,
             );
-            groups.entry(key).or_default()[usize::from(row.is_arrival())].push(index);
+            let group = groups.entry(key).or_default();
+            if row.is_arrival() {
+                group.arrivals.push(index);
+            } else {
+                group.departures.push(index);
+            }
         }
     }
     let mut pairs = Vec::new();
-    for [departures, arrivals] in groups.values() {
-        for &departure in departures {
-            let possible = arrivals
+    for group in groups.values() {
+        for &departure in &group.departures {
+            let possible = group.arrivals
                 .iter()
                 .filter(|arrival| may_correspond(&rows[departure].flow, &rows[**arrival].flow));
-            pairs.extend(possible.map(|arrival| (departure, *arrival)));
+            pairs.extend(possible.map(|&arrival| Pair { departure, arrival }));
         }
     }
-    pairs.sort_by_cached_key(|(departure, arrival)| {
-        let (departure, arrival) = (&rows[*departure].flow, &rows[*arrival].flow);
+    pairs.sort_by_cached_key(|pair| {
+        let departure = &rows[pair.departure].flow;
+        let arrival = &rows[pair.arrival].flow;
         (arrival.verdict, distance(departure, arrival))
     });
     pairs
@@ -198,7 +224,7 @@ impl Row<'_> {
             && self.partners.is_empty()
             && !server.is_node
             && reporter
-                .is_some_and(|it| it.history && it.until.duration_since(*first) <= CLOCK_TOLERANCE)
+                .is_some_and(|server| server.history && server.until.duration_since(*first) <= CLOCK_TOLERANCE)
     }
 
     /// The connections that are in no pair.

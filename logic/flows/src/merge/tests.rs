@@ -131,6 +131,26 @@ fn refusal_at_the_server_has_the_client_the_service_and_both_policies() {
     }
 }
 
+/// By the clocks, the allowed arrival is nearer to the refused departure than to its own.
+#[test]
+fn clients_behind_one_address_count_once_although_the_clocks_differ() {
+    let refused = Connection {
+        is_masqueraded: true,
+        ..ATTEMPT
+    };
+    let allowed = Connection {
+        client: (0, 3),
+        second: refused.second + 2,
+        fate: Fate::Allowed,
+        ..refused
+    };
+    let recorders = [600, -600].map(|clock| Recorder { clock, ..FULL });
+    assert_eq!(
+        summary(&merge(record(&[allowed, refused], &recorders)).flows),
+        ["0-2-0 1-2-0 80 refused 1", "0-3-0 1-2-0 80 allowed 1"]
+    );
+}
+
 #[test]
 fn refusals_above_the_rate_limit_do_not_count_as_allowed() {
     let mut reports = record(&[ATTEMPT; 100], &[FULL; 2]);

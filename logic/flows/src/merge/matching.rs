@@ -1,0 +1,142 @@
+//! Distributes the connections of departures among the arrivals that may describe them, so that as few as possible are left over.
+//!
+//! Each pair first takes what both of its rows have left, in the caller's order. With clocks that differ, the nearest arrival can be
+//! the only one that another departure could take. Augmenting paths, as in a maximum flow, then move connections to other pairs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The indexes of two rows that may describe the same connections.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pair {
+    pub departure: usize,
+    pub arrival: usize,
+}
+
+pub(super) struct Matching {
+    /// For each row, the connections that are in no pair.
+    left: Vec<u64>,
+    pairs: Vec<Pair>,
+    /// For each pair, the connections that its rows have in common.
+    counts: Vec<u64>,
+    /// The indexes of the pairs of each row that has any.
+    pairs_of_row: BTreeMap<usize, Vec<usize>>,
+}
+
+/// A way from a departure to an arrival that both have connections left.
+struct AugmentingPath {
+    ends: Pair,
+    /// The indexes of the pairs that gain connections.
+    growing: Vec<usize>,
+    /// The indexes of the pairs between them, which lose as many.
+    shrinking: Vec<usize>,
+}
+
+impl Matching {
+    /// `counts` has the number of connections of each row.
+    pub fn new(counts: Vec<u64>) -> Self {
+        Self {
+            left: counts,
+            pairs: Vec::new(),
+            counts: Vec::new(),
+            pairs_of_row: BTreeMap::new(),
+        }
+    }
+
+    /// Adds pairs, the most probable one first. No row loses a connection that earlier pairs have matched.
+    pub fn extend(&mut self, pairs: &[Pair]) {
+        for pair in pairs {
+            self.add(*pair);
+        }
+        let departures: BTreeSet<usize> = self.pairs.iter().map(|pair| pair.departure).collect();
+        let mut dead_ends = BTreeSet::new();
+        for departure in departures {
+            while let Some(path) = self.find_path(departure, &mut dead_ends) {
+                self.augment(&path);
+            }
+        }
+    }
+
+    /// Each pair, with the connections that its rows have in common.
+    pub fn counts(self) -> impl Iterator<Item = (Pair, u64)> {
+        self.pairs.into_iter().zip(self.counts)
+    }
+
+    fn add(&mut self, pair: Pair) {
+        let count = self.left[pair.departure].min(self.left[pair.arrival]);
+        for row in [pair.departure, pair.arrival] {
+            self.left[row] -= count;
+            let indexes = self.pairs_of_row.entry(row).or_default();
+            indexes.push(self.pairs.len());
+        }
+        self.pairs.push(pair);
+        self.counts.push(count);
+    }
+
+    /// Searches breadth first. After a failure, adds the visited rows to `dead_ends`: no later path leads through them.
+    fn find_path(&self, start: usize, dead_ends: &mut BTreeSet<usize>) -> Option<AugmentingPath> {
+        if self.left[start] == 0 {
+            return None;
+        }
+        // For each visited row, the pair through which the search has reached it.
+        let mut reached_by = BTreeMap::new();
+        let mut departures = VecDeque::from([start]);
+        while let Some(departure) = departures.pop_front() {
+            for &index in &self.pairs_of_row[&departure] {
+                let arrival = self.pairs[index].arrival;
+                if dead_ends.contains(&arrival) || reached_by.contains_key(&arrival) {
+                    continue;
+                }
+                reached_by.insert(arrival, index);
+                if self.left[arrival] > 0 {
+                    return Some(self.trace_back(start, arrival, &reached_by));
+                }
+                for &taken in &self.pairs_of_row[&arrival] {
+                    let rival = self.pairs[taken].departure;
+                    if self.counts[taken] > 0 && rival != start && !reached_by.contains_key(&rival) {
+                        reached_by.insert(rival, taken);
+                        departures.push_back(rival);
+                    }
+                }
+            }
+        }
+        dead_ends.extend(reached_by.into_keys());
+        None
+    }
+
+    /// The path that the search has taken from the departure `start` to the arrival `end`.
+    fn trace_back(&self, start: usize, end: usize, reached_by: &BTreeMap<usize, usize>) -> AugmentingPath {
+        let mut path = AugmentingPath {
+            ends: Pair { departure: start, arrival: end },
+            growing: Vec::new(),
+            shrinking: Vec::new(),
+        };
+        let mut arrival = end;
+        loop {
+            let growing = reached_by[&arrival];
+            path.growing.push(growing);
+            let departure = self.pairs[growing].departure;
+            if departure == start {
+                return path;
+            }
+            let shrinking = reached_by[&departure];
+            path.shrinking.push(shrinking);
+            arrival = self.pairs[shrinking].arrival;
+        }
+    }
+
+    /// Matches as many further connections as the path permits.
+    fn augment(&mut self, path: &AugmentingPath) {
+        let Pair { departure, arrival } = path.ends;
+        let unmatched = self.left[departure].min(self.left[arrival]);
+        let movable = path.shrinking.iter().map(|index| self.counts[*index]);
+        let count = movable.fold(unmatched, u64::min);
+        self.left[departure] -= count;
+        self.left[arrival] -= count;
+        for &index in &path.growing {
+            self.counts[index] += count;
+        }
+        for &index in &path.shrinking {
+            self.counts[index] -= count;
+        }
+    }
+}
