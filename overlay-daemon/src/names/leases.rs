@@ -1,6 +1,6 @@
 //! Follows the names and the networks that `host-local` stores beside its leases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use cni::identity;
 use ipam::{LeaseDetails, NameStore};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use node_host::leases;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::members;
 use super::outputs::LocalMember;
 use super::scope::ScopedName;
 
-/// The files are also read at this interval, for example because of a new mount.
+/// All files are read at this interval, for example because of a new mount.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval without inotify, whose instances and watches are limited for each user, and after an error.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,17 +72,41 @@ pub(super) struct LeaseWatch {
     leases: PathBuf,
     /// With a duplicate of its descriptor, only for its readiness: `AsyncFd` has no safe constructor.
     inotify: Option<(Inotify, UnixDatagram)>,
-    is_reliable: bool,
+    /// `None` if changes may have been missed, so that all files have to be read.
+    known: Option<Known>,
+}
+
+/// The content of the files. Only the changed ones are read again, so that a start costs no more on a full node.
+#[derive(Debug)]
+struct Known {
+    details: BTreeMap<IpAddr, LeaseDetails>,
+    changed: BTreeSet<IpAddr>,
+    /// The watches of the names and of the leases.
+    watches: [Watch; 2],
+    /// When all files have to be read again.
+    expiry: Instant,
+}
+
+/// The watch of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Watch {
+    /// A new or replaced directory has another descriptor.
+    descriptor: WatchDescriptor,
+    /// Whether the directory is missing, so that its nearest ancestor is watched.
+    is_of_ancestor: bool,
 }
 
 impl LeaseWatch {
     pub fn new(network: &str) -> Self {
-        let leases = leases::directory(network);
+        Self::in_directory(leases::directory(network))
+    }
+
+    fn in_directory(leases: PathBuf) -> Self {
         Self {
             store: NameStore::new(&leases),
             leases,
             inotify: open().ok(),
-            is_reliable: false,
+            known: None,
         }
     }
 
@@ -96,28 +120,101 @@ impl LeaseWatch {
     }
 
     pub async fn read(&mut self) -> io::Result<Leases> {
-        let is_watched = self.inotify.as_ref().is_some_and(|(inotify, _)| {
-            while inotify.read_events().is_ok() {}
-            watch(inotify, self.store.directory()) && watch(inotify, &self.leases)
-        });
+        let watches = self.renew_watches();
+        let is_valid =
+            |known: &Known| Some(known.watches) == watches && Instant::now() < known.expiry;
+        let known = self.known.take().filter(is_valid);
+        let expiry = known
+            .as_ref()
+            .map_or(Instant::now() + RESYNC_INTERVAL, |known| known.expiry);
         let store = self.store.clone();
-        let names = spawn_blocking(move || store.read_all().map(Leases::from)).await?;
-        self.is_reliable = is_watched && names.is_ok();
-        names
+        let read = move || -> io::Result<_> {
+            // Only `read_all` tells a damaged file from a failure of this process.
+            let details = match known.map(|known| known.read_changed(&store)) {
+                Some(Ok(details)) => details,
+                Some(Err(_)) | None => store.read_all()?,
+            };
+            Ok((Leases::from(details.clone()), details))
+        };
+        let (leases, details) = spawn_blocking(read).await??;
+        self.known = watches.map(|watches| Known {
+            details,
+            changed: BTreeSet::new(),
+            watches,
+            expiry,
+        });
+        Ok(leases)
     }
 
     /// Returns when the names may differ from those of the last [`Self::read`].
-    pub async fn changed(&self) {
-        let Some((inotify, descriptor)) = self.inotify.as_ref().filter(|_| self.is_reliable) else {
+    pub async fn changed(&mut self) {
+        let (Some((inotify, descriptor)), Some(known)) = (&self.inotify, &self.known) else {
             return sleep(POLL_INTERVAL).await;
         };
-        let read = || Ok(inotify.read_events()?);
-        let _ = timeout(
-            RESYNC_INTERVAL,
-            descriptor.async_io(Interest::READABLE, read),
-        )
-        .await;
+        let awaits_directory = known.watches.iter().any(|watch| watch.is_of_ancestor);
+        let read_relevant = || {
+            loop {
+                let events = inotify.read_events()?;
+                // A plugin also writes its lock, its index and temporary files.
+                if awaits_directory || events.iter().any(concerns_leases) {
+                    return Ok(events);
+                }
+            }
+        };
+        let events = descriptor.async_io(Interest::READABLE, read_relevant);
+        match timeout_at(known.expiry, events).await {
+            Ok(Ok(events)) => note(&mut self.known, &events),
+            // Reading all files needs no events.
+            Ok(Err(_)) | Err(_) => self.known = None,
+        }
     }
+
+    /// Takes the pending events, and watches both directories. `None` if that is not possible.
+    fn renew_watches(&mut self) -> Option<[Watch; 2]> {
+        let (inotify, _) = self.inotify.as_ref()?;
+        // The only error of this read is EAGAIN, after the last event.
+        while let Ok(events) = inotify.read_events() {
+            note(&mut self.known, &events);
+        }
+        let names = watch(inotify, self.store.directory())?;
+        Some([names, watch(inotify, &self.leases)?])
+    }
+}
+
+impl Known {
+    fn read_changed(mut self, store: &NameStore) -> io::Result<BTreeMap<IpAddr, LeaseDetails>> {
+        for address in self.changed {
+            match store.details(address)? {
+                Some(details) => self.details.insert(address, details),
+                None => self.details.remove(&address),
+            };
+        }
+        Ok(self.details)
+    }
+}
+
+/// Records what `events` tell about the files.
+fn note(known: &mut Option<Known>, events: &[InotifyEvent]) {
+    if events.iter().any(invalidates_all) {
+        *known = None;
+    }
+    if let Some(known) = known {
+        known.changed.extend(events.iter().filter_map(address_of));
+    }
+}
+
+fn concerns_leases(event: &InotifyEvent) -> bool {
+    invalidates_all(event) || address_of(event).is_some()
+}
+
+/// An event without a name tells of lost events, or of the end of a directory.
+fn invalidates_all(event: &InotifyEvent) -> bool {
+    event.name.is_none()
+}
+
+/// In both directories, the file of a lease is named after its address.
+fn address_of(event: &InotifyEvent) -> Option<IpAddr> {
+    event.name.as_ref()?.to_str()?.parse().ok()
 }
 
 fn open() -> io::Result<(Inotify, UnixDatagram)> {
@@ -126,21 +223,102 @@ fn open() -> io::Result<(Inotify, UnixDatagram)> {
     Ok((inotify, descriptor))
 }
 
-/// Watches a directory. The daemon cannot create a missing one, so it then watches the parent. Returns whether that has worked.
-fn watch(inotify: &Inotify, directory: &Path) -> bool {
-    let flags = AddWatchFlags::IN_CREATE
+/// Watches a directory. The daemon cannot create a missing one, so it then watches the parent. `None` if that has failed.
+fn watch(inotify: &Inotify, directory: &Path) -> Option<Watch> {
+    // Without IN_MASK_ADD, the kernel clears the mask of an existing watch before it sets the new one, and loses the events of that
+    // moment (`inotify_update_existing_watch` in fs/notify/inotify/inotify_user.c).
+    let flags = AddWatchFlags::from_bits_retain(nix::libc::IN_MASK_ADD)
+        | AddWatchFlags::IN_CREATE
+        | AddWatchFlags::IN_CLOSE_WRITE
         | AddWatchFlags::IN_DELETE
         | AddWatchFlags::IN_MOVE
         | AddWatchFlags::IN_MOVE_SELF;
-    let add = || inotify.add_watch(directory, flags);
+    let add = || {
+        let descriptor = inotify.add_watch(directory, flags)?;
+        Ok(Watch {
+            descriptor,
+            is_of_ancestor: false,
+        })
+    };
     match add() {
-        Err(nix::Error::ENOENT) => {
-            // The directory may have appeared before the watch of its parent.
-            directory
-                .parent()
-                .is_some_and(|parent| watch(inotify, parent))
-                && matches!(add(), Ok(_) | Err(nix::Error::ENOENT))
+        Err(nix::Error::ENOENT) => {}
+        added => return added.ok(),
+    }
+    let ancestor = watch(inotify, directory.parent()?)?;
+    // The directory may have appeared before the watch of its parent.
+    match add() {
+        Err(nix::Error::ENOENT) => Some(Watch {
+            is_of_ancestor: true,
+            ..ancestor
+        }),
+        added => added.ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use ipam::read_lease;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn add(watch: &LeaseWatch, address: IpAddr, name: &str) {
+        fs::create_dir_all(&watch.leases).unwrap();
+        let file = watch.leases.join(address.to_string());
+        fs::write(file, format!("{name}\r\neth0")).unwrap();
+        let lease = read_lease(&watch.leases, address).unwrap().unwrap();
+        watch.store.set(&lease, &[name.to_owned()]).unwrap();
+    }
+
+    async fn names(watch: &mut LeaseWatch) -> Vec<String> {
+        let leases = watch.read().await.unwrap();
+        leases.names.into_values().flatten().collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_changed_files_are_read_until_the_interval_ends() {
+        let root = TempDir::new().unwrap();
+        let mut watch = LeaseWatch::in_directory(root.path().join("heddle"));
+        let [web, db] = [2, 3].map(|last| IpAddr::from([10, 32, 0, last]));
+        assert!(names(&mut watch).await.is_empty());
+        add(&watch, web, "web");
+        assert_eq!(names(&mut watch).await, ["web"]);
+
+        // A write through another directory causes no event.
+        let hidden = root.path().join("link");
+        fs::hard_link(watch.directory().join(web.to_string()), &hidden).unwrap();
+        fs::write(hidden, "damaged").unwrap();
+        add(&watch, db, "db");
+        assert_eq!(names(&mut watch).await, ["web", "db"]);
+        fs::remove_file(watch.leases.join(db.to_string())).unwrap();
+        assert_eq!(names(&mut watch).await, ["web"]);
+
+        sleep(RESYNC_INTERVAL).await;
+        assert!(names(&mut watch).await.is_empty());
+    }
+
+    #[test]
+    fn no_change_is_missed_while_the_watches_are_renewed() {
+        const FILES: u16 = 4000;
+        let root = TempDir::new().unwrap();
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
+        watch(&inotify, root.path()).unwrap();
+        let mut seen = BTreeSet::new();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for number in 0..FILES {
+                    fs::create_dir(root.path().join(format!("fd00::{number:x}"))).unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                watch(&inotify, root.path()).unwrap();
+            }
+        });
+        while let Ok(events) = inotify.read_events() {
+            seen.extend(events.iter().filter_map(address_of));
         }
-        added => added.is_ok(),
+        assert_eq!(seen.len(), usize::from(FILES));
     }
 }
