@@ -192,7 +192,7 @@ fn wait_until_healthy(machines: &Machines) -> Result {
         let pods: Vec<_> = pods.split_whitespace().collect();
         ensure!(pods.len() == machines.nodes.len(), "{pods:?}");
         for client in &pods {
-            let requests = "i=0; while [ $i -lt 30 ]; do wget -T 3 -qO- http://web.default.svc.cluster.local || exit; i=$((i + 1)); done";
+            let requests = "i=0; while [ $i -lt 30 ]; do timeout 3 wget -qO- http://web.default.svc.cluster.local || exit; i=$((i + 1)); done";
             let answers = kubectl.exec(client, requests)?;
             ensure!(
                 pods.iter().all(|pod| answers.contains(pod)),
