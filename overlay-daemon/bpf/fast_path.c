@@ -7,16 +7,16 @@
 // `replay_*` does the same with equal packets of the flow, including NAT. Then one takes the slow path again, so that changed routes and
 // rules apply, and the conntrack entry does not expire.
 //
-// With the daemon's `permit`, packets of all connections bypass the bridge (bridge.h) and the VXLAN devices (tunnel.h), by records of
-// the same lifetime for each pod and each peer.
+// With the daemon's `permit`, packets of all connections take a shortcut past the VXLAN devices (tunnel.h), by a record of the same
+// lifetime for each peer.
 //
-// Packets are equal if they arrive on the same link (other pods can forge the addresses) with the same DSCP, hop limit, mark and
-// priority, and are not longer than the recorded one (the path MTU may be smaller). Fragments, packets with IP options, TCP packets with
-// SYN, FIN, RST or URG, and other protocols always take the slow path.
+// Packets are equal if they arrive on the same link (other pods can forge the addresses) with the same Ethernet header, DSCP, hop
+// limit, mark and priority, and are not longer than the recorded one (the path MTU may be smaller). Fragments, packets with IP options,
+// TCP packets with SYN, FIN, RST or URG, and other protocols always take the slow path.
 //
 // The programs that are attached to links only call these, through a map that the kernel empties when the daemon ends. Then all
 // packets take the slow path. Attaching by tcx would do the same, but for each link the kernel would wait for an RCU grace period
-// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink, the bridge and the VXLAN devices use it.
+// and change no other link meanwhile, and it requires Linux 6.6. Only the uplink and the VXLAN devices use it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers (`allow_ptr_leaks` in kernel/bpf/verifier.c).
 // Direct packet access needs that, hence the helpers that copy headers. The verifier also follows mispredicted branches, so a
@@ -37,7 +37,6 @@
 #include "fast_path/maps.h"
 #include "fast_path/packet.h"
 #include "fast_path/queues.h"
-#include "fast_path/bridge.h"
 #include "fast_path/tunnel.h"
 #include "fast_path/learn.h"
 #include "fast_path/replay.h"
@@ -100,18 +99,5 @@ ATTACHED(heddle_from_pod, 0, 1)
 ATTACHED(heddle_to_pod, 1, skb->tc_index & OWN_BITS)
 ATTACHED(heddle_from_peer, 2, 1)
 ATTACHED(heddle_to_peer, 3, skb->tc_index & OWN_BITS)
-
-SEC("classifier") int heddle_bridged(struct __sk_buff *skb)
-{
-	struct scratch *scratch = own_scratch();
-	if (!scratch)
-		return TC_ACT_UNSPEC;
-	__u32 bits = leave_queue(skb, scratch);
-	if (!(bits & IS_DONE))
-		change_bits(skb, 0, bits & TICKET);
-	if (bits & IS_ON_TRIAL)
-		record_source(skb, scratch);
-	return TC_ACT_UNSPEC;
-}
 
 char _license[] SEC("license") = "Apache-2.0";

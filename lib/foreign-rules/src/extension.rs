@@ -52,7 +52,7 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
         // `source` in `struct xt_addrtype_info_v1`.
-        "addrtype" if half(info, 0) != Some(0) => Some(test(Field::Origin)),
+        "addrtype" if half(info, 0) != Some(0) => Some(origin()),
         // `--dst-type LOCAL` without flags, by which ufw passes packets to its rules for ports.
         "addrtype"
             if revision == 1
@@ -61,7 +61,7 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
         {
             Some(masked(Field::IsLocal, &[1], &[1], false).into())
         }
-        "physdev" => Some(test(Field::Port)),
+        "physdev" => Some(origin()),
         // `index` in `struct xt_set_info`.
         "set" => half(info, 0).map(|index| {
             vec![
@@ -104,8 +104,8 @@ fn destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
     Some((ip(info.get(address)?)?, u16::from_be(port)).into())
 }
 
-fn test(field: Field) -> Vec<Step> {
-    vec![Step::Load(0, field), Step::Test(0)]
+fn origin() -> Vec<Step> {
+    vec![Step::Load(0, Field::Origin), Step::Test(0)]
 }
 
 /// `struct xt_mark_mtinfo1`.

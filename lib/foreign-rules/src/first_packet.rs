@@ -115,7 +115,6 @@ impl Packets for FirstPacket {
             | Field::OutputIndex
             | Field::Direction
             | Field::Origin
-            | Field::Port
             | Field::Constant
             | Field::Varying => unknown(NAME_LENGTH),
         }

@@ -3,7 +3,6 @@
 //! | question | answer | module |
 //! |---|---|---|
 //! | Must a rule see each packet of a connection? | [`Ruleset::packet_rule`] | `per_packet` |
-//! | Must a frame for the host pass its bridge? | [`Ruleset::frame_chain`] | `frames` |
 //! | Does a chain refuse a new connection? | [`refusing_chains`], [`LegacyTable::refusal`] | `refusal` |
 //! | Where are connections translated to? | [`nat_rules`], [`LegacyTable::nat_rules`] | `nat` |
 //! | Which packets are exempt from source NAT? | [`nat_exemptions`] | `exemptions` |
@@ -19,7 +18,6 @@ mod evaluate;
 mod exemptions;
 mod extension;
 mod first_packet;
-mod frames;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod harmless;
@@ -106,8 +104,6 @@ pub struct Ruleset {
     /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
     chains: HashMap<(u8, String, String), Arc<[Rule]>>,
     sets: StatefulSets,
-    /// Read on demand.
-    frame_chains: Option<Vec<String>>,
     timeout_policies: Vec<String>,
     legacy: Vec<LegacyTable>,
 }
@@ -124,7 +120,6 @@ impl Ruleset {
             base_chains: Vec::new(),
             chains: HashMap::new(),
             sets: StatefulSets::default(),
-            frame_chains: None,
             timeout_policies: Vec::new(),
             legacy: Vec::new(),
         })
@@ -140,7 +135,6 @@ impl Ruleset {
             .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
         self.sets.forget_nftables();
-        self.frame_chains = None;
         self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
         Ok(())
     }

@@ -68,10 +68,7 @@ impl NatRule {
         for step in rule {
             match step {
                 Step::Comment(text) => summary.comment.clone_from(text),
-                Step::Load(
-                    _,
-                    Field::InputIndex | Field::InputName | Field::Origin | Field::Port,
-                ) => {
+                Step::Load(_, Field::InputIndex | Field::InputName | Field::Origin) => {
                     summary.depends_on_source = true;
                 }
                 Step::Load(_, Field::Header(Header::Network, offset, _)) if *offset == source => {

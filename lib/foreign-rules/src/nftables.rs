@@ -95,19 +95,6 @@ pub(super) fn all_rules(
     messages.into_iter().map(rule).collect()
 }
 
-/// The chains of all tables with a rule that `is_wanted` selects. The rules lack the elements of their sets.
-pub(super) fn chains_with(
-    socket: &mut Socket,
-    is_wanted: fn(&Rule) -> bool,
-) -> Result<Vec<String>> {
-    socket.dump(GET_RULE, &query(0, &[]), "rules", |_, payload| {
-        let rule = parse_rule(payload, &mut |_| Ok(Vec::new()));
-        Ok(rule
-            .is_ok_and(|rule| is_wanted(&rule))
-            .then(|| Attributes(body(payload)).text(2)))
-    })
-}
-
 /// Parses a rule, and requests the elements that it needs.
 fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<Rule> {
     parse_rule(message, &mut |set| {

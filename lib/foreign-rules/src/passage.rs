@@ -21,8 +21,8 @@ pub(super) const INPUT: u32 = 1;
 pub(super) const FORWARD: u32 = 2;
 const OUTPUT: u32 = 3;
 const POSTROUTING: u32 = 4;
-pub(super) const INET_INGRESS: u32 = 5;
-pub(super) const INGRESS: u32 = 0;
+const INET_INGRESS: u32 = 5;
+const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
 /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`, `NF_CT_STATE_UNTRACKED_BIT`.
 const ESTABLISHED: u32 = 0b10;
@@ -256,7 +256,7 @@ impl Packets for View<'_> {
                 STATUS_SET,
                 !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
             ),
-            Field::Mark | Field::Origin | Field::IsLocal | Field::Port | Field::Constant => {
+            Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {
                 vec![Byte::CONSTANT; NAME_LENGTH]
             }
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],

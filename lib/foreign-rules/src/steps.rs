@@ -78,12 +78,10 @@ pub(crate) enum Field {
     Direction,
     Status,
     Mark,
-    /// A property of the source, such as the type of the address. The same for all packets of a direction.
+    /// A property of the source or of the input port, such as the type of the address. The same for all packets of a direction.
     Origin,
     /// One byte: 1 if the destination is an address of the host.
     IsLocal,
-    /// The port of a bridge, which only br_netfilter tells the rules for IP.
-    Port,
     /// Anything else that is the same for all packets of a direction.
     Constant,
     /// Anything that differs between the packets of a direction.

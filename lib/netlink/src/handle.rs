@@ -16,7 +16,7 @@ use crate::request::Request;
 use crate::route::{self, RejectRoute, ResolvedRoute, Route, RouteFilter};
 use crate::rule::{self, Rule};
 use crate::socket::Socket;
-use crate::{tc, wait};
+use crate::{multipath, tc, wait};
 
 /// A socket for the network namespace in which it was opened.
 #[derive(Debug)]
@@ -143,14 +143,6 @@ impl Handle {
     /// The kernel's error.
     pub fn qdiscs(&mut self) -> Result<Vec<tc::Qdisc>> {
         tc::qdiscs(&mut self.0)
-    }
-
-    /// The priorities of the egress filters of a link. Equals `tc filter show dev NAME egress`.
-    ///
-    /// # Errors
-    /// The kernel's error.
-    pub fn egress_filters(&mut self, index: u32) -> Result<Vec<u16>> {
-        tc::egress_filters(&mut self.0, index)
     }
 
     /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist. Equals
@@ -299,6 +291,14 @@ impl Handle {
     /// The kernel's error.
     pub fn nexthops(&mut self, protocol: u8) -> Result<Vec<Nexthop>> {
         nexthop::list(&mut self.0, protocol)
+    }
+
+    /// Whether any route has several next hops.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn has_multipath(&mut self) -> Result<bool> {
+        multipath::exists(&mut self.0)
     }
 
     /// The route of a packet to `destination`; `None` if it is unreachable. Equals `ip route get ADDRESS`.

@@ -10,13 +10,13 @@
 //! # Layout
 //!
 //! - `handle`: [`Handle`], all queries
-//! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `neighbour`, `fdb`: objects of `ip` and `bridge`
+//! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `multipath`, `neighbour`, `fdb`: objects of `ip` and `bridge`
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
 //! - [`nflog`]: packets that rules log; [`nfqueue`]: those that they hold
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
-//! - [`ethtool`]: the offloads of links
+//! - [`ethtool`]: the offloads of links; [`xfrm`]: IPsec policies
 //! - [`features`]: probes for kernel features
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
@@ -39,6 +39,7 @@ mod handle;
 pub mod link;
 mod monitor;
 pub mod multihoming;
+mod multipath;
 mod neighbour;
 pub mod netns;
 mod nexthop;
@@ -56,6 +57,7 @@ pub mod tap;
 pub mod tc;
 mod wait;
 pub mod wireguard;
+pub mod xfrm;
 
 pub use address::{Address, LeasedAddress};
 pub use base::Mac;

@@ -258,17 +258,6 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     })
 }
 
-/// The priorities of the egress filters of a link.
-pub(crate) fn egress_filters(socket: &mut Socket, index: u32) -> Result<Vec<u16>> {
-    /// `TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_EGRESS)`.
-    const EGRESS: u32 = 0xffff_fff3;
-    let query = header(index, 0, EGRESS, 0);
-    socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
-        let info = payload.get(16..).and_then(<[u8]>::first_chunk);
-        Ok(info.map(|info| (u32::from_ne_bytes(*info) >> 16) as u16))
-    })
-}
-
 /// Indices of the links to which ingress filters redirect packets.
 pub(crate) fn redirect_targets(socket: &mut Socket, index: u32) -> Result<Vec<u32>> {
     let query = header(index, 0, INGRESS_HANDLE, 0);

@@ -71,6 +71,9 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be that on which the pod's packets arrive.
 	if (is_to_pod && opposite->arrival.link != skb->ifindex)
 		return;
+	// A packet that was delayed or has changed its CPU can have the ticket of a forged one. The replies show which link is the pod's.
+	if (last->arrival.is_from_pod && opposite->link && opposite->link != last->arrival.link)
+		return;
 	way->is_routed = hops;
 	if (bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
 		return;

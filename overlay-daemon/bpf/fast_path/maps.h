@@ -9,15 +9,13 @@
 // The port of the peers' VXLAN devices in network byte order. The daemon sets it.
 const volatile __be16 vxlan_port = 0;
 
-// What all packets may bypass. The daemon writes it. It is the only variable in the section `.bss`.
-struct {
+// The VXLAN devices that packets may bypass. The daemon writes it. It is the only variable in the section `.bss`.
+struct permit {
 	__u64 until;
-	// Interface indexes; 0 for a link that must see all packets.
-	__u32 bridge;
+	// Interface indexes; 0 for a device that must see all packets.
 	__u32 devices[2];
 	// The range of source ports for VXLAN packets, without its last port.
 	__u16 first_port, ports;
-	__u64 bridge_mac;
 } permit;
 
 struct flow {
@@ -38,7 +36,9 @@ struct arrival {
 	__u8 dscp;
 	__u8 hop_limit;
 	__u16 is_from_pod;
-} __attribute__((aligned(8)));
+	// The first two words of `struct frame`: the source check and the bridge decide by the MAC addresses.
+	__u64 ethernet[2];
+};
 
 // The first 16 bytes of TCP, or the 8 bytes of UDP.
 union transport {
@@ -94,8 +94,8 @@ struct peer {
 	// The headers are added until the first time, and removed until the second one.
 	__u64 expires;
 	__u64 accepted_until;
-	// Mark and priority of the inner packet.
-	__u64 class;
+	// The rules for outer packets can depend on the priority, which they get from the inner one.
+	__u32 inner_priority;
 	__u32 device;
 	__u32 uplink;
 	__u32 mark;
@@ -114,21 +114,6 @@ struct {
 	__type(value, struct peer);
 } peers SEC(".maps");
 
-struct source {
-	__u64 address[2];
-	__u64 mac;
-	__u32 is_ipv4;
-	__u32 port;
-};
-
-// The sources whose frames the bridge has passed to the node, each with the time at which that expires.
-struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 2048);
-	__type(key, struct source);
-	__type(value, __u64);
-} sources SEC(".maps");
-
 // One direction of a connection. Its key is the flow of the arriving packets.
 struct way {
 	// Packets take this way until then.
@@ -142,7 +127,6 @@ struct way {
 	__u32 priority;
 	// Length of the longest IP packet that took the slow path.
 	__u16 longest;
-	__u8 unused;
 	// Set by the daemon: whether packets must not stay in the send buffer of their socket.
 	__u8 must_leave_socket;
 	__u32 slow_packets;
@@ -165,14 +149,8 @@ struct way {
 	__u8 is_dormant;
 	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
 	__u8 has_stray_reset;
-	// Set by the daemon: whether packets may bypass the host end of the receiving pod's link.
-	__u8 may_skip_port;
-	// Not zero while a packet may wait in the queue of that link: see `take_turn`.
-	__u8 missing_turns;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
-	// The number of packets in the other direction at the last turn.
-	__u64 answers;
 };
 
 // Only the daemon adds and deletes entries, so that it can correct the conntrack entry of each.
@@ -259,7 +237,6 @@ struct queue {
 struct scratch {
 	struct packet packet, outer;
 	struct peer peer;
-	struct source source;
 	struct report report;
 	struct flow key;
 	__u64 mac;
@@ -269,10 +246,9 @@ struct scratch {
 	__u32 position;
 	// These outlast a packet.
 	struct last_packet last;
+	// The decapsulated packets, and those that were left to a VXLAN device.
 	struct queue backlog, device;
-	// The flows with a packet in the backlog that then enters the queue of the device.
-	__u64 twice_queued;
-	// All packets that a permit would serve.
+	// The packets that a permit would serve.
 	struct rate load;
 	// The number of source ports that the VXLAN devices use; 0 until it is known.
 	__u32 ports;
@@ -291,3 +267,36 @@ static __always_inline struct scratch *own_scratch(void)
 	static const __u32 first = 0;
 	return bpf_map_lookup_elem(&scratches, &first);
 }
+
+// The layout on which the daemon relies. A test in overlay-daemon/src/fast_path/layout.rs compares these lines with its constants.
+#define SIZE(type, bytes) _Static_assert(sizeof(struct type) == bytes, #type)
+#define OFFSET(type, field, bytes) _Static_assert(__builtin_offsetof(struct type, field) == bytes, #field)
+SIZE(permit, 24);
+OFFSET(permit, devices, 8);
+OFFSET(permit, first_port, 16);
+SIZE(peer, 136);
+SIZE(flow, 40);
+OFFSET(flow, destination, 16);
+OFFSET(flow, ports, 32);
+OFFSET(flow, protocol, 36);
+OFFSET(flow, is_ipv4, 38);
+OFFSET(report, from, 40);
+OFFSET(report, to, 44);
+OFFSET(report, is_from_pod, 48);
+OFFSET(report, is_to_pod, 50);
+OFFSET(report, reason, 52);
+SIZE(way, 160);
+OFFSET(way, first_learned, 16);
+OFFSET(way, fast_packets, 24);
+OFFSET(way, arrival.link, 32);
+OFFSET(way, arrival.is_from_pod, 46);
+OFFSET(way, link, 64);
+OFFSET(way, must_leave_socket, 78);
+OFFSET(way, slow_packets, 80);
+OFFSET(way, is_to_pod, 111);
+OFFSET(way, ends, 112);
+OFFSET(way, retransmissions, 113);
+OFFSET(way, is_permitted, 114);
+OFFSET(way, is_dormant, 115);
+OFFSET(way, has_stray_reset, 116);
+OFFSET(way, leaving, 120);

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // Recognises a packet on a later link, and keeps the packets of a flow in order.
 //
-// A packet that bypasses the bridge or a VXLAN device reaches the ingress of that link through the CPU's backlog. The device has a queue
-// of its own (`gro_cells`). While a packet waits in one of them, later ones of its flow enter the same queue. A queue is empty when the
-// last packet has left it; if that one is lost, the next one takes its place.
+// The ingress of a VXLAN device gets its packets through the CPU's backlog: those that a program has decapsulated at once, and those of
+// the device after the rest of their batch. (With GRO, the device would have a queue of its own, so the daemon permits no shortcut.) A
+// packet is decapsulated only if no earlier one of its flow is on its way through the device, and forwarded from the uplink only if none
+// is in the backlog either. A queue is empty when the last packet has left it; if that one is lost, the next one takes its place.
 
 // The bits of `skb->tc_index` for a packet's number. Unlike the mark, neither rules nor routes can depend on it. The queueing discipline
 // GRED uses the lowest four bits.
@@ -11,7 +12,7 @@
 #define TICKET_STEP 0x40
 // `learn` need not see the packet. The program on the next link only takes the ticket.
 #define IS_DONE 0x20
-// The packet passes the bridge or the device so that a shortcut can be recorded.
+// The packet passes the device so that its shortcut can be recorded.
 #define IS_ON_TRIAL 0x10
 #define OWN_BITS (TICKET | IS_DONE | IS_ON_TRIAL)
 #define ALL_FLOWS (~0ULL)
@@ -42,12 +43,6 @@ static __always_inline void enter(struct __sk_buff *skb, struct scratch *scratch
 	queue->last_ticket = skb->tc_index & TICKET ?: issue_ticket(skb, scratch);
 }
 
-static __always_inline int arrive_on(struct __sk_buff *skb, struct scratch *scratch, __u32 link, __u64 flows)
-{
-	enter(skb, scratch, &scratch->backlog, flows);
-	return bpf_redirect(link, BPF_F_INGRESS);
-}
-
 // Returns the packet's `OWN_BITS`, and clears them.
 static __always_inline __u32 leave_queue(struct __sk_buff *skb, struct scratch *scratch)
 {
@@ -56,7 +51,7 @@ static __always_inline __u32 leave_queue(struct __sk_buff *skb, struct scratch *
 		return 0;
 	change_bits(skb, OWN_BITS, 0);
 	if (scratch->backlog.last_ticket == (bits & TICKET))
-		scratch->backlog.flows = scratch->twice_queued = 0;
+		scratch->backlog.flows = 0;
 	if (scratch->device.last_ticket == (bits & TICKET))
 		scratch->device.flows = 0;
 	return bits;

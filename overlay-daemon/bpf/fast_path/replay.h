@@ -7,7 +7,6 @@
 #define BUSY_WINDOW (8 * SECOND)
 // Likewise for a permit, with all packets of a second on one CPU.
 #define NODE_BUSY 256
-#define TURNS 4
 
 // Counts a packet, and returns its number in the current window.
 static __always_inline __u32 add_packet(struct rate *rate, __u64 now, __u64 window)
@@ -55,6 +54,11 @@ static __always_inline void ask_for_permit(struct scratch *scratch)
 	bpf_ringbuf_output(&reports, &scratch->report, sizeof(scratch->report), 0);
 }
 
+static __always_inline __u64 ethernet_word(struct packet *packet, int position)
+{
+	return ((__u64 *)&packet->frame)[position];
+}
+
 // Makes `learn` look at the packet. It never sees those of short connections.
 static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, __u8 is_from_pod)
 {
@@ -66,22 +70,10 @@ static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch
 	last->arrival.dscp = scratch->packet.dscp;
 	last->arrival.hop_limit = scratch->packet.hop_limit;
 	last->arrival.is_from_pod = is_from_pod;
+	last->arrival.ethernet[0] = ethernet_word(&scratch->packet, 0);
+	last->arrival.ethernet[1] = ethernet_word(&scratch->packet, 1);
 	last->is_busy = is_busy;
 	last->ticket = issue_ticket(skb, scratch);
-}
-
-// Without the queue of the pod's link, a packet would overtake those that are still in it. It counts as empty when the pod has answered
-// each of the last packets before the next one came. Bursts therefore stay in the queue.
-static __always_inline void take_turn(struct scratch *scratch, struct way *way)
-{
-	if (!way->missing_turns)
-		return;
-	struct way *opposite = way_of_replies(scratch, &way->leaving);
-	if (!opposite)
-		return;
-	__u64 answers = opposite->fast_packets + opposite->slow_packets;
-	way->missing_turns = answers == way->answers ? TURNS : way->missing_turns - 1;
-	way->answers = answers;
 }
 
 // `link` is that on which the packet arrives.
@@ -91,7 +83,8 @@ static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratc
 	struct arrival *arrival = &way->arrival;
 	return scratch->now < way->expires && !packet->unusual_flags && packet->length <= way->longest && link == arrival->link &&
 	       packet->dscp == arrival->dscp && packet->hop_limit == arrival->hop_limit && skb->mark == arrival->mark &&
-	       skb->priority == arrival->priority;
+	       skb->priority == arrival->priority && ethernet_word(packet, 0) == arrival->ethernet[0] &&
+	       ethernet_word(packet, 1) == arrival->ethernet[1];
 }
 
 // The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue does not fill the send buffer. No helper
@@ -107,8 +100,6 @@ static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u3
 static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u8 is_from_pod)
 {
 	struct packet *packet = &scratch->packet;
-	if (way->may_skip_port)
-		take_turn(scratch, way);
 	if (rewrite(skb, packet, way))
 		return TC_ACT_SHOT;
 	way->fast_packets++;
@@ -116,45 +107,34 @@ static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratc
 		note_progress(packet, way);
 	skb->mark = way->mark;
 	skb->priority = way->priority;
-	if (is_from_pod && may_skip_device(way->link) && scratch->now < permit.until && packet->is_plain) {
+	if (is_from_pod && may_skip_device(way->link) && scratch->now < permit.until && packet->is_plain && !way->mark) {
 		int uplink = skip_device(skb, scratch, way->link, way->ethernet);
 		if (uplink)
 			return uplink < 0 ? TC_ACT_SHOT : transmit(skb, way, uplink);
 	}
 	if (bpf_skb_store_bytes(skb, 0, way->ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	if (way->may_skip_port && !way->missing_turns) {
-		// What the veth pair would do.
-		skb->mark = skb->priority = 0;
-		if (is_from_pod)
-			bpf_skb_change_type(skb, PACKET_HOST);
-		return bpf_redirect_peer(way->link, 0);
-	}
 	return transmit(skb, way, way->link);
 }
 
-static __always_inline int leave_to_device(struct __sk_buff *skb, struct scratch *scratch, __u64 flows, int has_waited)
+static __always_inline int leave_to_device(struct __sk_buff *skb, struct scratch *scratch, __u64 flows)
 {
-	if (scratch->backlog.flows & flows && !has_waited) {
-		scratch->twice_queued |= flows;
-		return arrive_on(skb, scratch, skb->ifindex, flows);
-	}
 	enter(skb, scratch, &scratch->device, flows);
 	return TC_ACT_UNSPEC;
 }
 
-// Unless it is forwarded, the packet meets `replay` again on the VXLAN device.
-static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch, int has_waited)
+// For a VXLAN packet on the uplink. Unless it is forwarded, the packet meets `replay` again on the VXLAN device.
+static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct packet *packet = &scratch->packet;
-	if (scratch->now >= permit.until && !scratch->backlog.flows)
-		return TC_ACT_UNSPEC;
+	if (scratch->now >= permit.until)
+		return leave_to_device(skb, scratch, ALL_FLOWS);
 	int is_ordinary = parse_inner(skb, scratch);
-	// It may be the last fragment of any flow, and then waits for the first one.
+	// The packet may be the last fragment of any flow.
 	if (!is_ordinary && !packet->has_flow)
-		return leave_to_device(skb, scratch, ALL_FLOWS, 1);
+		return leave_to_device(skb, scratch, ALL_FLOWS);
 	scratch->hash = hash_of(&packet->flow);
-	if (!is_ordinary || scratch->now >= permit.until)
+	if (!is_ordinary)
 		goto device;
 	struct peer *peer = find_peer(scratch, packet->frame.ethernet + ETH_ALEN);
 	if (!peer || !may_skip_device(peer->device) || !may_decapsulate(skb, scratch, peer))
@@ -163,7 +143,7 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 		change_bits(skb, 0, IS_ON_TRIAL);
 		goto device;
 	}
-	if (has_waited || (scratch->device.flows | scratch->twice_queued) & flow_bit(scratch) || !decapsulate(skb, scratch))
+	if (scratch->device.flows & flow_bit(scratch) || !decapsulate(skb, scratch))
 		goto device;
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
 	if (way && !(scratch->backlog.flows & flow_bit(scratch)) && is_like_recorded(skb, scratch, way, peer->device))
@@ -173,9 +153,10 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	// The device's program reports a busy flow.
 	if (!way && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
-	return arrive_on(skb, scratch, peer->device, flow_bit(scratch));
+	enter(skb, scratch, &scratch->backlog, flow_bit(scratch));
+	return bpf_redirect(peer->device, BPF_F_INGRESS);
 device:
-	return leave_to_device(skb, scratch, flow_bit(scratch), has_waited);
+	return leave_to_device(skb, scratch, flow_bit(scratch));
 }
 
 // A slow packet waits for the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c), which must not overtake it.
@@ -184,7 +165,6 @@ static __always_inline void hold_back(struct __sk_buff *skb, struct way *way)
 {
 	if (skb->ifindex == way->arrival.link)
 		way->expires = 0;
-	way->missing_turns = TURNS;
 }
 
 static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
@@ -192,7 +172,7 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	struct scratch *scratch = own_scratch();
 	if (!scratch)
 		return TC_ACT_UNSPEC;
-	// On the uplink and on a pod's link, only a packet that arrives for the second time has any.
+	// Only a packet on a VXLAN device has any.
 	__u32 bits = leave_queue(skb, scratch);
 	// An uplink also receives frames for other hosts. Those of pods are for the bridge or another pod.
 	if (!is_from_pod && (bits & IS_DONE || skb->pkt_type != PACKET_HOST))
@@ -205,7 +185,7 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	if (is_from_pod || is_vxlan(packet))
 		ask_for_permit(scratch);
 	if (!is_from_pod && is_vxlan(packet))
-		return is_ordinary ? replay_tunnelled(skb, scratch, bits) : leave_to_device(skb, scratch, ALL_FLOWS, bits);
+		return is_ordinary ? replay_tunnelled(skb, scratch) : leave_to_device(skb, scratch, ALL_FLOWS);
 	if (!is_from_pod && bits & IS_ON_TRIAL)
 		accept_peer(skb, scratch);
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
@@ -220,7 +200,5 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	int is_busy = is_ordinary && !is_admitted && count(scratch, 1);
 	if (is_ordinary && (is_busy || way))
 		watch(skb, scratch, is_busy, is_from_pod);
-	if (!is_from_pod || bits || !is_for_gateway(packet))
-		return TC_ACT_UNSPEC;
-	return skip_bridge(skb, scratch, is_ordinary, is_busy || is_admitted);
+	return TC_ACT_UNSPEC;
 }

@@ -100,17 +100,12 @@ static __always_inline struct peer *find_peer(struct scratch *scratch, const voi
 	return bpf_map_lookup_elem(&peers, &scratch->mac);
 }
 
-// The rules and routes for outer packets can depend on the mark and the priority, which they get from the inner one.
-static __always_inline __u64 class_of(struct __sk_buff *skb)
-{
-	return (__u64)skb->mark << 32 | skb->priority;
-}
-
 // Turns a packet that leaves on `device` into one for the uplink, and returns its index. Other results are those of `encapsulate`.
+// The caller leaves packets with a mark to the device, which looks up a route for each of them (`ip_tunnel_dst_cache_usable`).
 static __always_inline int skip_device(struct __sk_buff *skb, struct scratch *scratch, __u32 device, const void *ethernet)
 {
 	struct peer *peer = find_peer(scratch, ethernet);
-	if (!peer || peer->device != device || peer->class != class_of(skb) || scratch->now >= peer->expires ||
+	if (!peer || peer->device != device || peer->inner_priority != skb->priority || scratch->now >= peer->expires ||
 	    scratch->packet.length > peer->longest)
 		return 0;
 	int outcome = encapsulate(skb, scratch, peer);
@@ -125,7 +120,7 @@ static __always_inline int skip_device(struct __sk_buff *skb, struct scratch *sc
 static __always_inline int send_to_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
 	scratch->now = bpf_ktime_get_coarse_ns();
-	if (!skb->ingress_ifindex || skb->gso_size || scratch->now >= permit.until)
+	if (!skb->ingress_ifindex || skb->gso_size || skb->mark || scratch->now >= permit.until)
 		return TC_ACT_UNSPEC;
 	if (!parse(skb, ETH_HLEN, skb->protocol, &scratch->packet) || !scratch->packet.is_plain)
 		return TC_ACT_UNSPEC;
@@ -134,7 +129,7 @@ static __always_inline int send_to_peer(struct __sk_buff *skb, struct scratch *s
 		return uplink < 0 ? TC_ACT_SHOT : bpf_redirect(uplink, 0);
 	change_bits(skb, 0, IS_ON_TRIAL);
 	scratch->peer.device = skb->ifindex;
-	scratch->peer.class = class_of(skb);
+	scratch->peer.inner_priority = skb->priority;
 	scratch->hash = bpf_get_hash_recalc(skb);
 	return TC_ACT_UNSPEC;
 }
@@ -192,7 +187,7 @@ static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *s
 	struct peer *old = bpf_map_lookup_elem(&peers, &scratch->mac);
 	if (!old)
 		bpf_map_update_elem(&peers, &scratch->mac, new, BPF_NOEXIST);
-	else if (old->class == new->class || scratch->now >= old->expires)
+	else if (old->inner_priority == new->inner_priority || scratch->now >= old->expires)
 		*old = *new;
 }
 
@@ -200,7 +195,7 @@ static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *s
 static __always_inline void accept_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct peer *peer = find_peer(scratch, scratch->packet.frame.ethernet + ETH_ALEN);
-	if (peer && peer->device == skb->ifindex && !class_of(skb))
+	if (peer && peer->device == skb->ifindex && !skb->mark && !skb->priority)
 		peer->accepted_until = scratch->now + LIFETIME;
 }
 
@@ -221,6 +216,8 @@ static __always_inline int may_decapsulate(struct __sk_buff *skb, struct scratch
 	struct packet *outer = &scratch->outer, *inner = &scratch->packet;
 	union headers *sent = &peer->frame.headers, *received = &outer->frame.headers;
 	if (!outer->is_plain || !inner->is_plain || (outer->ecn != NOT_ECT && outer->ecn != outer_ecn(inner->ecn)))
+		return 0;
+	if (skb->mark || skb->priority)
 		return 0;
 	if (peer->uplink == skb->ifindex && peer->is_ipv4 == outer->flow.is_ipv4) {
 		if (outer->flow.is_ipv4) {

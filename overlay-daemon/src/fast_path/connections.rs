@@ -119,12 +119,8 @@ impl Connections {
             self.wait();
             let (candidates, is_node_busy) = self.read_reports();
             let has_current_rules = self.obstacles.refresh();
-            if (is_node_busy || self.fast_connections > 0)
-                && has_current_rules
-                && let Some(permit) = self.obstacles.permit()
-                && let Err(error) = self.permit.write(&permit)
-            {
-                debug!(%error, "cannot permit the shortcuts of the fast path");
+            if (is_node_busy || self.fast_connections > 0) && has_current_rules {
+                self.renew_permit();
             }
             for (flow, ends) in candidates.into_iter().filter(|_| has_current_rules) {
                 if let Err(error) = self.admit(&flow, ends) {
@@ -146,6 +142,20 @@ impl Connections {
             self.publish(now);
             thread::sleep(ROUND_PAUSE);
         }
+    }
+
+    /// Permits or forbids the shortcut past the VXLAN devices, and publishes what is in its way.
+    fn renew_permit(&mut self) {
+        let Some(outcome) = self.obstacles.examine_shortcut() else {
+            return;
+        };
+        let obstacle = outcome.as_ref().err().cloned();
+        // With an obstacle, the default withdraws the last permit.
+        if let Err(error) = self.permit.write(&outcome.unwrap_or_default()) {
+            debug!(%error, "cannot permit the shortcut of the fast path");
+        }
+        self.state
+            .update(|state| state.shortcut_obstacle = obstacle);
     }
 
     /// Follows the connections of the previous daemon, which have the flag that [`Self::admit`] sets.
@@ -242,7 +252,7 @@ impl Connections {
             followed.clearance = Some(clearance);
             followed.activity.admit(Instant::now());
         }
-        self.set_mode(&original, Mode::Fast(clearance.shortcuts))?;
+        self.set_mode(&original, Mode::Fast(clearance.transmissions))?;
         self.check_soon(&original);
         Ok(())
     }
@@ -339,7 +349,8 @@ impl Connections {
             self.forget(flow);
             return Ok(());
         }
-        let new_mode = clearance.map_or(Mode::Slow, |clearance| Mode::Fast(clearance.shortcuts));
+        let new_mode =
+            clearance.map_or(Mode::Slow, |clearance| Mode::Fast(clearance.transmissions));
         if mode.is_fast() && (new_mode != mode || course == Course::StrayReset) {
             self.set_mode(flow, new_mode)?;
         }

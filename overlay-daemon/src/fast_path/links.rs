@@ -1,4 +1,4 @@
-//! Attaches the programs to the links of pods, to their bridge, to the VXLAN devices and to the uplink.
+//! Attaches the programs to the links of pods, to the VXLAN devices and to the uplink.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
@@ -108,7 +108,6 @@ impl Links {
             _ if DEVICES.contains(&&*link.name) => Some(LinkKind::Vxlan),
             // The programs expect an Ethernet header.
             _ if Some(link.index) == uplink => link.mac.map(|_| LinkKind::Uplink),
-            _ if Some(link.index) == bridge => Some(LinkKind::Bridge),
             Some("veth")
                 if link.peer_netns_id.is_some()
                     && link.master.is_some()
@@ -138,9 +137,7 @@ impl Links {
                 LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
                     (Hook::Filter, Progress::Waiting(Instant::now()))
                 }
-                LinkKind::Vxlan | LinkKind::Uplink | LinkKind::Bridge => {
-                    (Hook::Tcx, Progress::Prepared)
-                }
+                LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, Progress::Prepared),
             };
             // The plugin may have added the queueing discipline after the last attempt.
             let is_repeated = |known: &KnownLink| {
@@ -184,7 +181,7 @@ impl Links {
                 // The plugin `bridge` prepares the link of a pod before it is up. Later, that would drop packets.
                 Progress::Waiting(time) if time <= Instant::now() => match link.kind {
                     LinkKind::Pod => Ok(Progress::Prepared),
-                    LinkKind::Vxlan | LinkKind::Uplink | LinkKind::Bridge => {
+                    LinkKind::Vxlan | LinkKind::Uplink => {
                         prepare(&link.name).map(|()| Progress::Prepared)
                     }
                 },

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aya::maps::{HashMap, Map, MapData, MapError};
 use netlink::conntrack::{Connection, Tuple};
 
+use super::layout::{flow, report, way};
 use crate::enforcement::Bypass;
 
 /// Half of `max_entries` of the map `ways`.
@@ -13,36 +14,33 @@ pub const MAX_CONNECTIONS: usize = 16_384;
 
 /// `struct flow`: the packets of one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Flow([u8; Self::SIZE]);
+pub struct Flow([u8; flow::SIZE]);
 
 impl Flow {
-    const SIZE: usize = 40;
-
     pub fn new(protocol: u8, packets: &Tuple) -> Self {
         let address = |address: IpAddr| match address {
             IpAddr::V4(address) => address.to_ipv6_compatible().octets(),
             IpAddr::V6(address) => address.octets(),
         };
-        let mut bytes = [0; Self::SIZE];
-        bytes[..16].copy_from_slice(&address(packets.source));
-        bytes[16..32].copy_from_slice(&address(packets.destination));
+        let mut bytes = [0; flow::SIZE];
+        bytes[..flow::DESTINATION].copy_from_slice(&address(packets.source));
+        bytes[flow::DESTINATION..flow::PORTS].copy_from_slice(&address(packets.destination));
         let rest = [
             packets.source_port.to_be_bytes(),
             packets.destination_port.to_be_bytes(),
             u16::from(protocol).to_ne_bytes(),
             u16::from(packets.source.is_ipv4()).to_ne_bytes(),
         ];
-        bytes[32..].copy_from_slice(rest.as_flattened());
+        bytes[flow::PORTS..].copy_from_slice(rest.as_flattened());
         Self(bytes)
     }
 
     pub fn protocol(&self) -> u8 {
-        // The other byte is zero.
-        self.0[36] | self.0[37]
+        u16::from_ne_bytes(field(&self.0, flow::PROTOCOL)) as u8
     }
 
     pub fn packets(&self) -> Tuple {
-        let is_ipv4 = field(&self.0, 38) != [0; 2];
+        let is_ipv4 = field(&self.0, flow::IS_IPV4) != [0; 2];
         let address = |offset: usize| -> IpAddr {
             if is_ipv4 {
                 Ipv4Addr::from(field::<4>(&self.0, offset + 12)).into()
@@ -52,9 +50,9 @@ impl Flow {
         };
         Tuple {
             source: address(0),
-            source_port: u16::from_be_bytes(field(&self.0, 32)),
-            destination: address(16),
-            destination_port: u16::from_be_bytes(field(&self.0, 34)),
+            source_port: u16::from_be_bytes(field(&self.0, flow::PORTS)),
+            destination: address(flow::DESTINATION),
+            destination_port: u16::from_be_bytes(field(&self.0, flow::PORTS + 2)),
         }
     }
 
@@ -110,34 +108,35 @@ impl Report {
             index: u32::from_ne_bytes(field(bytes, index)),
             is_pod: field(bytes, is_pod) != [0; 2],
         };
-        match field(bytes, 52) {
-            [0, 0, 0, 0] => Self::Busy(
+        match u32::from_ne_bytes(field(bytes, report::REASON)) {
+            // The values of `enum reason`.
+            0 => Self::Busy(
                 flow,
                 Ends {
-                    from: end(40, 48),
-                    to: end(44, 50),
+                    from: end(report::FROM, report::IS_FROM_POD),
+                    to: end(report::TO, report::IS_TO_POD),
                 },
             ),
-            [1, 0, 0, 0] => Self::Changed(flow),
+            1 => Self::Changed(flow),
             _ => Self::NodeIsBusy,
         }
     }
 }
 
-/// What the packets of one direction may bypass, besides the bridge, netfilter and routing.
+/// How the programs pass on the packets of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shortcuts {
-    /// The host end of the receiving pod's link.
-    pub skips_port: bool,
-    /// The step in which a packet leaves the send buffer of its socket. Only a pod's own packets are in one.
-    pub keeps_socket: bool,
+pub enum Transmission {
+    /// The packet itself. That of a pod stays in the send buffer of its socket until it has left the node.
+    Original,
+    /// A clone, which frees the send buffer while it waits in the queue of a shaper.
+    Clone,
 }
 
 /// What the programs do with the packets of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// They record its ways, and forward its packets.
-    Fast([Shortcuts; 2]),
+    Fast([Transmission; 2]),
     /// They observe its packets.
     Slow,
     /// They also report a packet after which its entry needs a correction.
@@ -152,96 +151,79 @@ impl Mode {
 
 /// `struct way`.
 #[derive(Clone, Copy, Debug)]
-pub struct Way([u8; Self::SIZE]);
+pub struct Way([u8; way::SIZE]);
 
 impl Way {
-    const SIZE: usize = 152;
-    /// `expires` and `learned`.
-    const TIMES: usize = 16;
-    const FAST_PACKETS: usize = 24;
-    const FROM: usize = 32;
-    const IS_FROM_POD: usize = 46;
-    const TO: usize = 48;
-    const MUST_LEAVE_SOCKET: usize = 63;
-    const SLOW_PACKETS: usize = 64;
-    const IS_TO_POD: usize = 95;
-    const ENDS: usize = 96;
-    const RETRANSMISSIONS: usize = 97;
-    const IS_PERMITTED: usize = 98;
-    const IS_DORMANT: usize = 99;
-    const HAS_STRAY_RESET: usize = 100;
-    const MAY_SKIP_PORT: usize = 101;
-    const LEAVING: usize = 104;
-
     /// A way without a record, of packets that are answered by `replies`.
     fn new(replies: &Flow) -> Self {
-        let mut bytes = [0; Self::SIZE];
-        bytes[Self::LEAVING..][..Flow::SIZE].copy_from_slice(&replies.opposite().0);
+        let mut bytes = [0; way::SIZE];
+        bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
         Self(bytes)
     }
 
     /// The flow after NAT.
     fn leaving(&self) -> Flow {
-        Flow(field(&self.0, Self::LEAVING))
+        Flow(field(&self.0, way::LEAVING))
     }
 
     pub fn fast_packets(&self) -> u64 {
-        u64::from_ne_bytes(field(&self.0, Self::FAST_PACKETS))
+        u64::from_ne_bytes(field(&self.0, way::FAST_PACKETS))
     }
 
     /// It wraps around.
     pub fn slow_packets(&self) -> u32 {
-        u32::from_ne_bytes(field(&self.0, Self::SLOW_PACKETS))
+        u32::from_ne_bytes(field(&self.0, way::SLOW_PACKETS))
     }
 
     /// `None` until a way has been recorded.
     pub fn ends(&self) -> Option<Ends> {
         let from = End {
-            index: u32::from_ne_bytes(field(&self.0, Self::FROM)),
-            is_pod: field(&self.0, Self::IS_FROM_POD) != [0; 2],
+            index: u32::from_ne_bytes(field(&self.0, way::FROM)),
+            is_pod: field(&self.0, way::IS_FROM_POD) != [0; 2],
         };
         let to = End {
-            index: u32::from_ne_bytes(field(&self.0, Self::TO)),
-            is_pod: self.0[Self::IS_TO_POD] != 0,
+            index: u32::from_ne_bytes(field(&self.0, way::TO)),
+            is_pod: self.0[way::IS_TO_POD] != 0,
         };
         (to.index != 0).then_some(Ends { from, to })
     }
 
     /// Those of the TCP flags FIN, SYN and RST that have passed.
     pub fn tcp_flags(&self) -> u8 {
-        self.0[Self::ENDS]
+        self.0[way::ENDS]
     }
 
     pub fn retransmissions(&self) -> u8 {
-        self.0[Self::RETRANSMISSIONS]
+        self.0[way::RETRANSMISSIONS]
     }
 
     pub fn has_stray_reset(&self) -> bool {
-        self.0[Self::HAS_STRAY_RESET] != 0
+        self.0[way::HAS_STRAY_RESET] != 0
     }
 
     /// The next packet takes the slow path.
     fn expired(mut self) -> Self {
-        self.0[..Self::TIMES].fill(0);
+        // These bytes are `expires` and `learned`.
+        self.0[..way::FIRST_LEARNED].fill(0);
         self
     }
 
     fn in_mode(self, mode: Mode, direction: usize) -> Self {
-        let mut way = self.expired();
-        way.0[Self::IS_PERMITTED] = mode.is_fast().into();
-        if let Mode::Fast(shortcuts) = mode {
-            way.0[Self::MAY_SKIP_PORT] = shortcuts[direction].skips_port.into();
-            way.0[Self::MUST_LEAVE_SOCKET] = (!shortcuts[direction].keeps_socket).into();
+        let mut bytes = self.expired().0;
+        bytes[way::IS_PERMITTED] = mode.is_fast().into();
+        if let Mode::Fast(transmissions) = mode {
+            bytes[way::MUST_LEAVE_SOCKET] =
+                (transmissions[direction] == Transmission::Clone).into();
         }
-        way.0[Self::IS_DORMANT] = (mode == Mode::Dormant).into();
-        way.0[Self::HAS_STRAY_RESET] = 0;
-        way
+        bytes[way::IS_DORMANT] = (mode == Mode::Dormant).into();
+        bytes[way::HAS_STRAY_RESET] = 0;
+        Self(bytes)
     }
 }
 
 /// The map `ways`.
 #[derive(Debug)]
-pub struct Ways(HashMap<MapData, [u8; Flow::SIZE], [u8; Way::SIZE]>);
+pub struct Ways(HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>);
 
 impl Ways {
     /// Adds both directions of a connection, in the mode [`Mode::Slow`].
@@ -278,40 +260,22 @@ impl Ways {
     }
 }
 
-/// The map `sources`: each `struct source` that the bridge has passed, with the time at which the record expires.
-type Sources = HashMap<MapData, [u8; 32], u64>;
-
-/// The maps of recorded paths and sources. Clones share them. They are empty until the programs are loaded.
+/// The map of recorded paths. Clones share it. It is missing until the programs are loaded.
 #[derive(Clone, Debug, Default)]
-pub struct RecordedPaths {
-    ways: Arc<Mutex<Option<Ways>>>,
-    sources: Arc<Mutex<Option<Sources>>>,
-}
+pub struct RecordedPaths(Arc<Mutex<Option<Ways>>>);
 
 impl RecordedPaths {
-    pub(super) fn set(&self, ways: Map, sources: Map) -> Result<(), MapError> {
+    pub(super) fn set(&self, ways: Map) -> Result<(), MapError> {
         *self.lock() = Some(Ways(HashMap::try_from(ways)?));
-        *self.lock_sources() = Some(HashMap::try_from(sources)?);
         Ok(())
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Option<Ways>> {
-        self.ways.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_sources(&self) -> MutexGuard<'_, Option<Sources>> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Makes the next packet of each source and connection pass the bridge, and so the source check.
+    /// Makes the next packet of each connection take the slow path, and so pass the source check.
     pub fn clear(&self) {
-        if let Some(sources) = self.lock_sources().as_mut() {
-            let keys: Vec<_> = sources.keys().map_while(Result::ok).collect();
-            for key in keys {
-                // It fails only if there is no entry.
-                let _ = sources.remove(&key);
-            }
-        }
         self.remove(|_, _| true);
     }
 

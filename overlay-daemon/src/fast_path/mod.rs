@@ -1,26 +1,28 @@
 //! The fast path: eBPF programs that forward busy connections of pods past the bridge, netfilter and routing. `bpf/fast_path.c`
 //! describes how. When the daemon ends, they have no effect any more, and all packets use the slow path.
 //!
-//! - `programs`, `maps`: loads the programs, and shares data with them
+//! - `programs`, `maps`, `layout`: loads the programs, and shares data with them
 //! - `links`: a thread that attaches them
 //! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
 //!   `correction` to their conntrack entries
 //! - `pace`: how often `obstacles` reads the rules and links
 //! - `activity`: when a connection has become calm
-//! - `shortcuts`: what else these packets may bypass
-//! - `permit`: what the packets of all connections may bypass
+//! - `shortcut`, `permit`: whether the packets of all connections may bypass the VXLAN devices
+//! - `queues`: the queueing disciplines and the steering of links
 
 mod activity;
 mod connections;
 mod correction;
 mod dns_clients;
+mod layout;
 mod links;
 mod maps;
 mod obstacles;
 mod pace;
 mod permit;
 mod programs;
-mod shortcuts;
+mod queues;
+mod shortcut;
 
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -129,7 +131,7 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let peers = RecordedPeers::new(maps.peers).map_err(|error| failed(&error))?;
     let (recorded, peers) = (paths.clone(), Mutex::new(peers));
     state.shared::<RouteCache>().register(move || {
-        recorded.remove(|_, _| true);
+        recorded.clear();
         peers.lock().unwrap_or_else(PoisonError::into_inner).clear();
     });
     publisher.0.send_replace(Some(FastPathState::default()));

@@ -5,16 +5,16 @@ use std::time::Duration;
 use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
-use netlink::{Handle, nft};
+use netlink::{Handle, nft, xfrm};
 use nix::net::if_::if_indextoname;
 use node_api::config::Config;
-use tracing::debug;
 
 use super::dns_clients::DnsClients;
-use super::maps::{End, Ends, Shortcuts};
+use super::maps::{End, Ends, Transmission};
 use super::pace::Pace;
 use super::permit::Permit;
-use super::shortcuts::Bypasses;
+use super::queues::{self, Qdiscs};
+use super::shortcut;
 use crate::system::ebpf::{TcxHook, tcx_programs};
 
 /// The minimum time between two reads of what the kernel reports no changes of.
@@ -35,6 +35,10 @@ pub enum Obstacle {
     Helper(String),
     #[error("the bridge {0} has a queueing discipline")]
     BridgeQueue(String),
+    #[error("the bridge {0} has receive packet steering (RPS)")]
+    BridgeSteering(String),
+    #[error("the host has IPsec policies")]
+    Ipsec,
     #[error("another eBPF program is attached to {0} by tcx")]
     Program(String),
     #[error("IPVS counts their packets")]
@@ -61,7 +65,7 @@ pub struct Obstacles {
     nft: nft::Handle,
     rules: Ruleset,
     bridge: Interface,
-    bypasses: Bypasses,
+    qdiscs: Qdiscs,
     vxlan_port: u16,
     /// Unlike our other rules, those for these UDP ports depend on the content of a packet.
     guarded_ports: Vec<u16>,
@@ -84,7 +88,7 @@ pub struct Clearance {
     revision: u64,
     /// Of the original direction and of the replies.
     pub ends: [Ends; 2],
-    pub shortcuts: [Shortcuts; 2],
+    pub transmissions: [Transmission; 2],
 }
 
 impl Obstacles {
@@ -102,7 +106,7 @@ impl Obstacles {
                 name: config.bridge.clone(),
                 ..Interface::default()
             },
-            bypasses: Bypasses::new(),
+            qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
             guarded_ports: config
                 .guarded_ports()
@@ -146,38 +150,54 @@ impl Obstacles {
             .route
             .link(&self.bridge.name)?
             .map_or(0, |bridge| bridge.index);
-        self.bypasses.refresh(&mut self.route)?;
-        if self.bypasses.has_qdisc(self.bridge.index) {
-            return Err(Obstacle::BridgeQueue(self.bridge.name.clone()));
+        // The programs would take packets past the check that they have arrived encrypted.
+        if xfrm::has_policies()? {
+            return Err(Obstacle::Ipsec);
         }
-        // One program at the ingress is ours.
-        if tcx_programs(self.bridge.index, TcxHook::Ingress) > 1
-            || tcx_programs(self.bridge.index, TcxHook::Egress) > 0
-        {
-            return Err(Obstacle::Program(self.bridge.name.clone()));
+        self.qdiscs = Qdiscs::read(&mut self.route)?;
+        self.check_bridge()
+    }
+
+    /// Fails if something must see the packets on the bridge, or moves them to another CPU than that which has seen them arrive.
+    fn check_bridge(&self) -> Result<(), Obstacle> {
+        let Interface { index, name, .. } = &self.bridge;
+        if self.qdiscs.are_on(*index) {
+            return Err(Obstacle::BridgeQueue(name.clone()));
+        }
+        let has_steering = queues::has_steering(name).map_err(|error| {
+            Obstacle::Unreadable(format!("cannot read the receive queue of {name}: {error}"))
+        })?;
+        if has_steering {
+            return Err(Obstacle::BridgeSteering(name.clone()));
+        }
+        if tcx_programs(*index, TcxHook::Ingress) + tcx_programs(*index, TcxHook::Egress) > 0 {
+            return Err(Obstacle::Program(name.clone()));
         }
         Ok(())
     }
 
-    /// What all connections may bypass; `None` if it is too early for another examination.
-    pub fn permit(&mut self) -> Option<Permit> {
+    /// Examines the shortcut past the VXLAN devices; `None` if it is too early for another examination. An error is the obstacle's text.
+    pub fn examine_shortcut(&mut self) -> Option<Result<Permit, String>> {
         let start = self.permits.start()?;
-        if self.from_read.is_some() || self.from_poll.is_some() {
-            return Some(Permit::default());
+        if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
+            return Some(Err(obstacle.to_string()));
         }
-        let permit = Permit::examine(
+        let permit = shortcut::examine(
             &mut self.route,
             &mut self.rules,
-            &self.bypasses,
-            &self.bridge.name,
+            &self.qdiscs,
             self.vxlan_port,
         );
         self.permits.finish(start);
-        Some(
-            permit
-                .inspect_err(|error| debug!(%error, "cannot examine the links for shortcuts"))
-                .unwrap_or_default(),
-        )
+        Some(permit.map_err(|obstacle| obstacle.to_string()))
+    }
+
+    fn transmission(&self, from: &Interface) -> Transmission {
+        if from.is_port && self.qdiscs.has_shaper {
+            Transmission::Clone
+        } else {
+            Transmission::Original
+        }
     }
 
     fn of_entry(&self, entry: &Tracked) -> Option<Obstacle> {
@@ -237,9 +257,7 @@ impl Obstacles {
         let clearance = Clearance {
             revision: self.revision,
             ends,
-            shortcuts: links
-                .each_ref()
-                .map(|(from, to)| self.bypasses.shortcuts(&mut self.route, from, to)),
+            transmissions: links.each_ref().map(|(from, _)| self.transmission(from)),
         };
         if earlier == Some(clearance) {
             return Ok(clearance);

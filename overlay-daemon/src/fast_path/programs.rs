@@ -19,14 +19,11 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 
 /// The map with the recorded paths.
 const WAYS: &str = "ways";
-const SOURCES: &str = "sources";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
-/// The maps for the shortcuts of all connections.
+/// The maps for the shortcut past the VXLAN devices.
 const PERMIT: &str = ".bss";
 const PEERS: &str = "peers";
-/// The program at the ingress of the bridge.
-const ON_BRIDGE: &str = "heddle_bridged";
 /// The map through which the attached programs call the others.
 const CALLED: &str = "programs";
 /// The attached programs, and the programs that they call.
@@ -37,7 +34,7 @@ const PROGRAMS: [(&str, &str); 4] = [
     ("heddle_to_peer", "learn_outbound"),
 ];
 /// The filters of others come first.
-pub const PRIORITY: u16 = u16::MAX;
+const PRIORITY: u16 = u16::MAX;
 /// "hedl". It identifies our filters, which have no name: aya's test for the support of names requires CAP_PERFMON.
 const HANDLE: TcHandle = TcHandle::new(0x6865, 0x646c);
 
@@ -50,8 +47,6 @@ pub enum LinkKind {
     Pod,
     /// The link with the address of the VXLAN device.
     Uplink,
-    /// The bridge of the pods.
-    Bridge,
 }
 
 /// How programs are attached.
@@ -106,8 +101,7 @@ impl Programs {
             permit: map(PERMIT)?,
             peers: map(PEERS)?,
         };
-        let sources = map(SOURCES)?;
-        paths.set(ways, sources).map_err(|error| problem(&error))?;
+        paths.set(ways).map_err(|error| problem(&error))?;
         let mut called = ProgramArray::try_from(called).map_err(|error| problem(&error))?;
         for (position, (_, name)) in (0..).zip(PROGRAMS) {
             let program = classifier(loaded.program_mut(name)).map_err(|error| problem(&error))?;
@@ -137,7 +131,6 @@ impl Programs {
         let programs: &[_] = match kind {
             LinkKind::Pod => &[from_pod, to_pod],
             LinkKind::Vxlan | LinkKind::Uplink => &[from_peer, to_peer],
-            LinkKind::Bridge => &[(ON_BRIDGE, ON_BRIDGE)],
         };
         let mut _filters = Vec::new();
         for ((caller, called), direction) in programs

@@ -18,6 +18,7 @@ mod events;
 pub mod firewall;
 mod forwarding;
 pub mod observed;
+mod offloads;
 pub mod overlap;
 mod own_cidrs;
 pub mod plan;

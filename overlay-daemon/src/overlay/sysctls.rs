@@ -1,5 +1,7 @@
 //! The sysctls of the overlay's own devices, and the restoration of all sysctls that the daemon has changed.
 
+use std::sync::Once;
+
 use netlink::Handle;
 use netlink::nft::IpFamily;
 use netlink::sysctl::Tree;
@@ -7,6 +9,7 @@ use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::{DEVICES, TUNNELS, is_overlay_device};
 use node_host::forwarding::{global_key, interface_key};
+use tracing::warn;
 
 use super::forwarding::IPV6_DEFAULT;
 use crate::core::Cleanup;
@@ -30,6 +33,20 @@ pub fn configure(config: &Config) -> Vec<Problem> {
         ensure(&format!("net/ipv4/conf/{device}/rp_filter"), "2");
     }
     problems
+}
+
+/// Keeps the kernel from sending ICMP redirects to pods whose packets it routes back to the bridge. Redirects share their rate limit with
+/// all ICMP errors for a pod (`ip_rt_send_redirect` in net/ipv4/route.c), so it is not enough to drop them.
+///
+/// The kernel sends them if `all` or the interface says so. Other interfaces thus keep their own setting.
+pub fn stop_redirects(config: &Config) {
+    static WARNING: Once = Once::new();
+    for interface in ["all", &config.bridge] {
+        let key = format!("net/ipv4/conf/{interface}/send_redirects");
+        if let Err(problem) = ensure(config, &key, "0") {
+            WARNING.call_once(|| warn!("pods can miss ICMP errors: {problem}"));
+        }
+    }
 }
 
 /// Restores the saved values, except for those that have been changed since, and those on which another program may rely.

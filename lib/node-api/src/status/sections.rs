@@ -47,6 +47,9 @@ pub struct FastPathState {
     /// What has kept busy connections on the slow path in the last minute, the latest first.
     #[serde(default)]
     pub obstacles: Vec<String>,
+    /// Why packets could not take the shortcut past the VXLAN device when the node was last busy.
+    #[serde(default)]
+    pub shortcut_obstacle: Option<String>,
     /// Why it is not available.
     pub problem: Option<String>,
 }

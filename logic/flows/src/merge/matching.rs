@@ -92,7 +92,8 @@ impl Matching {
                 }
                 for &taken in &self.pairs_of_row[&arrival] {
                     let rival = self.pairs[taken].departure;
-                    if self.counts[taken] > 0 && rival != start && !reached_by.contains_key(&rival) {
+                    if self.counts[taken] > 0 && rival != start && !reached_by.contains_key(&rival)
+                    {
                         reached_by.insert(rival, taken);
                         departures.push_back(rival);
                     }
@@ -104,9 +105,17 @@ impl Matching {
     }
 
     /// The path that the search has taken from the departure `start` to the arrival `end`.
-    fn trace_back(&self, start: usize, end: usize, reached_by: &BTreeMap<usize, usize>) -> AugmentingPath {
+    fn trace_back(
+        &self,
+        start: usize,
+        end: usize,
+        reached_by: &BTreeMap<usize, usize>,
+    ) -> AugmentingPath {
         let mut path = AugmentingPath {
-            ends: Pair { departure: start, arrival: end },
+            ends: Pair {
+                departure: start,
+                arrival: end,
+            },
             growing: Vec::new(),
             shrinking: Vec::new(),
         };

@@ -71,7 +71,11 @@ pub(super) fn pair<'a>(
                 rows[index].partners.push(partner);
             }
             if count > 0 {
-                emit(common_part(&rows[departure].flow, &rows[arrival].flow, count));
+                emit(common_part(
+                    &rows[departure].flow,
+                    &rows[arrival].flow,
+                    count,
+                ));
             }
         }
     }
@@ -116,7 +120,8 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
     let mut pairs = Vec::new();
     for group in groups.values() {
         for &departure in &group.departures {
-            let possible = group.arrivals
+            let possible = group
+                .arrivals
                 .iter()
                 .filter(|arrival| may_correspond(&rows[departure].flow, &rows[**arrival].flow));
             pairs.extend(possible.map(|&arrival| Pair { departure, arrival }));
@@ -223,8 +228,9 @@ impl Row<'_> {
         self.is_departure()
             && self.partners.is_empty()
             && !server.is_node
-            && reporter
-                .is_some_and(|server| server.history && server.until.duration_since(*first) <= CLOCK_TOLERANCE)
+            && reporter.is_some_and(|server| {
+                server.history && server.until.duration_since(*first) <= CLOCK_TOLERANCE
+            })
     }
 
     /// The connections that are in no pair.

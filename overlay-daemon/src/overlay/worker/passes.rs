@@ -30,6 +30,7 @@ use crate::overlay::firewall::forward::ForwardRules;
 use crate::overlay::firewall::writer::TableWriter;
 use crate::overlay::forwarding::{self, HostForwarding};
 use crate::overlay::observed::Observed;
+use crate::overlay::offloads::{OffloadedLinks, Offloads};
 use crate::overlay::own_cidrs::OwnCidrRoutes;
 use crate::overlay::plan::{AffectedKeys, Desired, Plan};
 use crate::overlay::stale::StaleObjects;
@@ -60,6 +61,7 @@ pub(in crate::overlay) struct KernelHost {
     /// What the last pass did with objects that are not part of the desired state.
     stale: StaleObjects,
     vxlan_indices: [Option<u32>; 2],
+    offloads: Offloads,
     reporter: Reporter,
 }
 
@@ -95,6 +97,7 @@ impl KernelHost {
             plan: None,
             stale: StaleObjects::Keep,
             vxlan_indices: [None; 2],
+            offloads: Offloads::default(),
             reporter: Reporter::new(state),
             config,
             inbox,
@@ -193,6 +196,7 @@ impl KernelHost {
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
         let count = self.forward.write(firewall);
         self.reporter.count_writes(NFTABLES, count);
+        sysctls::stop_redirects(&self.config);
         let ranges = firewall.routed_ranges();
         if let Some(uplink) = &self.reporter.draft.underlay {
             let count =
@@ -342,6 +346,11 @@ impl KernelHost {
             observed.tunnels = self.encryptor.indices();
         }
         self.vxlan_indices = [observed.index(0), observed.index(1)];
+        let links = OffloadedLinks {
+            uplink: underlay.index,
+            devices: self.vxlan_indices,
+        };
+        self.offloads.configure(&mut self.route, links);
         if self.vxlan_indices[0].is_some() {
             let mut changes = diff::missing(desired, observed, underlay.index, affected);
             if self.stale == StaleObjects::Delete {

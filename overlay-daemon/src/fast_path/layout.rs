@@ -1,0 +1,92 @@
+//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`, which asserts each of them.
+
+/// The size of `struct peer`.
+pub const PEER_SIZE: usize = 136;
+
+/// `struct permit`.
+pub mod permit {
+    pub const SIZE: usize = 24;
+    pub const DEVICES: usize = 8;
+    pub const PORTS: usize = 16;
+}
+
+/// `struct flow`.
+pub mod flow {
+    pub const SIZE: usize = 40;
+    pub const DESTINATION: usize = 16;
+    pub const PORTS: usize = 32;
+    pub const PROTOCOL: usize = 36;
+    pub const IS_IPV4: usize = 38;
+}
+
+/// `struct report`.
+pub mod report {
+    pub const FROM: usize = 40;
+    pub const TO: usize = 44;
+    pub const IS_FROM_POD: usize = 48;
+    pub const IS_TO_POD: usize = 50;
+    pub const REASON: usize = 52;
+}
+
+/// `struct way`.
+pub mod way {
+    pub const SIZE: usize = 160;
+    pub const FIRST_LEARNED: usize = 16;
+    pub const FAST_PACKETS: usize = 24;
+    pub const FROM: usize = 32;
+    pub const IS_FROM_POD: usize = 46;
+    pub const TO: usize = 64;
+    pub const MUST_LEAVE_SOCKET: usize = 78;
+    pub const SLOW_PACKETS: usize = 80;
+    pub const IS_TO_POD: usize = 111;
+    pub const ENDS: usize = 112;
+    pub const RETRANSMISSIONS: usize = 113;
+    pub const IS_PERMITTED: usize = 114;
+    pub const IS_DORMANT: usize = 115;
+    pub const HAS_STRAY_RESET: usize = 116;
+    pub const LEAVING: usize = 120;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_compiler_of_the_programs_checks_each_constant() {
+        let header = include_str!("../../bpf/fast_path/maps.h");
+        for (assertion, bytes) in [
+            ("SIZE(peer", PEER_SIZE),
+            ("SIZE(permit", permit::SIZE),
+            ("OFFSET(permit, devices", permit::DEVICES),
+            ("OFFSET(permit, first_port", permit::PORTS),
+            ("SIZE(flow", flow::SIZE),
+            ("OFFSET(flow, destination", flow::DESTINATION),
+            ("OFFSET(flow, ports", flow::PORTS),
+            ("OFFSET(flow, protocol", flow::PROTOCOL),
+            ("OFFSET(flow, is_ipv4", flow::IS_IPV4),
+            ("OFFSET(report, from", report::FROM),
+            ("OFFSET(report, to", report::TO),
+            ("OFFSET(report, is_from_pod", report::IS_FROM_POD),
+            ("OFFSET(report, is_to_pod", report::IS_TO_POD),
+            ("OFFSET(report, reason", report::REASON),
+            ("SIZE(way", way::SIZE),
+            ("OFFSET(way, first_learned", way::FIRST_LEARNED),
+            ("OFFSET(way, fast_packets", way::FAST_PACKETS),
+            ("OFFSET(way, arrival.link", way::FROM),
+            ("OFFSET(way, arrival.is_from_pod", way::IS_FROM_POD),
+            ("OFFSET(way, link", way::TO),
+            ("OFFSET(way, must_leave_socket", way::MUST_LEAVE_SOCKET),
+            ("OFFSET(way, slow_packets", way::SLOW_PACKETS),
+            ("OFFSET(way, is_to_pod", way::IS_TO_POD),
+            ("OFFSET(way, ends", way::ENDS),
+            ("OFFSET(way, retransmissions", way::RETRANSMISSIONS),
+            ("OFFSET(way, is_permitted", way::IS_PERMITTED),
+            ("OFFSET(way, is_dormant", way::IS_DORMANT),
+            ("OFFSET(way, has_stray_reset", way::HAS_STRAY_RESET),
+            ("OFFSET(way, leaving", way::LEAVING),
+        ] {
+            let line = format!("{assertion}, {bytes});");
+            assert!(header.lines().any(|found| found == line), "{line}");
+        }
+    }
+}

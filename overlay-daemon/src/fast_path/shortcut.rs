@@ -1,0 +1,174 @@
+//! Decides whether the packets of all connections may take the shortcut past the VXLAN devices.
+//!
+//! The programs repeat what a device did with one packet of a peer. That is exact only if all packets of the peer take one route, one
+//! queue and the same rules. [`examine`] looks for anything else, and its result goes to the programs as a [`Permit`].
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
+use netlink::conntrack::Tuple;
+use netlink::{Handle, Link, ethtool, sysctl};
+use node_api::names::DEVICES;
+
+use super::links::find_uplink;
+use super::permit::Permit;
+use super::queues::{self, Qdiscs};
+use crate::system::ebpf::{TcxHook, tcx_programs};
+
+/// The kinds of virtual links that carry a frame without looking at its IP headers. A network card has no kind.
+const KNOWN_UPLINKS: [&str; 6] = ["bond", "bridge", "macvlan", "tun", "veth", "vlan"];
+/// The VXLAN devices take their source ports from this range.
+const PORT_RANGE: &str = "net/ipv4/ip_local_port_range";
+/// Operators switch this feature off for network cards that compute wrong checksums in tunnels. Then the device has to compute them.
+const CHECKSUM_OFFLOAD: &str = "tx-checksum-ip-generic";
+
+/// Why packets have to pass the VXLAN devices.
+#[derive(Debug, thiserror::Error)]
+pub enum ShortcutObstacle {
+    #[error("no interface has the address of {}", DEVICES[0])]
+    NoUplink,
+    #[error("the uplink {name} is of the kind {kind}")]
+    UnknownUplink { name: String, kind: String },
+    #[error(
+        "the program on {0} is missing or not the only one; it needs Linux 6.6, and a link without filters"
+    )]
+    Programs(String),
+    #[error("the host has a multipath route")]
+    Multipath,
+    #[error("{0} has a queueing discipline")]
+    Qdisc(String),
+    #[error("{0} has receive packet steering (RPS)")]
+    Steering(String),
+    #[error("{0} merges arriving segments (GRO)")]
+    Gro(String),
+    #[error("{0} has no checksum offloading")]
+    Checksums(String),
+    #[error("{0}")]
+    Rule(PacketRule),
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl From<netlink::Error> for ShortcutObstacle {
+    fn from(error: netlink::Error) -> Self {
+        Self::Unreadable(error.to_string())
+    }
+}
+
+/// The permit for all VXLAN devices, or the first obstacle on any of them.
+pub fn examine(
+    route: &mut Handle,
+    rules: &mut Ruleset,
+    qdiscs: &Qdiscs,
+    vxlan_port: u16,
+) -> Result<Permit, ShortcutObstacle> {
+    let mut permit = Permit::default();
+    for (index, name) in permit.devices.iter_mut().zip(DEVICES) {
+        if let Some(device) = route.link(name)? {
+            check_device(&device, qdiscs)?;
+            check_rules(rules, &device, vxlan_port)?;
+            *index = device.index;
+        }
+    }
+    // With native routing, there is nothing to bypass.
+    if permit == Permit::default() {
+        return Ok(permit);
+    }
+    check_uplink(route)?;
+    if route.has_multipath()? {
+        return Err(ShortcutObstacle::Multipath);
+    }
+    (permit.first_port, permit.last_port) = source_ports()?;
+    Ok(permit)
+}
+
+fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
+    let index = find_uplink(route)?.ok_or(ShortcutObstacle::NoUplink)?;
+    let uplink = route
+        .link_by_index(index)?
+        .ok_or(ShortcutObstacle::NoUplink)?;
+    if let Some(kind) = uplink.kind
+        && (uplink.mac.is_none() || !KNOWN_UPLINKS.contains(&kind.as_str()))
+    {
+        let name = uplink.name;
+        return Err(ShortcutObstacle::UnknownUplink { name, kind });
+    }
+    if tcx_programs(index, TcxHook::Ingress) != 1 {
+        return Err(ShortcutObstacle::Programs(uplink.name));
+    }
+    Ok(())
+}
+
+fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> {
+    let name = device.name.clone();
+    if tcx_programs(device.index, TcxHook::Egress) != 1 {
+        return Err(ShortcutObstacle::Programs(name));
+    }
+    if qdiscs.are_on(device.index) {
+        return Err(ShortcutObstacle::Qdisc(name));
+    }
+    let has_steering = queues::has_steering(&name).map_err(|error| {
+        ShortcutObstacle::Unreadable(format!("cannot read the receive queue of {name}: {error}"))
+    })?;
+    if has_steering {
+        return Err(ShortcutObstacle::Steering(name));
+    }
+    let features = ethtool::active_features(device.index)?;
+    let is_active = |wanted: &str| features.iter().any(|feature| feature == wanted);
+    if is_active(ethtool::GRO) {
+        return Err(ShortcutObstacle::Gro(name));
+    }
+    if !is_active(CHECKSUM_OFFLOAD) {
+        return Err(ShortcutObstacle::Checksums(name));
+    }
+    Ok(())
+}
+
+/// Fails if a rule must see each outer packet, of any peer and with any source port.
+fn check_rules(
+    rules: &mut Ruleset,
+    device: &Link,
+    vxlan_port: u16,
+) -> Result<(), ShortcutObstacle> {
+    let device = &Interface {
+        index: device.index,
+        name: device.name.clone(),
+        is_port: false,
+    };
+    for any in [
+        IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        Ipv6Addr::UNSPECIFIED.into(),
+    ] {
+        let packets = Tuple {
+            source: any,
+            source_port: 0,
+            destination: any,
+            destination_port: vxlan_port,
+        };
+        let passage = Passage {
+            protocol: UDP,
+            packets,
+            is_reply: false,
+            role: Role::Tunnel,
+            from: device,
+            to: device,
+            bridge: device,
+        };
+        if let Some(rule) = rules.packet_rule(&passage)? {
+            return Err(ShortcutObstacle::Rule(rule));
+        }
+    }
+    Ok(())
+}
+
+/// The first and the last source port of VXLAN packets.
+fn source_ports() -> Result<(u16, u16), ShortcutObstacle> {
+    let range = sysctl::get(PORT_RANGE)?;
+    let ports: Vec<_> = range.split_whitespace().map(str::parse).collect();
+    match ports[..] {
+        [Ok(first), Ok(last)] => Ok((first, last)),
+        _ => Err(ShortcutObstacle::Unreadable(format!(
+            "{PORT_RANGE} is {range:?}"
+        ))),
+    }
+}

@@ -1,0 +1,43 @@
+//! Switches GRO off on the VXLAN devices.
+//!
+//! An Ethernet uplink has already merged the segments in VXLAN packets. A second attempt on the device would cost each packet a queue of
+//! its own, which the shortcut of the fast path cannot enter. Other uplinks, such as the tunnel of a VPN, may merge nothing.
+
+use netlink::{Handle, ethtool};
+use node_api::names::DEVICES;
+use tracing::warn;
+
+/// The interface indexes of the uplink, and of the VXLAN devices that exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OffloadedLinks {
+    pub uplink: u32,
+    pub devices: [Option<u32>; DEVICES.len()],
+}
+
+/// Configures each set of links once, so that an operator's later choice stays until the daemon restarts.
+#[derive(Debug, Default)]
+pub(super) struct Offloads {
+    configured: Option<OffloadedLinks>,
+}
+
+impl Offloads {
+    /// A failure costs only speed.
+    pub fn configure(&mut self, route: &mut Handle, links: OffloadedLinks) {
+        if self.configured == Some(links) {
+            return;
+        }
+        self.configured = Some(links);
+        if let Err(error) = set_gro(route, links) {
+            warn!(%error, "cannot configure GRO on the VXLAN devices");
+        }
+    }
+}
+
+fn set_gro(route: &mut Handle, links: OffloadedLinks) -> netlink::Result<()> {
+    let uplink = route.link_by_index(links.uplink)?;
+    let is_needed = uplink.is_none_or(|uplink| uplink.mac.is_none());
+    for device in links.devices.into_iter().flatten() {
+        ethtool::set_feature(device, ethtool::GRO, is_needed)?;
+    }
+    Ok(())
+}
