@@ -9,7 +9,6 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
@@ -22,7 +21,7 @@ use crate::{packet_filter, trace};
 /// Runtimes copy the name servers in this file into pods.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The minimum of IPv6 (RFC 8200, section 5), if the daemon does not know the MTU of the overlay.
+/// The size of the packets if the daemon does not know the MTU of the overlay: the minimum of IPv6 (RFC 8200, section 5).
 const DEFAULT_MTU: u32 = 1280;
 
 /// The result of one test.
@@ -70,95 +69,129 @@ pub fn check(
 ) -> Result<Vec<Connection>, Error> {
     let pods = pods::create(config)?;
     let tester = Tester { config, status };
-    let connections = tester.run(pods.each(), targets);
+    let [client, server] = pods.both();
+    let connections = tester.run(client, server, targets);
     pods.remove()?;
     connections
 }
 
+/// Runs the tests. A connection that fails is a result of a test, not an [`Error`].
 struct Tester<'a> {
     config: &'a Config,
     status: &'a Status,
 }
 
 impl Tester<'_> {
+    /// Runs all tests in the order of the output. `client` opens the connections, and `server` is the other pod.
     fn run(
         &self,
-        [one, other]: [&TestPod; 2],
+        client: &TestPod,
+        server: &TestPod,
         targets: &[SocketAddr],
     ) -> Result<Vec<Connection>, Error> {
-        let has_family = |ip: &IpAddr| {
-            let mut own = one.addresses.iter();
-            own.any(|own| own.is_ipv4() == ip.is_ipv4())
-        };
-        let mut connections = Vec::new();
-        for address in &other.addresses {
-            let server = other.run(|| EchoServer::start(*address))??;
-            let result = one.run(|| echo::request(server.address, self.mtu()))?;
-            connections.push(self.connection(Some(one), "pod", *address, result));
-            let result = echo::request(server.address, self.mtu());
-            connections.push(self.connection(None, "pod", *address, result));
-        }
-        for gateway in &one.gateways {
-            let server = EchoServer::start(*gateway)?;
-            let result = one.run(|| echo::request(server.address, self.mtu()))?;
-            connections.push(self.connection(Some(one), "node", *gateway, result));
-        }
-        for (name, peer) in &self.status.peers {
-            let addresses = peer.pod_cidrs.iter().map(ipnetwork::IpNetwork::network);
-            for address in addresses.filter(has_family) {
-                // The peer's daemon responds to probes on this address.
-                let to = SocketAddr::new(address, self.config.probe_port);
-                let size = peer.mtu.unwrap_or(u32::MAX).min(self.mtu());
-                let result = one.run(|| echo::request(to, size))?;
-                connections.push(self.connection(Some(one), name, address, result));
-            }
-        }
+        let mut connections = self.test_pod(client, server)?;
+        connections.extend(self.test_node(client)?);
+        connections.extend(self.test_peers(client)?);
         connections.extend(self.refused_connections()?);
-        // Without this file, pods have no name servers.
-        let resolv_conf = cni::files::read_text(RESOLV_CONF.as_ref()).unwrap_or_default();
-        for server in dns::servers(&resolv_conf).into_iter().filter(has_family) {
-            let result = one.run(|| dns::query(server))?;
-            connections.push(self.connection(Some(one), "DNS", server, result));
-        }
+        connections.extend(self.test_name_servers(client)?);
         for target in targets {
-            let start = Instant::now();
-            let result = one.run(|| TcpStream::connect_timeout(target, TCP_CONNECT_TIMEOUT))?;
-            let result = result
-                .map(|_| start.elapsed())
-                .map_err(|error| format!("cannot connect by TCP: {error}"));
-            connections.push(self.connection(Some(one), &target.to_string(), target.ip(), result));
+            connections.push(self.test_target(client, *target)?);
         }
         Ok(connections)
     }
 
-    /// This node cannot make other nodes connect to it, so the packet filters are evaluated for such connections.
+    /// Tests each address of the pod `server`, from the pod `client` and from this node.
+    fn test_pod(&self, client: &TestPod, server: &TestPod) -> Result<Vec<Connection>, Error> {
+        let mut connections = Vec::new();
+        for address in &server.addresses {
+            // The outer error is that of entering the pod's namespace.
+            let echo_server = server.run(|| EchoServer::start(*address))??;
+            let from_pod = client.run(|| echo::request(echo_server.address, self.mtu()))?;
+            connections.push(self.connection(Some(client), "pod", *address, from_pod));
+            let from_node = echo::request(echo_server.address, self.mtu());
+            connections.push(self.connection(None, "pod", *address, from_node));
+        }
+        Ok(connections)
+    }
+
+    /// Tests each gateway address of this node from the pod.
+    fn test_node(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
+        let mut connections = Vec::new();
+        for gateway in &client.gateways {
+            let echo_server = EchoServer::start(*gateway)?;
+            let result = client.run(|| echo::request(echo_server.address, self.mtu()))?;
+            connections.push(self.connection(Some(client), "node", *gateway, result));
+        }
+        Ok(connections)
+    }
+
+    /// Tests each peer from the pod. A peer's daemon responds to probes at the network address of each pod CIDR.
+    fn test_peers(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
+        let mut connections = Vec::new();
+        for (name, peer) in &self.status.peers {
+            let size = match peer.mtu {
+                Some(path_mtu) => path_mtu.min(self.mtu()),
+                None => self.mtu(),
+            };
+            let addresses = peer.pod_cidrs.iter().map(ipnetwork::IpNetwork::network);
+            for address in addresses.filter(|address| client.has_family_of(*address)) {
+                let to = SocketAddr::new(address, self.config.probe_port);
+                let result = client.run(|| echo::request(to, size))?;
+                connections.push(self.connection(Some(client), name, address, result));
+            }
+        }
+        Ok(connections)
+    }
+
+    /// Queries each name server of this node from the pod.
+    fn test_name_servers(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
+        // If root cannot read this file, runtimes cannot copy it either, and pods have no name servers to test.
+        let resolv_conf = cni::files::read_text(RESOLV_CONF.as_ref()).unwrap_or_default();
+        let servers = dns::servers(&resolv_conf).into_iter();
+        let mut connections = Vec::new();
+        for server in servers.filter(|server| client.has_family_of(*server)) {
+            let result = client.run(|| dns::query(server))?;
+            connections.push(self.connection(Some(client), "DNS", server, result));
+        }
+        Ok(connections)
+    }
+
+    /// Opens a TCP connection from the pod to a destination that the user has named.
+    fn test_target(&self, client: &TestPod, target: SocketAddr) -> Result<Connection, Error> {
+        let start = Instant::now();
+        let stream = client.run(|| TcpStream::connect_timeout(&target, TCP_CONNECT_TIMEOUT))?;
+        let result = stream
+            .map(|_| start.elapsed())
+            .map_err(|error| format!("cannot connect by TCP: {error}"));
+        Ok(self.connection(Some(client), &target.to_string(), target.ip(), result))
+    }
+
+    /// The connections from pods of other nodes that a packet filter of this node refuses, one for each destination.
+    /// This node cannot make other nodes connect to it, so the rules are evaluated instead.
     fn refused_connections(&self) -> netlink::Result<Vec<Connection>> {
-        let (mut route, mut nft) = (netlink::Handle::new()?, netlink::nft::Handle::new()?);
-        let packets = packet_filter::packets_from_peers(&mut route, self.config, Some(self.status));
-        let obstacles: Vec<_> = packets
-            .iter()
-            .map(|packet| packet_filter::obstacles(&mut nft, packet))
-            .collect::<netlink::Result<_>>()?;
-        let refused = packets
-            .iter()
-            .zip(obstacles)
-            .filter_map(|(packet, obstacles)| {
-                let obstacle = obstacles.into_iter().find(|obstacle| obstacle.is_certain)?;
-                Some(Connection {
+        let mut route = netlink::Handle::new()?;
+        let mut nft = netlink::nft::Handle::new()?;
+        let mut refused = Vec::new();
+        for packet in packet_filter::packets_from_peers(&mut route, self.config, Some(self.status))
+        {
+            let obstacles = packet_filter::obstacles(&mut nft, &packet)?;
+            if let Some(obstacle) = obstacles.into_iter().find(|obstacle| obstacle.is_certain) {
+                refused.push(Connection {
                     from: "peer",
                     to: "pod".to_owned(),
                     address: packet.destination,
                     rtt_us: None,
                     reason: Some(format!("{}: {}", obstacle.chain, obstacle.cause)),
                     remedy: Some(obstacle.remedy),
-                })
-            });
-        Ok(refused
-            .dedup_by(|one, other| one.address == other.address)
-            .collect())
+                });
+            }
+        }
+        refused.dedup_by_key(|connection| connection.address);
+        Ok(refused)
     }
 
-    /// Describes a connection from a pod, or from the node. If there was no response, the packet is traced to find the cause.
+    /// Describes a connection from a pod, or from the node if `from` is `None`. `result` is its round trip time. If there
+    /// was no response, the packet is traced to find the cause.
     fn connection(
         &self,
         from: Option<&TestPod>,
@@ -175,28 +208,31 @@ impl Tester<'_> {
             remedy: None,
         };
         match result {
+            // The conversion cannot fail: the timeouts limit the time to seconds.
             Ok(rtt) => connection.rtt_us = u64::try_from(rtt.as_micros()).ok(),
-            Err(error) => {
-                let origin = from.map_or_else(|| "node".to_owned(), TestPod::path);
-                let ends = [origin.as_str(), &address.to_string()];
-                let trace = trace::trace(
-                    self.config,
-                    Some(self.status),
-                    &ServiceNames::default(),
-                    ends,
-                    trace::Packet::default(),
-                );
-                let hops = trace.map(|trace| trace.hops).unwrap_or_default();
-                let problem = hops.into_iter().find_map(|hop| hop.problem);
-                let (reason, remedy) = match problem {
-                    Some(problem) => (problem.reason, Some(problem.remedy)),
-                    None => (error.to_string(), None),
-                };
-                connection.reason = Some(reason);
-                connection.remedy = remedy;
-            }
+            Err(error) => match self.find_cause(from, address) {
+                Some(problem) => {
+                    connection.reason = Some(problem.reason);
+                    connection.remedy = Some(problem.remedy);
+                }
+                None => connection.reason = Some(error.to_string()),
+            },
         }
         connection
+    }
+
+    /// Traces a packet from a pod, or from the node if `from` is `None`, and returns why it is lost.
+    fn find_cause(&self, from: Option<&TestPod>, to: IpAddr) -> Option<trace::HopProblem> {
+        let source = from.map_or_else(|| "node".to_owned(), TestPod::path);
+        let trace = trace::trace(
+            self.config,
+            Some(self.status),
+            &ServiceNames::default(),
+            [source.as_str(), &to.to_string()],
+            trace::Packet::default(),
+        );
+        // If the trace fails, the caller still reports the error of the connection itself.
+        trace.ok()?.hops.into_iter().find_map(|hop| hop.problem)
     }
 
     /// The size of the largest packet that pods send, in bytes.

@@ -17,6 +17,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The daemon measures for at most four seconds.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// No limit: the local daemon is trusted, and its responses grow with the cluster.
+const MAX_RESPONSE_LENGTH: usize = usize::MAX;
 
 /// Why there is no usable response from the daemon.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +38,7 @@ pub enum Error {
         .1.as_secs()
     )]
     Timeout(PathBuf, Duration),
-    /// The daemon responded with an error, and this sentence.
+    /// The daemon responded with an error status. The text is its explanation.
     #[error("{0}")]
     Rejected(String),
     /// The request or the response was interrupted.
@@ -59,6 +61,7 @@ impl From<http::Error> for Error {
     }
 }
 
+/// What the user can do about an error of connect(2).
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => "run this command as root, with sudo",
@@ -119,6 +122,7 @@ pub async fn request_slowly(run_dir: &Path, path: &str) -> Result<(StatusCode, B
     request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path).await
 }
 
+/// Sends a request without a body, and waits at most `limit` for the complete response.
 async fn request_within(
     limit: Duration,
     run_dir: &Path,
@@ -127,7 +131,7 @@ async fn request_within(
 ) -> Result<(StatusCode, Bytes), Error> {
     let socket = run_dir.join(SOCKET);
     let response = timeout(limit, send(&socket, method, path)).await;
-    response.unwrap_or(Err(Error::Timeout(socket, limit)))
+    response.map_err(|_elapsed| Error::Timeout(socket, limit))?
 }
 
 async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, Bytes), Error> {
@@ -137,7 +141,7 @@ async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, 
             socket: socket.to_owned(),
             source,
         })?;
-    let mut connection = Connection::over(stream, usize::MAX).await?;
+    let mut connection = Connection::over(stream, MAX_RESPONSE_LENGTH).await?;
     let response = connection.send(method, path, None).await?;
     Ok((response.status(), response.into_body()))
 }

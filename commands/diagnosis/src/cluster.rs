@@ -1,4 +1,7 @@
 //! The state of all nodes, as their daemons report it.
+//!
+//! [`nodes`] sends a query to the probe port of each peer, whose daemon responds with a [`Summary`]. [`check()`] derives
+//! from the summaries which nodes cannot reach which others.
 
 mod check;
 
@@ -7,6 +10,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
 use node_api::channel::summary::{MAX_LENGTH, Summary, query};
 use node_api::same_family;
 use node_api::status::{PeerState, Status};
@@ -16,11 +20,13 @@ use serde::Serialize;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::check::{Connectivity, Problem, check};
+pub use self::check::{Connectivity, PathProblem, check};
 
 /// The number of nodes that are queried at the same time. Their responses fit the default receive buffer of a socket.
-const GROUP: usize = 64;
+const GROUP_SIZE: usize = 64;
+/// How often a node that does not respond is queried.
 const ATTEMPTS: usize = 3;
+/// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A node that this node knows.
@@ -33,6 +39,13 @@ pub struct Node {
     pub summary: Option<Summary>,
 }
 
+/// A peer to query, and the address at which it is queried.
+#[derive(Clone, Copy)]
+struct QueriedPeer<'a> {
+    name: &'a str,
+    address: IpAddr,
+}
+
 /// Queries all peers over the underlay, and those that do not respond through the overlay, which also passes NAT.
 /// `status` is that of this node, which is the first in the result.
 ///
@@ -40,53 +53,77 @@ pub struct Node {
 /// If no socket can be created, for example because this node no longer has its address.
 pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
     let mut summaries = BTreeMap::new();
-    for own in &status.endpoints {
-        let peers = status.peers.iter();
-        let peers = peers.filter_map(|(name, peer)| Some((name.as_str(), peer.endpoint?)));
-        let peers: Vec<_> = peers
-            .filter(|(_, endpoint)| endpoint.is_ipv4() == own.is_ipv4())
-            .collect();
-        summaries.extend(query_from(*own, probe_port, &peers).await?);
+    for own_endpoint in &status.endpoints {
+        let peers = peers_in_underlay(status, *own_endpoint);
+        summaries.extend(query_from(*own_endpoint, probe_port, &peers).await?);
     }
-    if let Some(own) = status.pod_cidrs.first() {
-        let silent = status.peers.iter().filter(|(name, peer)| {
-            peer.state == PeerState::Established && !summaries.contains_key(name.as_str())
-        });
-        let peers: Vec<_> = silent
-            .filter_map(|(name, peer)| {
-                Some((name.as_str(), same_family(&peer.pod_cidrs, *own)?.network()))
-            })
-            .collect();
-        summaries.extend(query_from(own.network(), probe_port, &peers).await?);
+    if let Some(own_cidr) = status.pod_cidrs.first() {
+        let mut silent = peers_in_overlay(status, *own_cidr);
+        silent.retain(|peer| !summaries.contains_key(peer.name));
+        summaries.extend(query_from(own_cidr.network(), probe_port, &silent).await?);
     }
-    let own = Node {
+    let mut nodes = vec![Node {
         name: status.node.clone(),
         summary: Some(Summary::of(status)),
-    };
-    let peers = status.peers.keys().map(|name| Node {
-        name: name.clone(),
-        summary: summaries.remove(name.as_str()),
-    });
-    Ok([own].into_iter().chain(peers).collect())
+    }];
+    for name in status.peers.keys() {
+        nodes.push(Node {
+            name: name.clone(),
+            summary: summaries.remove(name.as_str()),
+        });
+    }
+    Ok(nodes)
 }
 
-/// Returns the responses by name.
+/// The peers whose endpoint has the family of `own_endpoint`.
+fn peers_in_underlay(status: &Status, own_endpoint: IpAddr) -> Vec<QueriedPeer<'_>> {
+    status
+        .peers
+        .iter()
+        .filter_map(|(name, peer)| {
+            Some(QueriedPeer {
+                name,
+                address: peer.endpoint?,
+            })
+        })
+        .filter(|peer| peer.address.is_ipv4() == own_endpoint.is_ipv4())
+        .collect()
+}
+
+/// The established peers that have a pod CIDR of the family of `own_cidr`. A node's address in the overlay is the
+/// network address of its pod CIDR.
+fn peers_in_overlay(status: &Status, own_cidr: IpNetwork) -> Vec<QueriedPeer<'_>> {
+    status
+        .peers
+        .iter()
+        .filter(|(_, peer)| peer.state == PeerState::Established)
+        .filter_map(|(name, peer)| {
+            let address = same_family(&peer.pod_cidrs, own_cidr)?.network();
+            Some(QueriedPeer { name, address })
+        })
+        .collect()
+}
+
+/// Queries the peers from the address `own`, one group after another. Returns the responses by the name of the peer.
 async fn query_from<'a>(
     own: IpAddr,
     port: u16,
-    peers: &[(&'a str, IpAddr)],
+    peers: &[QueriedPeer<'a>],
 ) -> io::Result<BTreeMap<&'a str, Summary>> {
     let mut summaries = BTreeMap::new();
-    for group in peers.chunks(GROUP) {
-        summaries.extend(query_group(&UdpSocket::bind((own, 0)).await?, port, group).await?);
+    for group in peers.chunks(GROUP_SIZE) {
+        let socket = UdpSocket::bind((own, 0)).await?;
+        summaries.extend(query_group(&socket, port, group).await?);
     }
     Ok(summaries)
 }
 
+/// Queries the peers at the same time, and repeats the queries that have no response. Each query has a random id, by
+/// which its response is recognized. Returns the responses by the name of the peer.
 async fn query_group<'a>(
     socket: &UdpSocket,
     port: u16,
-    peers: &[(&'a str, IpAddr)],
+    peers: &[QueriedPeer<'a>],
 ) -> io::Result<BTreeMap<&'a str, Summary>> {
     let mut pending = BTreeMap::new();
     for peer in peers {
@@ -96,23 +133,25 @@ async fn query_group<'a>(
     let mut summaries = BTreeMap::new();
     let mut bytes = [0; MAX_LENGTH];
     for _ in 0..ATTEMPTS {
-        for (id, (_, address)) in &pending {
+        for (id, peer) in &pending {
             // An error has the same result as a lost packet.
             let _ = socket
-                .send_to(&query(*id), SocketAddr::new(*address, port))
+                .send_to(&query(*id), SocketAddr::new(peer.address, port))
                 .await;
         }
         let deadline = Instant::now() + TIMEOUT;
         while !pending.is_empty() {
             let Ok(received) = timeout_at(deadline, socket.recv_from(&mut bytes)).await else {
+                // The time of this attempt is over.
                 break;
             };
-            // The kernel reports errors of packets that were sent before.
+            // An error here concerns a query that was sent before, and has the same result as its loss.
             let Ok((length, _)) = received else { continue };
-            if let Some((id, summary)) = Summary::decode(&bytes[..length])
-                && let Some((name, _)) = pending.remove(&id)
-            {
-                summaries.insert(name, summary);
+            let Some((id, summary)) = Summary::decode(&bytes[..length]) else {
+                continue;
+            };
+            if let Some(peer) = pending.remove(&id) {
+                summaries.insert(peer.name, summary);
             }
         }
     }

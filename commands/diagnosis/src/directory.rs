@@ -26,13 +26,16 @@ pub struct Ambiguous {
 pub struct Directory {
     pods: Vec<Pod>,
     names: Vec<ListedName>,
+    /// The DNS domain of the names, without a dot at either end.
     domain: String,
 }
 
 impl Directory {
-    /// A part that cannot be read is empty: the daemon may be stopped, or serve no names.
+    /// Reads the pods from this node and the names from its daemon. A part that cannot be read is empty, so that the
+    /// other part and plain addresses still work: the daemon may be stopped, or serve no names.
     pub async fn read(config: &Config) -> Self {
         Self {
+            // The check `leases` of `heddle doctor` reports why the pods cannot be read.
             pods: pods(config).unwrap_or_default(),
             names: client::get(&config.run_dir, PATH).await.unwrap_or_default(),
             domain: config.names_domain.clone(),
@@ -58,25 +61,28 @@ impl Directory {
         if !exact.is_empty() {
             return Ok(exact);
         }
-        let in_networks = self
+        // The user may have left out the network of `NAME.NETWORK`.
+        let records = self
             .names
             .iter()
-            .filter(|listed| without_network(listed) == name);
-        let records = in_networks
+            .filter(|listed| without_network(listed) == name)
             .map(|listed| &listed.name)
             .sorted()
             .dedup()
             .collect_vec();
-        let containers = records
+        // Records with the same addresses stand for one container.
+        let mut containers = records
             .iter()
-            .map(|record| self.addresses_of_record(record));
-        match containers.unique().at_most_one() {
-            Ok(addresses) => Ok(addresses.unwrap_or_default()),
-            Err(_) => Err(Ambiguous {
+            .map(|record| self.addresses_of_record(record))
+            .unique()
+            .collect_vec();
+        if containers.len() > 1 {
+            return Err(Ambiguous {
                 name: text.to_owned(),
                 candidates: records.iter().join(", "),
-            }),
+            });
         }
+        Ok(containers.pop().unwrap_or_default())
     }
 
     /// The name under which flows and policies know the container. An unknown text is returned as it is.
@@ -84,38 +90,47 @@ impl Directory {
     /// # Errors
     /// As [`Self::addresses`].
     pub fn container_name(&self, text: &str) -> Result<String, Ambiguous> {
-        // DNS names are in lower case, whereas flows keep the spelling of the runtime.
-        let is_first_name = |listed: &&ListedName| listed.origin == NameOrigin::Container;
-        let mut first_names = self.names.iter().filter(is_first_name);
-        if first_names
-            .clone()
-            .any(|listed| without_network(listed).eq_ignore_ascii_case(text))
-        {
+        // DNS names are in lower case, whereas flows keep the spelling of the runtime. So the user's spelling is kept.
+        let is_main_name = self
+            .main_names()
+            .any(|listed| without_network(listed).eq_ignore_ascii_case(text));
+        if is_main_name {
             return Ok(text.to_owned());
         }
         let addresses = self.addresses(text)?;
-        let local = self
+        let name_of_local_pod = self
             .pods
             .iter()
-            .find(|pod| pod.addresses.iter().any(|own| addresses.contains(own)));
-        let remote = first_names.find(|listed| addresses.contains(&listed.address));
-        let name = local
-            .and_then(|pod| pod.name.as_deref())
-            .or(remote.map(without_network));
-        Ok(name.unwrap_or(text).to_owned())
+            .find(|pod| pod.addresses.iter().any(|own| addresses.contains(own)))
+            .and_then(|pod| pod.name.as_deref());
+        let name_in_dns = self
+            .main_names()
+            .find(|listed| addresses.contains(&listed.address))
+            .map(without_network);
+        Ok(name_of_local_pod.or(name_in_dns).unwrap_or(text).to_owned())
     }
 
+    /// The records with the containers' own names, as opposed to aliases and names that the operator has added.
+    fn main_names(&self) -> impl Iterator<Item = &ListedName> {
+        self.names
+            .iter()
+            .filter(|listed| listed.origin == NameOrigin::Container)
+    }
+
+    /// The addresses of a DNS name without the domain, IPv4 first.
     fn addresses_of_record(&self, name: &str) -> Vec<IpAddr> {
         let records = self.names.iter().filter(|listed| listed.name == name);
         records.map(|listed| listed.address).sorted().collect()
     }
 }
 
+/// Whether the text is a prefix of the pod's container id, its name, or the name of its host end.
 fn is_called(pod: &Pod, text: &str) -> bool {
     let is_id = text.len() >= MIN_ID_PREFIX && pod.container.starts_with(text);
     is_id || pod.name.as_deref() == Some(text) || pod.interface.as_deref() == Some(text)
 }
 
+/// `NAME` for a record `NAME.NETWORK`; any other record's name as it is.
 fn without_network(listed: &ListedName) -> &str {
     match (&listed.network, listed.name.rsplit_once('.')) {
         (Some(_), Some((name, _))) => name,

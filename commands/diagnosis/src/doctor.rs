@@ -1,7 +1,7 @@
 //! `heddle doctor`: checks the node for known causes of lost pod connectivity.
 //!
 //! Each check is a function in a module of its own. It reads what it needs from the [`Context`] and returns the
-//! [`Problem`]s that it finds. To add a check, write the function and add it to [`CHECKS`].
+//! [`NodeProblem`]s that it finds. To add a check, write the function and add it to [`CHECKS`].
 
 mod attachments;
 mod conflist;
@@ -37,113 +37,205 @@ use node_api::status::Status;
 use serde::Serialize;
 
 use self::context::Context;
-use self::problem::Problem;
+use self::problem::NodeProblem;
 pub use self::problem::Sysctl;
 use crate::client;
 
-/// Name, function, and the text that is printed if the function finds no problem.
-///
-/// The function returns `None` if the check does not apply to this node: then nothing is printed.
-type Check = (
-    &'static str,
-    fn(&mut Context) -> Option<Vec<Problem>>,
-    &'static str,
-);
+/// One check of `heddle doctor`.
+struct Check {
+    name: &'static str,
+    /// Returns the problems, or `None` if the check does not apply to this node: then nothing is printed.
+    run: fn(&mut Context) -> Option<Vec<NodeProblem>>,
+    /// The text that is printed if the check finds no problem.
+    ok_text: &'static str,
+}
 
 /// All checks, in the order of the output: causes before their effects, so that the first problem is the one to solve first.
 const CHECKS: &[Check] = &[
-    ("kernel", kernel::check, "all required features are present"),
-    ("host", host::check, "no conflicting routes or addresses"),
-    ("sysctls", sysctls::check, "all values are correct"),
-    ("forwarding", forwarding::check, "no FORWARD chain drops"),
-    (
-        "masquerade",
-        masquerade::check,
-        "no exemption is overridden",
-    ),
-    ("plugins", plugins::check_files, "as they were installed"),
-    ("conflist", conflist::check, "the runtime uses Heddle"),
+    Check {
+        name: "kernel",
+        run: kernel::check,
+        ok_text: "all required features are present",
+    },
+    Check {
+        name: "host",
+        run: host::check,
+        ok_text: "no conflicting routes or addresses",
+    },
+    Check {
+        name: "sysctls",
+        run: sysctls::check,
+        ok_text: "all values are correct",
+    },
+    Check {
+        name: "forwarding",
+        run: forwarding::check,
+        ok_text: "no FORWARD chain drops",
+    },
+    Check {
+        name: "masquerade",
+        run: masquerade::check,
+        ok_text: "no exemption is overridden",
+    },
+    Check {
+        name: "plugins",
+        run: plugins::check_files,
+        ok_text: "as they were installed",
+    },
+    Check {
+        name: "conflist",
+        run: conflist::check,
+        ok_text: "the runtime uses Heddle",
+    },
     PODS,
-    (
-        "connections",
-        connections::check,
-        "no pod has reached the limit",
-    ),
+    Check {
+        name: "connections",
+        run: connections::check,
+        ok_text: "no pod has reached the limit",
+    },
     LEASES,
-    ("managers", managers::check, "none manages our interfaces"),
-    ("drops", drops::check, "no packets dropped in the last 10 s"),
-    ("daemon", daemon::check, "running and ready"),
-    ("ports", daemon::ports, "no other process holds our ports"),
-    ("addresses", daemon::addresses, "as the cluster expects"),
-    ("keys", daemon::keys, "all nodes use the same gossip keys"),
-    (
-        "gossip",
-        daemon::gossip,
-        "gossip arrives from all reachable peers",
-    ),
-    ("clock", daemon::clock, "the clocks of all nodes agree"),
-    ("etcd", daemon::etcd, "all nodes are registered in etcd"),
-    ("api", daemon::api, "the Kubernetes API is reachable"),
-    ("policies", daemon::policies, "all are in force"),
-    ("fast path", daemon::fast_path, "in use"),
-    (
-        "encryption",
-        encryption::check,
-        "packets to all peers are encrypted",
-    ),
-    (
-        "services",
-        services::check,
-        "kube-proxy's rules are present",
-    ),
-    ("bgp", daemon::bgp, "all sessions are established"),
-    (
-        "multicast",
-        daemon::multicast,
-        "the daemon reports no problem",
-    ),
-    ("features", daemon::features, "none reports a problem"),
-    ("paths", paths::check, "all peers respond"),
+    Check {
+        name: "managers",
+        run: managers::check,
+        ok_text: "none manages our interfaces",
+    },
+    Check {
+        name: "drops",
+        run: drops::check,
+        ok_text: "no packets dropped in the last 10 s",
+    },
+    Check {
+        name: "daemon",
+        run: daemon::check,
+        ok_text: "running and ready",
+    },
+    Check {
+        name: "ports",
+        run: daemon::ports,
+        ok_text: "no other process holds our ports",
+    },
+    Check {
+        name: "addresses",
+        run: daemon::addresses,
+        ok_text: "as the cluster expects",
+    },
+    Check {
+        name: "keys",
+        run: daemon::keys,
+        ok_text: "all nodes use the same gossip keys",
+    },
+    Check {
+        name: "gossip",
+        run: daemon::gossip,
+        ok_text: "gossip arrives from all reachable peers",
+    },
+    Check {
+        name: "clock",
+        run: daemon::clock,
+        ok_text: "the clocks of all nodes agree",
+    },
+    Check {
+        name: "etcd",
+        run: daemon::etcd,
+        ok_text: "all nodes are registered in etcd",
+    },
+    Check {
+        name: "api",
+        run: daemon::api,
+        ok_text: "the Kubernetes API is reachable",
+    },
+    Check {
+        name: "policies",
+        run: daemon::policies,
+        ok_text: "all are in force",
+    },
+    Check {
+        name: "fast path",
+        run: daemon::fast_path,
+        ok_text: "in use",
+    },
+    Check {
+        name: "encryption",
+        run: encryption::check,
+        ok_text: "packets to all peers are encrypted",
+    },
+    Check {
+        name: "services",
+        run: services::check,
+        ok_text: "kube-proxy's rules are present",
+    },
+    Check {
+        name: "bgp",
+        run: daemon::bgp,
+        ok_text: "all sessions are established",
+    },
+    Check {
+        name: "multicast",
+        run: daemon::multicast,
+        ok_text: "the daemon reports no problem",
+    },
+    Check {
+        name: "features",
+        run: daemon::features,
+        ok_text: "none reports a problem",
+    },
+    Check {
+        name: "paths",
+        run: paths::check,
+        ok_text: "all peers respond",
+    },
     RUNTIMES,
-    (
-        "names",
-        names::check,
-        "containers resolve the names of the cluster",
-    ),
-    (
-        "networks",
-        networks::check,
-        "no other interface bypasses them",
-    ),
+    Check {
+        name: "names",
+        run: names::check,
+        ok_text: "containers resolve the names of the cluster",
+    },
+    Check {
+        name: "networks",
+        run: networks::check,
+        ok_text: "no other interface bypasses them",
+    },
     ATTACHMENTS,
-    (
-        "sources",
-        source_validation::check,
-        "all sources are validated",
-    ),
+    Check {
+        name: "sources",
+        run: source_validation::check,
+        ok_text: "all sources are validated",
+    },
 ];
 
 /// The checks for a host without a daemon, which has only the plugins.
 const PLUGIN_CHECKS: &[Check] = &[
-    (
-        "plugins",
-        plugins::check,
-        "installed; no daemon is set up, so pods reach no other host",
-    ),
+    Check {
+        name: "plugins",
+        run: plugins::check,
+        ok_text: "installed; no daemon is set up, so pods reach no other host",
+    },
     PODS,
     LEASES,
     ATTACHMENTS,
     RUNTIMES,
 ];
 
-const PODS: Check = ("pods", pods::check, "all pods have an address and a route");
-const LEASES: Check = ("leases", leases::check, "every lease belongs to a pod");
-const RUNTIMES: Check = ("runtimes", runtimes::check, "all have the network");
-const ATTACHMENTS: Check = (
-    "attachments",
-    attachments::check,
-    "all pods pass the CHECK of their plugins",
-);
+const PODS: Check = Check {
+    name: "pods",
+    run: pods::check,
+    ok_text: "all pods have an address and a route",
+};
+const LEASES: Check = Check {
+    name: "leases",
+    run: leases::check,
+    ok_text: "every lease belongs to a pod",
+};
+const RUNTIMES: Check = Check {
+    name: "runtimes",
+    run: runtimes::check,
+    ok_text: "all have the network",
+};
+const ATTACHMENTS: Check = Check {
+    name: "attachments",
+    run: attachments::check,
+    ok_text: "all pods pass the CHECK of their plugins",
+};
 
 /// The result of a check: that there is no problem, or one of the problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -179,23 +271,27 @@ pub fn examine(
         PLUGIN_CHECKS
     };
     let mut findings = Vec::new();
-    for (name, check, ok) in checks {
-        match check(&mut context) {
-            None => {}
-            Some(problems) if problems.is_empty() => findings.push(Finding {
-                check: name,
+    for check in checks {
+        let Some(problems) = (check.run)(&mut context) else {
+            continue;
+        };
+        if problems.is_empty() {
+            findings.push(Finding {
+                check: check.name,
                 severity: Severity::Ok,
-                text: (*ok).to_owned(),
+                text: check.ok_text.to_owned(),
                 remedy: None,
                 fix: None,
-            }),
-            Some(problems) => findings.extend(problems.into_iter().map(|problem| Finding {
-                check: name,
+            });
+        }
+        for problem in problems {
+            findings.push(Finding {
+                check: check.name,
                 text: problem.to_string(),
                 severity: problem.severity,
                 remedy: problem.remedy,
                 fix: problem.fix,
-            })),
+            });
         }
     }
     Ok(findings)
@@ -204,14 +300,13 @@ pub fn examine(
 /// Sets the sysctls that solve problems, and returns them.
 ///
 /// # Errors
-/// If one cannot be set. Those after it are not set.
+/// If a sysctl cannot be set. The remaining ones are then not set.
 pub fn fix<'a>(config: &Config, findings: &'a [Finding]) -> netlink::Result<Vec<&'a Sysctl>> {
     let tree = Tree::new(&config.sysctl_dir);
-    let wrong = findings.iter().filter_map(|finding| finding.fix.as_ref());
-    wrong
-        .map(|sysctl| {
-            tree.set(&sysctl.key, sysctl.value)?;
-            Ok(sysctl)
-        })
-        .collect()
+    let mut fixed = Vec::new();
+    for sysctl in findings.iter().filter_map(|finding| finding.fix.as_ref()) {
+        tree.set(&sysctl.key, sysctl.value)?;
+        fixed.push(sysctl);
+    }
+    Ok(fixed)
 }

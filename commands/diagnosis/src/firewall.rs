@@ -31,41 +31,59 @@ pub enum Opening {
     Forwarding(IpNetwork),
 }
 
-/// What this configuration needs.
+/// The packets that a node with this configuration must receive and forward.
 pub fn openings(config: &Config) -> Vec<Opening> {
     let mut openings = Vec::new();
-    let mut open = |protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>| {
-        ports.sort_unstable();
-        ports.dedup();
-        if !ports.is_empty() {
-            openings.push(Opening::Ports {
-                protocol,
-                ports,
-                from,
-            });
-        }
-    };
-    open(Protocol::Udp, udp_ports_of_underlay(config), None);
-    open(Protocol::Tcp, tcp_ports_of_underlay(config), None);
+
+    // From the hosts of other nodes.
+    openings.extend(open_ports(
+        Protocol::Udp,
+        udp_ports_of_underlay(config),
+        None,
+    ));
+    openings.extend(open_ports(
+        Protocol::Tcp,
+        tcp_ports_of_underlay(config),
+        None,
+    ));
+
+    // From pods, and from other nodes through the overlay.
     let mut in_cluster = vec![config.probe_port];
     if config.names {
         in_cluster.push(config.names_port);
     }
     for range in &config.cluster_cidrs {
-        open(Protocol::Udp, in_cluster.clone(), Some(*range));
-        open(Protocol::Tcp, in_cluster.clone(), Some(*range));
+        openings.extend(open_ports(Protocol::Udp, in_cluster.clone(), Some(*range)));
+        openings.extend(open_ports(Protocol::Tcp, in_cluster.clone(), Some(*range)));
     }
-    let mut ranges = config.cluster_cidrs.clone();
+
+    let mut forwarded_ranges = config.cluster_cidrs.clone();
+    // Packets that pass a relay have addresses of the transit prefix.
     if let Some(relayed) = config.relayed_ports() {
         let mut ports = relayed.to_vec();
         ports.extend([config.gossip_port, config.probe_port]);
-        open(Protocol::Udp, ports, Some(TRANSIT_PREFIX));
-        ranges.push(TRANSIT_PREFIX);
+        openings.extend(open_ports(Protocol::Udp, ports, Some(TRANSIT_PREFIX)));
+        forwarded_ranges.push(TRANSIT_PREFIX);
     }
-    openings.extend(ranges.into_iter().map(Opening::Forwarding));
+    openings.extend(forwarded_ranges.into_iter().map(Opening::Forwarding));
     openings
 }
 
+/// An [`Opening::Ports`] with each port once, in ascending order; `None` if there is no port.
+fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) -> Option<Opening> {
+    if ports.is_empty() {
+        return None;
+    }
+    ports.sort_unstable();
+    ports.dedup();
+    Some(Opening::Ports {
+        protocol,
+        ports,
+        from,
+    })
+}
+
+/// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = config.wireguard_ports();
     if config.encryption != Encryption::Required {
@@ -81,6 +99,7 @@ fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     ports
 }
 
+/// The TCP ports to which other nodes and BGP routers connect.
 fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = Vec::new();
     if config.membership == MembershipKind::Gossip {

@@ -5,7 +5,7 @@ mod tests;
 
 use crate::trace;
 
-/// kube-proxy's virtual servers in `/proc/net/ip_vs`.
+/// Parses the bytes as `/proc/net/ip_vs`, which lists kube-proxy's virtual servers.
 pub fn services(bytes: &[u8]) {
     trace::parse_ipvs(&String::from_utf8_lossy(bytes));
 }

@@ -62,21 +62,21 @@ pub fn gc(config: &Config, dry_run: bool) -> Result<Vec<Leftover>, Error> {
     Ok(leftovers)
 }
 
+/// The leases and links that belong to no pod, sorted.
 fn leftovers(inventory: &Inventory) -> Vec<Leftover> {
     let leases = inventory.unused().into_iter().map(|lease| Leftover {
         kind: "lease",
         object: lease.address.to_string(),
-        container: lease
-            .owner
-            .as_ref()
-            .map(|owner| owner.0.container_id.clone()),
+        container: inventory::owner(lease).map(|owner| owner.container_id.clone()),
     });
-    let links = inventory.stale_links().into_iter();
-    let links = links.map(|(name, attachment)| Leftover {
-        kind: "link",
-        object: name.to_owned(),
-        container: Some(attachment.container_id),
-    });
+    let links = inventory
+        .stale_links()
+        .into_iter()
+        .map(|(name, attachment)| Leftover {
+            kind: "link",
+            object: name.to_owned(),
+            container: Some(attachment.container_id),
+        });
     let mut all: Vec<_> = leases.chain(links).collect();
     all.sort();
     all

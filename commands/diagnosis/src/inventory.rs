@@ -1,4 +1,7 @@
 //! The address leases and host links of this node's pods, and which of them belong together.
+//!
+//! A lease names the attachment that owns it. A host link names its attachment in its alias, the label
+//! `heddle/NETWORK/CONTAINER/INTERFACE`. `gc` and `doctor` compare the two to find what deleted pods have left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,12 +30,13 @@ pub enum Error {
     Leases(String),
 }
 
+/// The leases and links of one network at the time of [`Inventory::read`].
 #[derive(Debug)]
 pub struct Inventory {
     pub leases: Vec<Lease>,
     /// The directory of the leases.
     directory: PathBuf,
-    /// Links with the label of an attachment to our network, by name.
+    /// The label of each link that belongs to an attachment of our network, by the name of the link.
     labels: BTreeMap<String, String>,
     /// Whether another plugin added pods to the bridge. Which leases belong to them is unknown.
     has_foreign_pods: bool,
@@ -41,24 +45,17 @@ pub struct Inventory {
 impl Inventory {
     pub fn read(handle: &mut Handle, config: &Config) -> Result<Self, Error> {
         let links = handle.links()?;
-        let bridge = links.iter().find(|link| link.name == config.bridge);
-        let bridge = bridge.map(|link| link.index);
-        let is_labelled = |link: &Link| {
-            (link.alias.as_deref()).is_some_and(|alias| identity::parse_label(alias).is_some())
-        };
-        let mut ports = links
-            .iter()
-            .filter(|link| bridge.is_some_and(|bridge| is_pod_port(link, bridge)));
-        let has_foreign_pods = ports.any(|port| !is_labelled(port));
+        let has_foreign_pods = has_unlabelled_pod_port(&links, &config.bridge);
         let leases = leases(&config.network).map_err(|error| Error::Leases(error.to_string()))?;
-        let labels = links.into_iter();
-        let labels = labels.filter_map(|Link { name, alias, .. }| Some((name, alias?)));
+        let labels = links
+            .into_iter()
+            .filter_map(|Link { name, alias, .. }| Some((name, alias?)))
+            .filter(|(_, label)| identity::belongs_to(label, &config.network))
+            .collect();
         Ok(Self {
             leases,
             directory: directory(&config.network),
-            labels: labels
-                .filter(|(_, label)| identity::belongs_to(label, &config.network))
-                .collect(),
+            labels,
             has_foreign_pods,
         })
     }
@@ -69,47 +66,71 @@ impl Inventory {
         leases.filter(|lease| !self.is_used(lease)).collect()
     }
 
-    /// The host links of pods without a lease.
+    /// The names of the host ends of the pods that have no lease.
     pub fn unleased(&self) -> Vec<&str> {
-        let owners = self.leases.iter().filter_map(|lease| lease.owner.as_ref());
         // Old versions of host-local did not write the interface name: such a lease can belong to any link of its container.
-        if owners.clone().any(|owner| owner.0.ifname.is_empty()) {
+        if self
+            .leases
+            .iter()
+            .filter_map(owner)
+            .any(|owner| owner.ifname.is_empty())
+        {
             return Vec::new();
         }
-        let leased: BTreeSet<_> = owners
-            .map(|owner| identity::host_link_name(&owner.0))
+        let leased: BTreeSet<_> = self
+            .leases
+            .iter()
+            .filter_map(owner)
+            .map(identity::host_link_name)
             .collect();
-        let hosts = self.labels.keys().filter(|name| name.starts_with("veth"));
-        hosts
-            .filter(|name| !leased.contains(*name))
+        self.labels
+            .keys()
+            .filter(|name| name.starts_with("veth") && !leased.contains(*name))
             .map(String::as_str)
             .collect()
     }
 
-    /// The attachments that exist or are being created.
+    /// The addresses that are leased to an attachment, IPv4 first.
+    pub fn addresses_of(&self, attachment: &Attachment) -> Vec<IpAddr> {
+        let mut addresses: Vec<IpAddr> = self
+            .leases
+            .iter()
+            .filter(|lease| owner(lease) == Some(attachment))
+            .map(|lease| lease.address)
+            .collect();
+        addresses.sort();
+        addresses
+    }
+
+    /// The attachments that exist or are being created: those with a used lease, and those with a host end.
     pub fn attachments(&self) -> BTreeSet<Attachment> {
         let used = self.leases.iter().filter(|lease| self.is_used(lease));
-        let leased = used.filter_map(|lease| Some(lease.owner.as_ref()?.0.clone()));
-        let linked = self.labels.iter().filter_map(|(name, label)| {
-            let (_, attachment) = identity::parse_label(label)?;
-            (identity::host_link_name(&attachment) == *name).then_some(attachment)
+        let with_lease = used.filter_map(owner).cloned();
+        let with_host_end = self.labels.iter().filter_map(|(name, label)| {
+            let (_network, attachment) = identity::parse_label(label)?;
+            // Other links, such as an ifb device, have a label too.
+            let is_host_end = identity::host_link_name(&attachment) == *name;
+            is_host_end.then_some(attachment)
         });
-        leased.chain(linked).collect()
+        with_lease.chain(with_host_end).collect()
     }
 
-    /// Whether an attachment has a lease or a link. Otherwise it has ended, and the path of its namespace may be that of another one.
+    /// Whether an attachment has a lease or a link. An attachment without either has ended, and the path of its
+    /// namespace may lead to the namespace of another one.
     pub fn has_attachment(&self, attachment: &Attachment) -> bool {
-        let mut owners = self.leases.iter().filter_map(|lease| lease.owner.as_ref());
-        owners.any(|owner| owner.0 == *attachment)
-            || self.has_link(&identity::host_link_name(attachment))
+        let has_lease = self
+            .leases
+            .iter()
+            .any(|lease| owner(lease) == Some(attachment));
+        has_lease || self.has_link(&identity::host_link_name(attachment))
     }
 
-    /// Whether this is a link of our network.
+    /// Whether our network has a link with this name.
     pub fn has_link(&self, name: &str) -> bool {
         self.labels.contains_key(name)
     }
 
-    /// The links of attachments that no longer exist, such as an ifb device.
+    /// The links, such as ifb devices, whose attachment no longer exists: the name of each, and that attachment.
     pub fn stale_links(&self) -> Vec<(&str, Attachment)> {
         let existing = self.attachments();
         let links = self.labels.iter().filter_map(|(name, label)| {
@@ -121,27 +142,55 @@ impl Inventory {
             .collect()
     }
 
+    /// Whether a lease belongs to a pod, or may do so.
     fn is_used(&self, lease: &Lease) -> bool {
         self.has_foreign_pods
             || self.is_recent(lease.address)
-            || lease.owner.as_ref().is_some_and(|owner| {
-                if owner.0.ifname.is_empty() {
-                    let mut labels = self.labels.values();
-                    return labels.any(|label| {
-                        label.split('/').nth(2) == Some(owner.0.container_id.as_str())
-                    });
-                }
-                self.labels
-                    .contains_key(&identity::host_link_name(&owner.0))
-            })
+            || owner(lease).is_some_and(|owner| self.has_link_of(owner))
     }
 
-    fn is_recent(&self, address: IpAddr) -> bool {
-        let file = self.directory.join(address.to_string());
-        let modified = fs::metadata(file).and_then(|metadata| metadata.modified());
-        modified.is_ok_and(|time| {
-            let age = SystemTime::now().duration_since(time);
-            age.is_ok_and(|age| age < CREATION_TIMEOUT)
+    /// Whether the owner of a lease has a link. If the lease names no interface, any link of the container counts.
+    fn has_link_of(&self, owner: &Attachment) -> bool {
+        if !owner.ifname.is_empty() {
+            return self.has_link(&identity::host_link_name(owner));
+        }
+        self.labels.values().any(|label| {
+            // A label is `heddle/NETWORK/CONTAINER/INTERFACE`.
+            let container = label.split('/').nth(2);
+            container == Some(owner.container_id.as_str())
         })
     }
+
+    /// Whether the lease of an address was written within the last [`CREATION_TIMEOUT`].
+    fn is_recent(&self, address: IpAddr) -> bool {
+        let file = self.directory.join(address.to_string());
+        // `read` could read the file, so an error means that the lease has been released since.
+        let Ok(written) = fs::metadata(file).and_then(|metadata| metadata.modified()) else {
+            return false;
+        };
+        // An error means that the clock was set back. Such a lease must not count as recent until the clock catches up.
+        let age = SystemTime::now().duration_since(written);
+        age.is_ok_and(|age| age < CREATION_TIMEOUT)
+    }
+}
+
+/// The attachment that owns a lease; `None` if the lease's file is empty.
+pub fn owner(lease: &Lease) -> Option<&Attachment> {
+    lease.owner.as_ref().map(|owner| &owner.0)
+}
+
+/// Whether a pod's port of the bridge lacks our label, which means that another plugin has added the pod.
+fn has_unlabelled_pod_port(links: &[Link], bridge_name: &str) -> bool {
+    let Some(bridge) = links.iter().find(|link| link.name == bridge_name) else {
+        return false;
+    };
+    links
+        .iter()
+        .filter(|link| is_pod_port(link, bridge.index))
+        .any(|port| {
+            port.alias
+                .as_deref()
+                .and_then(identity::parse_label)
+                .is_none()
+        })
 }

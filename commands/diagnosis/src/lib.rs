@@ -12,8 +12,10 @@
 //! - [`firewall`]: what a node needs from the host's firewall, and the rules that refuse it
 //! - [`gc`]: removal of what deleted pods left
 //! - [`report`]: an archive for bug reports
-//! - `inventory`, `namespaces`, `packet_filter`: leases, network namespaces and foreign packet filters of this node
+//! - `inventory`, `packet_filter`: the leases and links of this node's pods, and the packet filters of other programs
+//! - `addresses`: helpers for IP addresses
 
+mod addresses;
 pub mod check;
 pub mod client;
 pub mod cluster;

@@ -1,11 +1,13 @@
 //! Packet filters of other programs that drop packets of the cluster, in the words of `doctor`, `check` and `trace`.
+//!
+//! [`refusing_chains`] lets the crate `foreign_rules` evaluate nftables and iptables-legacy for the first packet of a
+//! connection. Each result is a [`ForeignChain`], which knows the program with which an administrator changes it.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
 use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, TCP};
-use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use node_api::config::Config;
@@ -13,19 +15,22 @@ use node_api::names::DEVICE;
 use node_api::status::Status;
 use node_host::tables::TABLE;
 
+use crate::addresses::first_pod;
+
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
 
 /// A base chain of another program that refuses a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignChain {
-    /// `None` for iptables-legacy.
+    /// The family of the nftables table; `None` for iptables-legacy.
     table_family: Option<Family>,
-    /// The family of the packet, unless the table is for both.
+    /// The family of the packet; `None` if the table is for both families (`inet`).
     family: Option<IpFamily>,
     table: String,
     pub name: String,
     pub refusal: Refusal,
+    /// Whether ufw manages the table.
     is_of_ufw: bool,
 }
 
@@ -38,9 +43,9 @@ pub enum Filter {
 
 /// The program that lists a chain.
 pub enum Program {
-    /// The name of the variant, with the option for the table.
+    /// A variant of iptables, with the option for the table, such as `ip6tables-legacy` or `iptables -t raw`.
     Iptables(String),
-    /// The chain as an argument of `nft`.
+    /// `nft`, with the arguments that name the chain, such as `inet filter input`.
     Nftables(String),
 }
 
@@ -79,43 +84,64 @@ pub fn refusing_chains(
     packet: &FirstPacket,
 ) -> netlink::Result<Vec<ForeignChain>> {
     let family = IpFamily::of(packet.source);
-    let ufw_chain = family.choose("ufw-user-input", "ufw6-user-input");
     let mut found = Vec::new();
     for chain in foreign_rules::refusing_chains(nft, hook, packet, TABLE.name)? {
         let filter = nft::Table {
             family: chain.family,
             name: "filter",
         };
+        let is_of_ufw = if chain.table == filter.name {
+            nft.chain(filter, ufw_chain(family))?.is_some()
+        } else {
+            false
+        };
         found.push(ForeignChain {
             table_family: Some(chain.family),
-            family: Some(family).filter(|_| chain.family != Family::Inet),
-            is_of_ufw: chain.table == filter.name && nft.chain(filter, ufw_chain)?.is_some(),
+            family: (chain.family != Family::Inet).then_some(family),
             table: chain.table,
             name: chain.name,
             refusal: chain.refusal,
+            is_of_ufw,
         });
     }
-    if let Some(table) = LegacyTable::read(family, "filter")?
-        && let Some(refusal) = table.refusal(hook, packet)
-    {
-        found.push(ForeignChain {
-            table_family: None,
-            family: Some(family),
-            table: "filter".to_owned(),
-            name: if hook == FilterHook::Forward {
-                "FORWARD"
-            } else {
-                "INPUT"
-            }
-            .to_owned(),
-            refusal,
-            is_of_ufw: table.chain_length(ufw_chain).is_some(),
-        });
-    }
+    found.extend(refusing_legacy_chain(hook, packet)?);
     Ok(found)
 }
 
+/// The chain in the table `filter` of iptables-legacy that refuses the packet, if any.
+fn refusing_legacy_chain(
+    hook: FilterHook,
+    packet: &FirstPacket,
+) -> netlink::Result<Option<ForeignChain>> {
+    let family = IpFamily::of(packet.source);
+    let Some(table) = LegacyTable::read(family, "filter")? else {
+        return Ok(None);
+    };
+    let Some(refusal) = table.refusal(hook, packet) else {
+        return Ok(None);
+    };
+    let name = if hook == FilterHook::Forward {
+        "FORWARD"
+    } else {
+        "INPUT"
+    };
+    Ok(Some(ForeignChain {
+        table_family: None,
+        family: Some(family),
+        table: "filter".to_owned(),
+        name: name.to_owned(),
+        refusal,
+        is_of_ufw: table.chain_length(ufw_chain(family)).is_some(),
+    }))
+}
+
+/// The chain by which a table `filter` is recognized as ufw's.
+fn ufw_chain(family: IpFamily) -> &'static str {
+    family.choose("ufw-user-input", "ufw6-user-input")
+}
+
 impl ForeignChain {
+    /// The program with which an administrator changes this chain.
     pub fn filter(&self) -> Filter {
         if self.is_of_ufw {
             Filter::Ufw
@@ -143,28 +169,29 @@ impl ForeignChain {
         }
     }
 
+    /// The program that lists this chain: a variant of iptables if that can have created the chain, otherwise `nft`.
     fn program(&self) -> Program {
-        let is_built_in = ["PREROUTING", "INPUT", "FORWARD"].contains(&self.name.as_str());
-        let iptables = self
-            .family
-            .map(|family| family.choose("iptables", "ip6tables"));
-        match (iptables, self.table_family, self.table.as_str()) {
-            (Some(program), None, _) => Program::Iptables(format!("{program}-legacy")),
-            (Some(program), _, "filter") if is_built_in => Program::Iptables(program.to_owned()),
-            (Some(program), _, table @ ("raw" | "mangle")) if is_built_in => {
-                Program::Iptables(format!("{program} -t {table}"))
+        if let Some(family) = self.family {
+            let iptables = family.choose("iptables", "ip6tables");
+            if self.table_family.is_none() {
+                return Program::Iptables(format!("{iptables}-legacy"));
             }
-            _ => {
-                let family = self
-                    .family
-                    .map_or("inet", |family| family.choose("ip", "ip6"));
-                Program::Nftables(format!(
-                    "{family} {} {}",
-                    self.table.escape_debug(),
-                    self.name.escape_debug()
-                ))
+            let is_built_in = ["PREROUTING", "INPUT", "FORWARD"].contains(&self.name.as_str());
+            if is_built_in && self.table == "filter" {
+                return Program::Iptables(iptables.to_owned());
+            }
+            if is_built_in && matches!(self.table.as_str(), "raw" | "mangle") {
+                return Program::Iptables(format!("{iptables} -t {}", self.table));
             }
         }
+        let family = self
+            .family
+            .map_or("inet", |family| family.choose("ip", "ip6"));
+        Program::Nftables(format!(
+            "{family} {} {}",
+            self.table.escape_debug(),
+            self.name.escape_debug()
+        ))
     }
 }
 
@@ -184,7 +211,7 @@ pub struct LegacyProxyTables {
 }
 
 impl LegacyProxyTables {
-    /// `None` if there is no table `nat`.
+    /// Reads the tables of a family; `None` if there is no table `nat`.
     pub fn read(family: IpFamily) -> netlink::Result<Option<Self>> {
         let Some(nat) = LegacyTable::read(family, "nat")? else {
             return Ok(None);
@@ -202,54 +229,60 @@ impl LegacyProxyTables {
     }
 }
 
-/// TCP packets from pods of other nodes to a pod of this one: one for each address family and input interface.
+/// Sample TCP packets from pods of other nodes to a pod of this one: one for each pod CIDR of this node and each input
+/// interface. The cluster CIDRs stand in for pod CIDRs that are unknown.
 pub fn packets_from_peers(
     route: &mut Handle,
     config: &Config,
     status: Option<&Status>,
 ) -> Vec<FirstPacket> {
-    let own_cidrs = status.map(|status| &status.pod_cidrs);
-    let own_cidrs = own_cidrs.filter(|cidrs| !cidrs.is_empty());
-    let peers = status.iter().flat_map(|status| status.peers.values());
-    let remote: Vec<_> = peers
+    let own_cidrs = match status {
+        Some(status) if !status.pod_cidrs.is_empty() => &status.pod_cidrs,
+        _ => &config.cluster_cidrs,
+    };
+    let peer_cidrs: Vec<_> = status
+        .iter()
+        .flat_map(|status| status.peers.values())
         .take(MAX_SAMPLED_PEERS)
         .flat_map(|peer| &peer.pod_cidrs)
         .collect();
     let mut packets = Vec::new();
-    for own in own_cidrs.unwrap_or(&config.cluster_cidrs) {
-        let packet = |source, input| FirstPacket {
-            source,
-            destination: first_pod(*own),
-            input: Some(input),
-            output: Some(config.bridge.clone()),
-            protocol: TCP,
-            port: None,
-        };
-        let sources = remote.iter().filter(|cidr| cidr.is_ipv4() == own.is_ipv4());
-        let sources = sources.map(|cidr| first_pod(**cidr));
-        let paths = sources.filter_map(|source| Some((interface_to(route, source)?, source)));
-        let mut paths: BTreeMap<_, _> = paths.collect();
-        if paths.is_empty() {
-            paths.insert(DEVICE.to_owned(), own.broadcast());
+    for own in own_cidrs {
+        // A peer's packets arrive on the interface through which this node reaches the peer.
+        let mut source_by_input = BTreeMap::new();
+        for cidr in peer_cidrs
+            .iter()
+            .filter(|cidr| cidr.is_ipv4() == own.is_ipv4())
+        {
+            let source = first_pod(**cidr);
+            if let Some(input) = interface_to(route, source) {
+                source_by_input.insert(input, source);
+            }
         }
-        packets.extend(
-            paths
-                .into_iter()
-                .map(|(input, source)| packet(source, input)),
-        );
+        // Without a route to a peer, assume the VXLAN device, and any other address of the cluster as the source.
+        if source_by_input.is_empty() {
+            source_by_input.insert(DEVICE.to_owned(), own.broadcast());
+        }
+        for (input, source) in source_by_input {
+            packets.push(FirstPacket {
+                source,
+                destination: first_pod(*own),
+                input: Some(input),
+                output: Some(config.bridge.clone()),
+                protocol: TCP,
+                port: None,
+            });
+        }
     }
     packets
 }
 
-/// The address after that of the gateway.
-pub fn first_pod(cidr: IpNetwork) -> IpAddr {
-    cidr.iter().nth(2).unwrap_or(cidr.ip())
-}
-
-/// The name of the interface that the route to an address uses.
+/// The name of the interface that the route to an address uses; `None` if there is no route, or the kernel does not
+/// return it. Callers evaluate the rules for an unknown or a default interface in both cases.
 pub fn interface_to(route: &mut Handle, address: IpAddr) -> Option<String> {
-    let index = route.route_to(address).ok()??.dev;
-    Some(route.link_by_index(index).ok()??.name)
+    let found = route.route_to(address).ok().flatten()?;
+    let link = route.link_by_index(found.dev).ok().flatten()?;
+    Some(link.name)
 }
 
 /// The sysctl that applies the rules of netfilter to bridged packets.

@@ -31,30 +31,30 @@ pub struct Pod {
     pub ports: Vec<PortMapping>,
 }
 
-/// Returns the pods of this node by container id.
+/// Returns the pods of this node, sorted by container id.
 ///
 /// # Errors
 /// If the leases or links of this node cannot be read.
 pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
     let inventory = Inventory::read(&mut Handle::new()?, config)?;
-    let cached = runtime::local().attachments(&config.network).into_iter();
-    let mut cached: BTreeMap<_, _> = cached.map(|conf| (conf.attachment.clone(), conf)).collect();
-    let pods = inventory.attachments().into_iter().map(|attachment| {
+    // The arguments of each ADD, as far as the container runtime has cached them.
+    let mut cached: BTreeMap<_, _> = runtime::local()
+        .attachments(&config.network)
+        .into_iter()
+        .map(|conf| (conf.attachment.clone(), conf))
+        .collect();
+    let mut pods = Vec::new();
+    for attachment in inventory.attachments() {
         let conf = cached.remove(&attachment);
-        let leases = inventory.leases.iter().filter(|lease| {
-            let owner = lease.owner.as_ref();
-            owner.is_some_and(|owner| owner.0 == attachment)
-        });
-        let mut addresses: Vec<IpAddr> = leases.map(|lease| lease.address).collect();
-        addresses.sort();
-        Pod {
+        let host_end = host_link_name(&attachment);
+        pods.push(Pod {
             name: conf.as_ref().and_then(runtime::pod_name),
-            addresses,
-            interface: Some(host_link_name(&attachment)).filter(|name| inventory.has_link(name)),
+            addresses: inventory.addresses_of(&attachment),
+            interface: inventory.has_link(&host_end).then_some(host_end),
             ports: conf.as_ref().map(PortMapping::all_of).unwrap_or_default(),
             netns: conf.and_then(|conf| conf.netns),
             container: attachment.container_id,
-        }
-    });
-    Ok(pods.collect())
+        });
+    }
+    Ok(pods)
 }

@@ -42,6 +42,9 @@ const COMMANDS: [(&str, &str); 14] = [
 /// Files that are copied.
 const FILES: [&str; 3] = ["/etc/os-release", "/proc/meminfo", "/proc/net/snmp"];
 
+/// The mode of the archive and of its files: only the owner may read the details of the node.
+const OWNER_ONLY: u32 = 0o600;
+
 /// Why the archive cannot be written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", .path.display())]
@@ -57,7 +60,7 @@ pub struct Responses {
     pub status: Result<Status, client::Error>,
     /// The events of this node.
     pub events: Result<Vec<Event>, client::Error>,
-    /// The Services that it implements.
+    /// The Services that this node implements.
     pub services: Result<Vec<ListedService>, services::Error>,
     /// All nodes, if the archive is to contain them.
     pub nodes: Option<io::Result<Vec<Node>>>,
@@ -69,14 +72,15 @@ pub struct Responses {
 /// # Errors
 /// If the archive cannot be written.
 pub fn report(config: &Config, responses: Responses, directory: &Path) -> Result<PathBuf, Error> {
-    let (name, seconds) = name(config);
-    let path = directory.join(format!("{name}.tar"));
+    let stamp = Stamp::now(config);
+    let path = directory.join(format!("{}.tar", stamp.name));
     let file = File::options()
         .write(true)
         .create_new(true)
-        .mode(0o600)
+        .mode(OWNER_ONLY)
         .open(&path);
-    match file.and_then(|mut file| write(config, responses, &mut file, (name, seconds))) {
+    let written = file.and_then(|mut file| write(config, responses, &mut file, stamp));
+    match written {
         Ok(()) => Ok(path),
         Err(source) => Err(Error { path, source }),
     }
@@ -85,89 +89,130 @@ pub fn report(config: &Config, responses: Responses, directory: &Path) -> Result
 /// Writes the archive to the standard output.
 ///
 /// # Errors
-/// If that is closed.
+/// If the standard output is closed.
 pub fn stream(config: &Config, responses: Responses) -> io::Result<()> {
-    write(config, responses, &mut io::stdout().lock(), name(config))
-}
-
-/// The directory in the archive, and the time of its files.
-fn name(config: &Config) -> (String, u64) {
-    let seconds = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs());
-    (
-        format!("heddle-report-{}-{seconds}", config.node_name),
-        seconds,
+    write(
+        config,
+        responses,
+        &mut io::stdout().lock(),
+        Stamp::now(config),
     )
 }
 
+/// What distinguishes an archive from those of other nodes and times.
+struct Stamp {
+    /// `heddle-report-NODE-TIME`: the name of the archive, and of the directory in it.
+    name: String,
+    /// The modification time of the files, in seconds since the epoch.
+    seconds: u64,
+}
+
+impl Stamp {
+    fn now(config: &Config) -> Self {
+        // A clock before 1970 must not prevent a report.
+        let seconds = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |time| time.as_secs());
+        Self {
+            name: format!("heddle-report-{}-{seconds}", config.node_name),
+            seconds,
+        }
+    }
+}
+
+/// Collects the content of the archive, and writes it to `to`.
 fn write(
     config: &Config,
     responses: Responses,
     to: &mut dyn Write,
-    (name, seconds): (String, u64),
+    stamp: Stamp,
 ) -> io::Result<()> {
     let rotated = keys_in_force(config).unwrap_or_default();
-    let secrets = config.keys.iter().map(|key| key.reveal());
-    let secrets = secrets.chain(rotated.iter().map(|key| key.reveal()));
+    let configured_secrets = config.keys.iter().map(|key| key.reveal());
+    let rotated_secrets = rotated.iter().map(|key| key.reveal());
     let mut archive = Archive {
         builder: Builder::new(to),
-        name,
-        seconds,
-        secrets: secrets.map(str::to_owned).collect(),
+        stamp,
+        secrets: configured_secrets
+            .chain(rotated_secrets)
+            .map(str::to_owned)
+            .collect(),
     };
+    add_diagnosis(&mut archive, config, responses)?;
+    add_configuration(&mut archive, config)?;
+    add_host_state(&mut archive)?;
+    archive.builder.into_inner()?.flush()
+}
+
+/// Adds the responses of the daemons, and the results of `cluster check`, `doctor` and `gc --dry-run`.
+fn add_diagnosis(archive: &mut Archive, config: &Config, responses: Responses) -> io::Result<()> {
     let Responses {
         status,
         events,
         services,
         nodes,
     } = responses;
-    archive.add("status.json", &json(&status))?;
+    archive.add("status.json", &json_or_error(&status))?;
     if let Some(nodes) = nodes {
-        archive.add("cluster.json", &json(&nodes))?;
+        archive.add("cluster.json", &json_or_error(&nodes))?;
+        // An error of either is in the files above.
         if let (Ok(status), Ok(nodes)) = (&status, &nodes) {
             let connectivity = cluster::check(status, config, nodes);
-            archive.add("cluster-check.json", &pretty(&connectivity))?;
+            archive.add("cluster-check.json", &escaped_json(&connectivity))?;
         }
     }
-    archive.add("events.json", &json(&events))?;
+    archive.add("events.json", &json_or_error(&events))?;
     if !matches!(services, Err(services::Error::Disabled)) {
-        archive.add("services.json", &json(&services))?;
+        archive.add("services.json", &json_or_error(&services))?;
     }
-    archive.add("doctor.json", &json(&doctor::examine(config, status)))?;
-    archive.add("leftovers.json", &json(&gc::gc(config, true)))?;
-    archive.add("config.toml", &text(toml::to_string(config)))?;
+    archive.add(
+        "doctor.json",
+        &json_or_error(&doctor::examine(config, status)),
+    )?;
+    let dry_run = true;
+    archive.add("leftovers.json", &json_or_error(&gc::gc(config, dry_run)))
+}
+
+/// Adds the settings, the conflist, and the names of the files beside the conflist.
+fn add_configuration(archive: &mut Archive, config: &Config) -> io::Result<()> {
+    archive.add("config.toml", &text_or_error(toml::to_string(config)))?;
     let conflist = files::read_text(&config.conflist_path());
-    archive.add("conflist.json", &text(conflist))?;
-    archive.add("conf-dir.txt", &listing(&config.cni_conf_dir))?;
+    archive.add("conflist.json", &text_or_error(conflist))?;
+    archive.add("conf-dir.txt", &listing(&config.cni_conf_dir))
+}
+
+/// Adds the output of the [`COMMANDS`], and the [`FILES`].
+fn add_host_state(archive: &mut Archive) -> io::Result<()> {
     for (file, command) in COMMANDS {
-        archive.add(&format!("{file}.txt"), &output(command))?;
+        archive.add(&format!("{file}.txt"), &run_command(command))?;
     }
     for file in FILES {
         let name = file.rsplit('/').next().unwrap_or(file);
-        archive.add(name, &text(files::read_text(file.as_ref())))?;
+        archive.add(name, &text_or_error(files::read_text(file.as_ref())))?;
     }
-    archive.builder.into_inner()?.flush()
+    Ok(())
 }
 
-fn json(value: &Result<impl Serialize, impl Display>) -> String {
+fn json_or_error(value: &Result<impl Serialize, impl Display>) -> String {
     match value {
-        Ok(value) => pretty(value),
+        Ok(value) => escaped_json(value),
         Err(error) => error.to_string(),
     }
 }
 
-/// Names and messages of other nodes could control a terminal. Escaped JSON has the same meaning.
-fn pretty(value: &impl Serialize) -> String {
-    let json = text(serde_json::to_string_pretty(value));
+/// Indented JSON with control characters escaped, which keeps its meaning. Names and messages of other nodes could
+/// otherwise control a terminal.
+fn escaped_json(value: &impl Serialize) -> String {
+    let json = text_or_error(serde_json::to_string_pretty(value));
     let lines: Vec<_> = json.lines().map(escape).collect();
     lines.join("\n")
 }
 
-fn text(result: Result<String, impl Display>) -> String {
+fn text_or_error(result: Result<String, impl Display>) -> String {
     result.unwrap_or_else(|error| error.to_string())
 }
 
+/// The sorted paths of the files in a directory, one on each line.
 fn listing(directory: &Path) -> String {
     let entries = std::fs::read_dir(directory).into_iter().flatten();
     let mut names: Vec<String> = entries
@@ -177,8 +222,9 @@ fn listing(directory: &Path) -> String {
     names.join("\n")
 }
 
+/// Runs a command whose words are separated by spaces. Returns its stdout and stderr, or why it cannot run.
 #[allow(clippy::disallowed_methods, reason = "no pod waits for a report")]
-fn output(command: &str) -> String {
+fn run_command(command: &str) -> String {
     let mut words = command.split(' ');
     let program = words.next().unwrap_or_default();
     match Command::new(program).args(words).output() {
@@ -193,25 +239,24 @@ fn output(command: &str) -> String {
 
 struct Archive<'a> {
     builder: Builder<&'a mut dyn Write>,
-    /// The directory in the archive.
-    name: String,
-    /// The modification time of the files.
-    seconds: u64,
+    stamp: Stamp,
+    /// The gossip keys, which no file may contain.
     secrets: Vec<String>,
 }
 
 impl Archive<'_> {
     /// Adds a file, and removes the secrets of the configuration from its text, whichever program wrote them there.
     fn add(&mut self, file: &str, text: &str) -> io::Result<()> {
-        let redacted = self.secrets.iter().fold(text.to_owned(), |text, secret| {
-            text.replace(secret, REDACTED)
-        });
+        let mut redacted = text.to_owned();
+        for secret in &self.secrets {
+            redacted = redacted.replace(secret, REDACTED);
+        }
         let mut header = Header::new_gnu();
         header.set_size(redacted.len() as u64);
-        header.set_mode(0o600);
-        header.set_mtime(self.seconds);
+        header.set_mode(OWNER_ONLY);
+        header.set_mtime(self.stamp.seconds);
         header.set_cksum();
-        let path = format!("{}/{file}", self.name);
+        let path = format!("{}/{file}", self.stamp.name);
         self.builder
             .append_data(&mut header, path, redacted.as_bytes())
     }

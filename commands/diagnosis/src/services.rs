@@ -30,7 +30,7 @@ pub enum Error {
     Incomplete,
 }
 
-/// All Services, or those of a `NAMESPACE`, or the one with `NAMESPACE/NAME`.
+/// Requests the Services page by page. `scope` is a `NAMESPACE`, a `NAMESPACE/NAME`, or `None` for all Services.
 ///
 /// # Errors
 /// If the daemon does not provide them.
@@ -56,22 +56,33 @@ pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedSe
     }
 }
 
-/// The names for a destination of a trace: from the daemon, or else from its copy on disk. There are none unless it is an address.
+/// The names of the Services at the destination of a trace: from the daemon, or else from its copy on disk. A
+/// destination that is no IP address has none.
 pub async fn names(config: &Config, destination: &str) -> ServiceNames {
     let Ok(address) = destination.parse::<IpAddr>() else {
         return ServiceNames::default();
     };
     let path = format!("/services/at/{address}");
     match client::request(&config.run_dir, Method::GET, &path).await {
+        // A daemon of another version may send another format. A trace also works without names, from the kernel's table.
         Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).unwrap_or_default(),
+        // The daemon does not implement Services.
         Ok((StatusCode::NOT_FOUND, _)) => ServiceNames::default(),
-        _ if are_expected(config) => overlay_daemon::inspect::stored_service_names(config, address),
-        _ => ServiceNames::default(),
+        // The daemon is stopped or has not listed the Services yet. A trace also works then.
+        _ => {
+            if are_expected(config) {
+                overlay_daemon::inspect::stored_service_names(config, address)
+            } else {
+                ServiceNames::default()
+            }
+        }
     }
 }
 
-/// Whether a daemon that does not answer implements Services. The key can come from its environment, which a command lacks.
+/// Whether a daemon that does not answer implements Services. The daemon can get the setting `services` from its
+/// environment, which a command lacks, so its table in the kernel counts too.
 pub(crate) fn are_expected(config: &Config) -> bool {
     let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(SERVICES_TABLE));
+    // If nftables cannot be read, the setting alone decides. `doctor` and `trace` report that failure themselves.
     config.services || has_table.unwrap_or(false)
 }

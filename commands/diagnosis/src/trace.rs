@@ -1,7 +1,11 @@
 //! `heddle trace`: the path of a packet, hop by hop, derived from the current state of the kernel.
 //!
-//! [`tracer`] keeps the hops. The steps of a packet from a pod are in `pod` (out of the pod), `bridge`, `service` (our table and
-//! kube-proxy's rules), `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). [`result`] has the output.
+//! [`trace()`] finds both ends (`lookup`) and creates a `Tracer`, which keeps the hops. The other modules add the steps to
+//! it. For a packet from a pod, these are `pod` (out of the pod), `bridge`, `service` (our table and kube-proxy's rules),
+//! `guards`, `node` (routing), `underlay` (VXLAN and uplink) and `peer` (the destination's node). Each step appends hops,
+//! and returns `Step::Break` if the packet is lost, so that `?` ends the trace. `result` has the output.
+//!
+//! The caller can then refine the [`Trace`] with [`apply_networks`], [`apply_policies`] and [`live()`].
 
 mod bridge;
 mod ends;
@@ -28,18 +32,19 @@ use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
 
+use self::bridge::BridgeExit;
 pub use self::ends::resolve;
 pub use self::live::live;
-use self::lookup::{NODE, Pod};
+use self::lookup::{NODE, TraceEnd};
 pub use self::networks::apply_networks;
 use self::node::NextStep;
 pub use self::policies::apply_policies;
 pub use self::result::{
-    Backend, Counters, Hop, Live, Packet, Problem, Protocol, ProxyMode, Service, Trace,
+    Backend, Counters, Hop, HopProblem, Live, Packet, Protocol, ProxyMode, Service, Trace,
 };
-use self::service::ProxiedService;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::service::parse_ipvs;
+use self::service::{ProxiedService, Sender};
 use self::tracer::{Step, Tracer};
 
 /// The number of backends of a Service that are traced.
@@ -87,17 +92,18 @@ pub fn trace(
 ) -> Result<Trace, Error> {
     let mut route = Handle::new()?;
     let links = route.links()?;
-    let destination = lookup::pod(&config.network, to)?;
+    let destination = lookup::find(&config.network, to)?;
     let source = match from {
         NODE => None,
-        pod => Some(lookup::pod(&config.network, pod)?),
+        pod => Some(lookup::find(&config.network, pod)?),
     };
     let (src, dst) = match &source {
         Some(source) => addresses(source, &destination)?,
         None => {
             let dst = destination.addresses[0];
-            let route = route.route_to(dst)?;
-            (route.and_then(|route| route.src).unwrap_or(dst), dst)
+            let preferred_source = route.route_to(dst)?.and_then(|found| found.src);
+            // Without a route there is no source address. The trace then ends at the missing route.
+            (preferred_source.unwrap_or(dst), dst)
         }
     };
     let mut tracer = Tracer {
@@ -113,15 +119,18 @@ pub fn trace(
         service: None,
         is_masqueraded: false,
     };
-    let local = destination.netns.is_some().then_some(destination);
-    let step = tracer.run(source, [src, dst], packet, local);
+    let local_destination = destination.is_local().then_some(destination);
+    let step = tracer.run(source, dst, local_destination);
     let is_lost = tracer.hops.iter().any(|hop| hop.problem.is_some());
-    let mut backends = tracer.service.iter().flat_map(|service| &service.backends);
-    let all_backends = backends.all(|backend| backend.arrives != Some(false));
+    let misses_backend = tracer
+        .service
+        .iter()
+        .flat_map(|service| &service.backends)
+        .any(|backend| backend.arrives == Some(false));
     Ok(Trace {
         src,
         dst,
-        arrives: step.is_continue() && !is_lost && all_backends,
+        arrives: step.is_continue() && !is_lost && !misses_backend,
         mtu: tracer.hops.iter().filter_map(|hop| hop.mtu).min(),
         hops: tracer.hops,
         service: tracer.service,
@@ -130,30 +139,41 @@ pub fn trace(
     })
 }
 
-/// An address of each pod, both of the same family.
-fn addresses(source: &Pod, destination: &Pod) -> Result<(IpAddr, IpAddr), Error> {
-    if source.netns.is_none() {
+/// The source and the destination address for a trace from a local pod: the first pair of the same family.
+fn addresses(source: &TraceEnd, destination: &TraceEnd) -> Result<(IpAddr, IpAddr), Error> {
+    if !source.is_local() {
         return Err(Error::RemoteSource(source.name.clone()));
     }
-    let mut pairs = destination.addresses.iter().filter_map(|dst| {
-        let mut own = source.addresses.iter();
-        Some((*own.find(|src| src.is_ipv4() == dst.is_ipv4())?, *dst))
-    });
-    let families = || Error::Families(source.name.clone(), destination.name.clone());
-    pairs.next().ok_or_else(families)
+    for dst in &destination.addresses {
+        if let Some(src) = source.address_for(*dst) {
+            return Ok((src, *dst));
+        }
+    }
+    Err(Error::Families(
+        source.name.clone(),
+        destination.name.clone(),
+    ))
+}
+
+/// The part of a trace from the choice of a Service's backend on.
+struct BackendTrace {
+    hops: Vec<Hop>,
+    step: Step,
 }
 
 impl Tracer<'_> {
+    /// Follows the packet to `dst`. `source` is `None` for a packet of the node itself, and `destination` is `None` unless
+    /// `dst` belongs to a pod of this node.
     fn run(
         &mut self,
-        source: Option<Pod>,
-        [src, dst]: [IpAddr; 2],
-        packet: Packet,
-        destination: Option<Pod>,
+        source: Option<TraceEnd>,
+        dst: IpAddr,
+        destination: Option<TraceEnd>,
     ) -> Step {
         let mut bridge = None;
         if let Some(source) = source {
             let Some(exit) = self.leave_pod(&source, dst)? else {
+                // The destination is the pod itself.
                 return Step::Continue(());
             };
             bridge = exit
@@ -161,26 +181,34 @@ impl Tracer<'_> {
                 .master
                 .and_then(|index| self.link(index))
                 .cloned();
-            self.input = Some(bridge.as_ref().unwrap_or(&exit.host_link).name.clone());
-            if let Some(bridge) = &bridge
-                && self.cross_bridge(
+            let input = bridge.as_ref().unwrap_or(&exit.host_link);
+            self.input = Some(input.name.clone());
+            if let Some(bridge) = &bridge {
+                match self.cross_bridge(
                     bridge,
                     &exit.host_link,
                     exit.next,
                     dst,
                     destination.as_ref(),
-                )?
-            {
-                return self.enter_pod(destination, dst);
+                )? {
+                    BridgeExit::OtherPort => return self.enter_pod(destination, dst),
+                    BridgeExit::Gateway => {}
+                }
             }
         }
-        match self.service(dst, packet, bridge.is_some())? {
-            Some(service) => self.trace_backends(service, bridge.as_ref(), src),
-            None => self.route([src, dst], destination),
+        let sender = if bridge.is_some() {
+            Sender::Pod
+        } else {
+            Sender::Node
+        };
+        match self.find_service(dst, sender)? {
+            Some(service) => self.trace_backends(service, bridge.as_ref()),
+            None => self.follow_route(self.src, dst, destination),
         }
     }
 
-    fn route(&mut self, [src, dst]: [IpAddr; 2], destination: Option<Pod>) -> Step {
+    /// From the node's routing to the destination: the node itself, the local pod `destination`, or another host.
+    fn follow_route(&mut self, src: IpAddr, dst: IpAddr, destination: Option<TraceEnd>) -> Step {
         match self.leave_node(src, dst)? {
             NextStep::Arrived => Step::Continue(()),
             NextStep::LocalPod => self.enter_pod(destination, dst),
@@ -188,76 +216,89 @@ impl Tracer<'_> {
         }
     }
 
-    /// Traces to the backends of a Service. Keeps the hops to the first at which the packet does not arrive, or to the first.
-    fn trace_backends(
-        &mut self,
-        proxied: ProxiedService,
-        bridge: Option<&Link>,
-        src: IpAddr,
-    ) -> Step {
+    /// Traces to the first backends of a Service, and records for each whether the packet arrives. Only the hops to one
+    /// backend are kept: to the first at which the packet does not arrive, or else to the first of all.
+    ///
+    /// `bridge` is the bridge of the source, if that is a pod.
+    fn trace_backends(&mut self, proxied: ProxiedService, bridge: Option<&Link>) -> Step {
         let ProxiedService {
             mut service,
             masquerades_all,
             selection,
         } = proxied;
         self.is_masqueraded = masquerades_all;
-        let before = std::mem::take(&mut self.hops);
-        let mut kept: Option<(Vec<Hop>, Step)> = None;
+        let is_own = service.mode == ProxyMode::Heddle;
+        let common_hops = std::mem::take(&mut self.hops);
+        let mut kept: Option<BackendTrace> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {
+            let to = backend.address;
             self.packet = Packet {
-                port: Some(backend.address.port()),
+                port: Some(to.port()),
                 protocol: Some(service.protocol),
             };
-            let to = backend.address;
-            let is_own = service.mode == ProxyMode::Heddle;
-            let is_masqueraded = masquerades_all || is_own && to.ip() == src;
+            // Our table masquerades a pod that reaches itself through a Service.
+            let is_hairpin = is_own && to.ip() == self.src;
+            let is_masqueraded = masquerades_all || is_hairpin;
             let effect = if is_own && is_masqueraded {
                 format!("{selection}; the client is masqueraded")
             } else {
                 selection.clone()
             };
             self.hops
-                .push(Hop::new("node", format!("backend {to}"), effect).owned(is_own));
-            // Responses to a masqueraded client return to the node and need no further check.
-            let step =
-                self.trace_backend(to, bridge.filter(|_| !is_masqueraded), src, service.mode);
+                .push(Hop::new("node", format!("backend {to}"), effect).with_ours(is_own));
+            // Responses to a masqueraded client return to the node, so they cannot bypass the rules on the bridge.
+            let bridge_to_check = if is_masqueraded { None } else { bridge };
+            let step = self.trace_backend(to, bridge_to_check, service.mode);
             let hops = std::mem::take(&mut self.hops);
             let arrives = step.is_continue() && hops.iter().all(|hop| hop.problem.is_none());
             backend.arrives = Some(arrives);
-            if kept
-                .as_ref()
-                .is_none_or(|(_, kept)| kept.is_continue() && !arrives)
-            {
-                kept = Some((hops, step));
+            let replaces_kept = match &kept {
+                None => true,
+                Some(kept) => kept.step.is_continue() && !arrives,
+            };
+            if replaces_kept {
+                kept = Some(BackendTrace { hops, step });
             }
         }
-        let (hops, step) = kept.unwrap_or((Vec::new(), Step::Break(())));
-        self.hops = [before, hops].concat();
+        self.hops = common_hops;
         self.service = Some(service);
-        step
+        let Some(kept) = kept else {
+            // The Service has no backend.
+            return Step::Break(());
+        };
+        self.hops.extend(kept.hops);
+        kept.step
     }
 
+    /// Traces from the node to one backend. With `client_bridge`, the bridge of the client, this also checks that the
+    /// response of a backend on the same bridge is translated.
     fn trace_backend(
         &mut self,
         to: SocketAddr,
-        bridge: Option<&Link>,
-        src: IpAddr,
+        client_bridge: Option<&Link>,
         mode: ProxyMode,
     ) -> Step {
-        let pod = lookup::pod(&self.config.network, &to.ip().to_string()).ok();
-        let pod = pod.filter(|pod| pod.netns.is_some());
-        let port = pod.as_ref().and_then(|pod| self.host_link(pod));
-        if let (Some(bridge), Some(port)) = (bridge, port)
-            && port.master == Some(bridge.index)
-            && !pod.as_ref().is_some_and(|pod| pod.uses_gateway_for(src))
+        let backend = TraceEnd::at(to.ip());
+        let local_pod = backend.is_local().then_some(backend);
+        if let Some(bridge) = client_bridge
+            && let Some(pod) = &local_pod
         {
-            self.response_is_translated(bridge, to.ip(), mode)?;
+            let is_on_bridge = self
+                .host_link(pod)
+                .is_some_and(|port| port.master == Some(bridge.index));
+            if is_on_bridge && !pod.uses_gateway_for(self.src) {
+                self.require_translated_response(bridge, to.ip(), mode)?;
+            }
         }
-        // The node does not forward its own packets, whichever source their route prefers.
-        let route = self.route.route_to(to.ip()).unwrap_or_default();
-        let own = route
-            .and_then(|route| route.src)
-            .filter(|_| self.input.is_none());
-        self.route([own.unwrap_or(src), to.ip()], pod)
+        let mut src = self.src;
+        // The node does not forward its own packets, whichever source their route prefers. So the trace continues with
+        // that source. If the route cannot be found, `leave_node` reports that.
+        if self.input.is_none()
+            && let Ok(Some(route)) = self.route.route_to(to.ip())
+            && let Some(preferred) = route.src
+        {
+            src = preferred;
+        }
+        self.follow_route(src, to.ip(), local_pod)
     }
 }

@@ -1,22 +1,29 @@
 //! Queries to the name servers that runtimes copy from the node into pods (resolv.conf(5)).
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
+
+use base::IpFamily;
+
+use crate::addresses::unspecified;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Resolvers also repeat a query once.
 const ATTEMPTS: u8 = 2;
 const PORT: u16 = 53;
 const HEADER_LENGTH: usize = 12;
-/// The name servers of the root zone. Every name server responds to this query, if only with a refusal (RFC 1035, 4.1).
+/// Asks for the name servers of the root zone. Every name server responds to this query, if only with a refusal
+/// (RFC 1035, 4.1).
 const QUERY: [u8; 17] = [
     b'h', b'd', // id
     1, 0, // a query, recursion desired
     0, 1, 0, 0, 0, 0, 0, 0, // one question
     0, 0, 2, 0, 1, // ".", NS, IN
 ];
+/// The bit QR in the third byte of the header.
 const RESPONSE_FLAG: u8 = 0x80;
+const MAX_RESPONSE_LENGTH: usize = 4_096;
 
 /// Why there was no response.
 #[derive(Debug, thiserror::Error)]
@@ -29,22 +36,27 @@ pub enum Error {
 
 /// The name servers in a resolv.conf, except those on the node's loopback interface, which pods cannot reach.
 pub fn servers(resolv_conf: &str) -> Vec<IpAddr> {
-    let lines = resolv_conf.lines().map(str::split_whitespace);
-    let addresses =
-        lines.filter_map(|mut words| (words.next() == Some("nameserver")).then(|| words.next())?);
-    addresses
-        .filter_map(|address| address.parse().ok())
-        .filter(|address: &IpAddr| !address.is_loopback())
+    resolv_conf
+        .lines()
+        .filter_map(name_server)
+        .filter(|address| !address.is_loopback())
         .collect()
+}
+
+/// The address in a line `nameserver ADDRESS`. A line with an invalid address is ignored, as resolvers do.
+fn name_server(line: &str) -> Option<IpAddr> {
+    let mut words = line.split_whitespace();
+    let keyword = words.next()?;
+    if keyword != "nameserver" {
+        return None;
+    }
+    words.next()?.parse().ok()
 }
 
 /// Sends a query from the network namespace of the calling thread, and returns the round trip time.
 pub fn query(server: IpAddr) -> Result<Duration, Error> {
     let failed = |error| Error::Send(server, error);
-    let any: IpAddr = match server {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
+    let any = unspecified(IpFamily::of(server));
     let socket = UdpSocket::bind((any, 0)).map_err(failed)?;
     socket
         .connect(SocketAddr::new(server, PORT))
@@ -52,19 +64,26 @@ pub fn query(server: IpAddr) -> Result<Duration, Error> {
     socket
         .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .map_err(failed)?;
-    let mut response = [0; 4_096];
+    let mut response = [0; MAX_RESPONSE_LENGTH];
     for _ in 0..ATTEMPTS {
         let start = Instant::now();
         socket.send(&QUERY).map_err(failed)?;
-        if let Ok(length) = socket.recv(&mut response)
-            && length >= HEADER_LENGTH
-            && response[..2] == QUERY[..2]
-            && response[2] & RESPONSE_FLAG != 0
-        {
+        // A timeout and an ICMP error both mean that the server has not responded to this attempt.
+        let Ok(length) = socket.recv(&mut response) else {
+            continue;
+        };
+        if is_response(&response[..length]) {
             return Ok(start.elapsed());
         }
     }
     Err(Error::NoResponse(server))
+}
+
+/// Whether a datagram is a response to [`QUERY`]. The first two bytes of a DNS message are its id.
+fn is_response(datagram: &[u8]) -> bool {
+    datagram.len() >= HEADER_LENGTH
+        && datagram[..2] == QUERY[..2]
+        && datagram[2] & RESPONSE_FLAG != 0
 }
 
 #[cfg(test)]

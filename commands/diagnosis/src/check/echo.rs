@@ -7,8 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use base::IpFamily;
 use node_api::channel::Kind;
 use node_api::channel::probe::{self, payload};
+
+use crate::addresses::unspecified;
 
 /// Longer than the second after which ARP and neighbour discovery repeat a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);
@@ -28,7 +31,7 @@ pub enum Error {
     NoResponse(u32),
 }
 
-/// Responds until it is dropped.
+/// A thread that responds to probes until this value is dropped.
 #[derive(Debug)]
 pub struct EchoServer {
     pub address: SocketAddr,
@@ -46,16 +49,8 @@ impl EchoServer {
             .set_read_timeout(Some(STOP_INTERVAL))
             .map_err(failed)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
-        let thread = thread::spawn(move || {
-            let mut bytes = vec![0; MAX_DATAGRAM];
-            while !stopped.load(Ordering::Relaxed) {
-                if let Ok((length, from)) = socket.recv_from(&mut bytes) {
-                    // If this fails, the client reports a missing response.
-                    let _ = socket.send_to(&probe::reply(&bytes[..length]), from);
-                }
-            }
-        });
+        let stop_of_thread = stop.clone();
+        let thread = thread::spawn(move || serve(&socket, &stop_of_thread));
         Ok(Self {
             address,
             stop,
@@ -64,11 +59,24 @@ impl EchoServer {
     }
 }
 
+/// Responds to each datagram until `stop` is set.
+fn serve(socket: &UdpSocket, stop: &AtomicBool) {
+    let mut bytes = vec![0; MAX_DATAGRAM];
+    while !stop.load(Ordering::Relaxed) {
+        // The usual error is the timeout after `STOP_INTERVAL`. After any other, the client reports a missing response.
+        let Ok((length, from)) = socket.recv_from(&mut bytes) else {
+            continue;
+        };
+        // If this fails, the client reports a missing response.
+        let _ = socket.send_to(&probe::reply(&bytes[..length]), from);
+    }
+}
+
 impl Drop for EchoServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It cannot panic.
+            // Joining fails only after a panic, and `serve` cannot panic.
             let _ = thread.join();
         }
     }
@@ -78,10 +86,7 @@ impl Drop for EchoServer {
 /// trip time.
 pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
     let failed = |error| Error::Send(to.ip(), error);
-    let any: IpAddr = match to.ip() {
-        IpAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
-    };
+    let any = unspecified(IpFamily::of(to.ip()));
     let socket = UdpSocket::bind((any, 0)).map_err(failed)?;
     socket
         .set_read_timeout(Some(RESPONSE_TIMEOUT))
@@ -91,7 +96,9 @@ pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
         let request = payload(Kind::ProbeRequest, number, to.ip(), size);
         let start = Instant::now();
         socket.send_to(&request, to).map_err(failed)?;
+        // Late responses to previous attempts are skipped.
         while start.elapsed() < RESPONSE_TIMEOUT {
+            // The error is the timeout. If it recurs in each attempt, the result is `NoResponse`.
             let Ok((length, _)) = socket.recv_from(&mut response) else {
                 break;
             };

@@ -27,16 +27,17 @@ pub enum Error {
     Remove(Vec<String>),
 }
 
+/// A temporary pod, with the addresses that ADD has returned.
 #[derive(Debug)]
 pub struct TestPod {
     netns: Netns,
-    attachment: RuntimeConf,
+    name: &'static str,
     pub addresses: Vec<IpAddr>,
     /// The addresses of this node that are the pod's default gateways.
     pub gateways: Vec<IpAddr>,
 }
 
-/// Two pods, which are removed when this is dropped.
+/// Two pods, which are removed when this value is dropped.
 #[derive(Debug)]
 pub struct TestPods {
     runtime: Runtime,
@@ -52,6 +53,7 @@ pub fn create(config: &Config) -> Result<TestPods, Error> {
         conflist: Conflist::load(&path).map_err(|source| Error::Conflist { path, source })?,
         pods: Vec::new(),
     };
+    // An interrupted check may have left its pods.
     pods.delete_all()?;
     for name in NAMES {
         pods.add(name)?;
@@ -59,72 +61,97 @@ pub fn create(config: &Config) -> Result<TestPods, Error> {
     Ok(pods)
 }
 
+fn netns_path(name: &str) -> PathBuf {
+    PathBuf::from(NETNS_DIR).join(name)
+}
+
+/// The arguments with which the plugins are called for the pod `name`.
 fn attachment(name: &str) -> RuntimeConf {
     RuntimeConf {
         attachment: Attachment {
             container_id: name.to_owned(),
             ifname: "eth0".to_owned(),
         },
-        netns: Some(PathBuf::from(NETNS_DIR).join(name)),
+        netns: Some(netns_path(name)),
         ..RuntimeConf::default()
     }
 }
 
 impl TestPods {
-    fn add(&mut self, name: &str) -> Result<(), Error> {
+    /// Creates the network namespace of a pod, and calls ADD for it.
+    fn add(&mut self, name: &'static str) -> Result<(), Error> {
         let attachment = attachment(name);
-        let netns = Netns::create(&PathBuf::from(NETNS_DIR).join(name))?;
-        let result = self.runtime.add(&self.conflist, &attachment);
-        let result = result.map_err(Error::Add)?;
+        let netns = Netns::create(&netns_path(name))?;
+        let result = self
+            .runtime
+            .add(&self.conflist, &attachment)
+            .map_err(Error::Add)?;
         self.pods.push(TestPod {
             netns,
-            attachment,
+            name,
             addresses: result.ips.iter().map(|ip| ip.address.ip()).collect(),
             gateways: result.ips.iter().filter_map(|ip| ip.gateway).collect(),
         });
         Ok(())
     }
 
-    pub fn each(&self) -> [&TestPod; 2] {
+    /// The two pods. [`create`] returns only if both exist.
+    pub fn both(&self) -> [&TestPod; 2] {
         [&self.pods[0], &self.pods[1]]
     }
 
+    /// Removes the pods. Unlike dropping the value, this reports errors.
     pub fn remove(mut self) -> Result<(), Error> {
+        // Closes the namespaces, which open handles would keep alive.
         self.pods.clear();
         self.delete_all()
     }
 
+    /// Calls DEL for both pods and removes their namespaces, also if they do not exist. Continues after an error.
     fn delete_all(&self) -> Result<(), Error> {
         let mut errors = Vec::new();
         for name in NAMES {
-            let mut deleted = attachment(name);
-            let path = deleted.netns.take().unwrap_or_default();
-            let result = self.runtime.del(&self.conflist, &deleted);
-            errors.extend(result.err().map(|error| error.to_string()));
-            errors.extend(Netns::remove(&path).err().map(|error| error.to_string()));
+            // DEL needs no namespace, and this one may not exist.
+            let without_netns = RuntimeConf {
+                netns: None,
+                ..attachment(name)
+            };
+            if let Err(error) = self.runtime.del(&self.conflist, &without_netns) {
+                errors.push(error.to_string());
+            }
+            if let Err(error) = Netns::remove(&netns_path(name)) {
+                errors.push(error.to_string());
+            }
         }
-        match errors.is_empty() {
-            true => Ok(()),
-            false => Err(Error::Remove(errors)),
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::Remove(errors))
         }
     }
 }
 
 impl Drop for TestPods {
     fn drop(&mut self) {
-        // `remove` reports errors. After another error, the next check tries again.
+        // A failure here follows an error that `create` or `remove` has returned. The next check deletes the pods again.
         let _ = self.delete_all();
     }
 }
 
 impl TestPod {
-    /// The path of its network namespace, which `heddle trace` accepts as an end.
+    /// The path of the pod's network namespace, which `heddle trace` accepts as a source or destination.
     pub fn path(&self) -> String {
-        let path = self.attachment.netns.clone().unwrap_or_default();
-        path.display().to_string()
+        netns_path(self.name).display().to_string()
     }
 
-    /// Runs a function in its network namespace.
+    /// Whether the pod has an address of the same family as `other`.
+    pub fn has_family_of(&self, other: IpAddr) -> bool {
+        self.addresses
+            .iter()
+            .any(|own| own.is_ipv4() == other.is_ipv4())
+    }
+
+    /// Runs a function in the pod's network namespace.
     pub fn run<T>(&self, function: impl FnOnce() -> T) -> netlink::Result<T> {
         self.netns.run(function)
     }

@@ -24,13 +24,17 @@ pub struct Connectivity {
     /// The number of paths between them: one for each direction and each address family that both nodes have.
     pub paths: usize,
     /// What is wrong.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<PathProblem>,
 }
 
 /// Paths that lose packets with the same cause, or a node whose paths are unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Problem {
+#[cfg_attr(
+    feature = "schemas",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Problem")
+)]
+pub struct PathProblem {
     /// The nodes that send the packets; empty if the paths are unknown.
     pub from: Vec<String>,
     /// The nodes at which they do not arrive, or whose paths are unknown.
@@ -43,35 +47,41 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// What the paths of a [`Problem`] have in common.
+/// How a path loses packets. The paths of one [`PathProblem`] have this in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Loss {
     families: BTreeSet<IpFamily>,
-    /// Whether small packets arrive.
-    is_large_only: bool,
+    lost: LostPackets,
     /// Whether the sender reports replies, so that one of the reports is wrong.
     is_contradicted: bool,
 }
 
-/// The senders by receiver.
-type Pairs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+/// Which packets of a path are lost. The order of the variants is that of the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LostPackets {
+    All,
+    OnlyLarge,
+}
+
+/// Paths between nodes: for the name of each receiver, the names of the senders.
+type SendersByReceiver<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// What the daemon of a node reports, if its version reports losses.
+struct NodeReport<'a> {
+    summary: &'a Summary,
+    losses: &'a Losses,
+}
 
 /// Evaluates the summaries of all nodes. `status` is that of this node.
 pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     let checker = Checker {
-        port: tunnel_port(config),
+        tunnel_port: tunnel_port(config),
         cidrs: cidrs(status),
-        summaries: summaries(nodes),
-    };
-    let count = |family| {
-        let all = checker.cidrs.keys();
-        let count = all.filter(|name| checker.address(name, family).is_some());
-        let count = count.count();
-        count * count.saturating_sub(1)
+        reports: reports(nodes),
     };
     Connectivity {
         nodes: nodes.len(),
-        paths: count(IpFamily::Ipv4) + count(IpFamily::Ipv6),
+        paths: checker.count_paths(IpFamily::Ipv4) + checker.count_paths(IpFamily::Ipv6),
         problems: checker.problems(nodes),
     }
 }
@@ -85,232 +95,287 @@ fn tunnel_port(config: &Config) -> Option<u16> {
     }
 }
 
-/// The pod CIDRs of all nodes.
+/// The pod CIDRs of this node and of its peers, by the name of the node.
 fn cidrs(status: &Status) -> BTreeMap<&str, &[IpNetwork]> {
-    let own = (status.node.as_str(), &status.pod_cidrs[..]);
-    let peers = status.peers.iter();
-    let peers = peers.map(|(name, peer)| (name.as_str(), &peer.pod_cidrs[..]));
-    peers.chain([own]).collect()
+    let mut cidrs = BTreeMap::new();
+    for (name, peer) in &status.peers {
+        cidrs.insert(name.as_str(), peer.pod_cidrs.as_slice());
+    }
+    cidrs.insert(status.node.as_str(), status.pod_cidrs.as_slice());
+    cidrs
 }
 
-/// The nodes that report losses.
-fn summaries(nodes: &[Node]) -> BTreeMap<&str, (&Summary, &Losses)> {
-    let nodes = nodes.iter();
-    let reports = nodes.filter_map(|node| {
-        let summary = node.summary.as_ref()?;
-        Some((node.name.as_str(), (summary, summary.losses.as_ref()?)))
-    });
-    reports.collect()
+/// The reports of the nodes that respond and report losses, by the name of the node.
+fn reports(nodes: &[Node]) -> BTreeMap<&str, NodeReport<'_>> {
+    let mut reports = BTreeMap::new();
+    for node in nodes {
+        if let Some(summary) = &node.summary
+            && let Some(losses) = &summary.losses
+        {
+            reports.insert(node.name.as_str(), NodeReport { summary, losses });
+        }
+    }
+    reports
 }
 
+/// What is known about the nodes. The keys of both maps are the names of nodes.
 struct Checker<'a> {
     /// See [`tunnel_port`].
-    port: Option<u16>,
+    tunnel_port: Option<u16>,
     cidrs: BTreeMap<&'a str, &'a [IpNetwork]>,
-    summaries: BTreeMap<&'a str, (&'a Summary, &'a Losses)>,
+    reports: BTreeMap<&'a str, NodeReport<'a>>,
 }
 
 impl<'a> Checker<'a> {
-    fn problems(&self, nodes: &'a [Node]) -> Vec<Problem> {
-        let mut problems = self.unknown(nodes);
+    /// The number of paths of a family: one from each node that has the family to each other such node.
+    fn count_paths(&self, family: IpFamily) -> usize {
+        let nodes = self
+            .cidrs
+            .keys()
+            .filter(|name| self.address(name, family).is_some())
+            .count();
+        nodes * nodes.saturating_sub(1)
+    }
+
+    /// All problems: first nodes without a report, then lost packets, then gaps in the reports.
+    fn problems(&self, nodes: &[Node]) -> Vec<PathProblem> {
+        let mut problems = self.missing_reports(nodes);
         let losses = self.losses();
-        for (loss, pairs) in &losses {
-            problems.extend(self.grouped(loss, pairs.clone()));
+        for (loss, paths) in &losses {
+            problems.extend(self.group_paths(loss, paths.clone()));
         }
-        for (name, (summary, reported)) in &self.summaries {
-            problems.extend(self.incomplete(name, summary, reported, &losses));
+        for (name, report) in &self.reports {
+            problems.extend(self.gaps_in_report(name, report, &losses));
         }
         problems
     }
 
-    /// The nodes that do not report their losses.
-    fn unknown(&self, nodes: &'a [Node]) -> Vec<Problem> {
-        let names = |is_running: bool| {
-            let nodes = nodes.iter();
-            let nodes = nodes.filter(|node| node.summary.is_some() == is_running);
-            let missing = nodes.filter(|node| !self.summaries.contains_key(node.name.as_str()));
-            missing.map(|node| node.name.as_str()).collect::<Vec<_>>()
-        };
-        let silent = unknown(
-            &names(false),
-            "no response: the node is off or disconnected, or its daemon does not run",
-            "heddle doctor shows which of them is the cause",
-        );
-        let outdated = unknown(
-            &names(true),
-            "the daemon has an earlier version, which does not report lost packets",
-            "update it",
-        );
-        let problems = [silent, outdated].into_iter();
-        problems.filter(|problem| !problem.to.is_empty()).collect()
+    /// One problem for the nodes that do not respond, and one for those whose daemon does not report losses.
+    fn missing_reports(&self, nodes: &[Node]) -> Vec<PathProblem> {
+        let mut silent = Vec::new();
+        let mut outdated = Vec::new();
+        for node in nodes {
+            let name = node.name.as_str();
+            if self.reports.contains_key(name) {
+                continue;
+            }
+            if node.summary.is_none() {
+                silent.push(name);
+            } else {
+                outdated.push(name);
+            }
+        }
+        let mut problems = Vec::new();
+        if !silent.is_empty() {
+            problems.push(unknown_paths(
+                &silent,
+                "no response: the node is off or disconnected, or its daemon does not run",
+                "heddle doctor shows which of them is the cause",
+            ));
+        }
+        if !outdated.is_empty() {
+            problems.push(unknown_paths(
+                &outdated,
+                "the daemon has an earlier version, which does not report lost packets",
+                "update it",
+            ));
+        }
+        problems
     }
 
-    /// The pairs of nodes that lose packets. Senders that do not respond are left out, because their packets are not expected.
-    fn losses(&self) -> BTreeMap<Loss, Pairs<'a>> {
-        let mut losses: BTreeMap<Loss, Pairs> = BTreeMap::new();
-        for (to, (_, reported)) in &self.summaries {
-            let lists = [
-                (IpFamily::Ipv4, false, &reported.ipv4.all),
-                (IpFamily::Ipv4, true, &reported.ipv4.large),
-                (IpFamily::Ipv6, false, &reported.ipv6.all),
-                (IpFamily::Ipv6, true, &reported.ipv6.large),
-            ];
-            let mut by_sender: BTreeMap<(&str, bool), BTreeSet<IpFamily>> = BTreeMap::new();
-            for (family, is_large_only, names) in lists {
-                let known = names.iter().filter_map(|name| self.known(name));
-                for from in known.filter(|from| from != to) {
-                    let families = by_sender.entry((from, is_large_only)).or_default();
-                    families.insert(family);
-                }
-            }
-            for ((from, is_large_only), families) in by_sender {
-                let is_total = !is_large_only && families.is_superset(&self.families([from, to]));
+    /// The paths that lose packets, by the kind of loss.
+    fn losses(&self) -> BTreeMap<Loss, SendersByReceiver<'a>> {
+        let mut losses: BTreeMap<Loss, SendersByReceiver> = BTreeMap::new();
+        for (&to, report) in &self.reports {
+            for ((from, lost), families) in self.lost_families(to, report.losses) {
+                let is_total = lost == LostPackets::All
+                    && families.is_superset(&self.common_families(from, to));
                 let loss = Loss {
                     families,
-                    is_large_only,
+                    lost,
                     is_contradicted: is_total && self.receives_replies(from, to),
                 };
-                let pairs = losses.entry(loss).or_default();
-                pairs.entry(*to).or_default().insert(from);
+                let paths = losses.entry(loss).or_default();
+                paths.entry(to).or_default().insert(from);
             }
         }
         losses
     }
 
-    /// The name of a node that reports its losses, as this node knows it.
-    fn known(&self, name: &str) -> Option<&'a str> {
-        self.summaries.get_key_value(name).map(|(name, _)| *name)
-    }
-
-    /// Whether a node reports that another one replies to its probes.
-    fn receives_replies(&self, name: &str, peer: &str) -> bool {
-        self.summaries.get(name).is_some_and(|(summary, _)| {
-            let unreachable = &summary.unreachable;
-            let is_complete = summary.established.checked_add(unreachable.len());
-            is_complete == Some(summary.peers) && !unreachable.iter().any(|name| name == peer)
-        })
-    }
-
-    /// Combines the paths from or to a node if all of them lose packets, because the cause is then at this node.
-    fn grouped(&self, loss: &Loss, mut pairs: Pairs<'a>) -> Vec<Problem> {
-        let others = self.summaries.len().saturating_sub(1);
-        let mut problems = Vec::new();
-        if others > 1 && !loss.is_contradicted {
-            let mut receivers: Pairs = BTreeMap::new();
-            for (to, senders) in &pairs {
-                for from in senders {
-                    receivers.entry(*from).or_default().insert(*to);
+    /// Regroups the lists in the report of `receiver`: for each sender and kind of lost packets, the affected families.
+    /// Senders without a report are left out, because their packets are not expected.
+    fn lost_families(
+        &self,
+        receiver: &str,
+        reported: &Losses,
+    ) -> BTreeMap<(&'a str, LostPackets), BTreeSet<IpFamily>> {
+        let lists = [
+            (IpFamily::Ipv4, LostPackets::All, &reported.ipv4.all),
+            (IpFamily::Ipv4, LostPackets::OnlyLarge, &reported.ipv4.large),
+            (IpFamily::Ipv6, LostPackets::All, &reported.ipv6.all),
+            (IpFamily::Ipv6, LostPackets::OnlyLarge, &reported.ipv6.large),
+        ];
+        let mut families: BTreeMap<_, BTreeSet<IpFamily>> = BTreeMap::new();
+        for (family, lost, senders) in lists {
+            for sender in senders {
+                if let Some((&sender, _)) = self.reports.get_key_value(sender.as_str())
+                    && sender != receiver
+                {
+                    families.entry((sender, lost)).or_default().insert(family);
                 }
             }
-            receivers.retain(|_, receivers| receivers.len() == others);
-            for senders in pairs.values_mut() {
-                senders.retain(|from| !receivers.contains_key(from));
-            }
-            problems.extend(receivers.iter().map(|(from, to)| {
-                let to: Vec<_> = to.iter().copied().collect();
-                self.problem(loss, &[*from], &to, Some(*from))
-            }));
         }
-        pairs.retain(|_, senders| !senders.is_empty());
-        problems.extend(pairs.iter().map(|(to, senders)| {
-            let from: Vec<_> = senders.iter().copied().collect();
-            let culprit = (others > 1 && from.len() == others).then_some(*to);
-            self.problem(loss, &from, &[*to], culprit)
-        }));
+        families
+    }
+
+    /// Whether the node `name` reports that `peer` replies to its probes.
+    fn receives_replies(&self, name: &str, peer: &str) -> bool {
+        let Some(NodeReport { summary, .. }) = self.reports.get(name) else {
+            return false;
+        };
+        // A summary lists only as many unreachable peers as fit into its datagram.
+        let accounted_for = summary.established.checked_add(summary.unreachable.len());
+        let lists_all = accounted_for == Some(summary.peers);
+        lists_all && !summary.unreachable.iter().any(|listed| listed == peer)
+    }
+
+    /// Turns the paths with the same loss into problems: one for each sender that reaches no node, then one for each
+    /// receiver of the remaining paths. If all paths from or to a node lose packets, the cause is at that node.
+    fn group_paths(&self, loss: &Loss, mut paths: SendersByReceiver<'a>) -> Vec<PathProblem> {
+        let other_nodes = self.reports.len().saturating_sub(1);
+        // With only two nodes, either of them can be the cause.
+        let can_find_culprit = other_nodes > 1;
+        let mut problems = Vec::new();
+        if can_find_culprit && !loss.is_contradicted {
+            for (sender, receivers) in receivers_by_sender(&paths) {
+                if receivers.len() != other_nodes {
+                    continue;
+                }
+                problems.push(self.problem(loss, &[sender], &receivers, Some(sender)));
+                for senders in paths.values_mut() {
+                    senders.remove(sender);
+                }
+            }
+        }
+        for (receiver, senders) in paths {
+            if senders.is_empty() {
+                continue;
+            }
+            let senders = Vec::from_iter(senders);
+            let is_culprit = can_find_culprit && senders.len() == other_nodes;
+            problems.push(self.problem(
+                loss,
+                &senders,
+                &[receiver],
+                is_culprit.then_some(receiver),
+            ));
+        }
         problems
     }
 
-    /// `culprit` is the node whose paths all lose packets.
-    fn problem(&self, loss: &Loss, from: &[&str], to: &[&str], culprit: Option<&str>) -> Problem {
-        let (sender, receiver) = (from[0], to[0]);
-        let (family, other) = match loss.families.contains(&IpFamily::Ipv4) {
-            true => (IpFamily::Ipv4, IpFamily::Ipv6),
-            false => (IpFamily::Ipv6, IpFamily::Ipv4),
+    /// Describes the paths from the nodes `from` to the nodes `to`; neither list may be empty. `culprit` is the node
+    /// whose paths all lose packets. The texts use the first path as an example.
+    fn problem(
+        &self,
+        loss: &Loss,
+        from: &[&str],
+        to: &[&str],
+        culprit: Option<&str>,
+    ) -> PathProblem {
+        let sender = from[0];
+        let receiver = to[0];
+        let family = if loss.families.contains(&IpFamily::Ipv4) {
+            IpFamily::Ipv4
+        } else {
+            IpFamily::Ipv6
         };
         let place = match culprit {
             Some(culprit) => format!("on {culprit} or at its uplink"),
             None => format!("on {sender}, on {receiver} or between them"),
         };
-        let address = self.address(receiver, family);
-        let address = address.map_or_else(|| "ADDRESS".to_owned(), |ip| ip.to_string());
-        let trace = format!("on {sender}: heddle trace node {address}");
-        let (cause, remedy) = if loss.is_contradicted {
-            (
-                format!(
-                    "the reports of the nodes contradict each other: {receiver} receives no packets, but {sender} receives replies to them"
-                ),
-                format!("on {sender} and {receiver}: heddle doctor; heddle peers"),
-            )
-        } else if loss.is_large_only {
-            (
-                format!("only small packets arrive: a link {place} has a smaller MTU"),
-                format!("on {sender}: heddle doctor, which measures the MTU of the path"),
-            )
-        } else if loss.families.len() < self.families([sender, receiver]).len() {
-            (
-                format!(
-                    "no packets arrive, but those of {other} do: a firewall, a route or a sysctl {place} drops {family}"
-                ),
-                trace,
-            )
-        } else {
-            let remedy = match self.port {
-                Some(port) => format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
-                None => trace,
-            };
-            (
-                format!("no packets arrive: a firewall or a route {place} drops them"),
-                remedy,
-            )
+        let trace = match self.address(receiver, family) {
+            Some(address) => format!("on {sender}: heddle trace node {address}"),
+            None => format!("on {sender}: heddle trace node ADDRESS"),
         };
-        Problem {
+        let problem = |cause: String, remedy: String| PathProblem {
             from: owned(from),
             to: owned(to),
             families: loss.families.iter().copied().collect(),
             cause,
             remedy,
+        };
+        if loss.is_contradicted {
+            return problem(
+                format!(
+                    "the reports of the nodes contradict each other: {receiver} receives no packets, but {sender} receives replies to them"
+                ),
+                format!("on {sender} and {receiver}: heddle doctor; heddle peers"),
+            );
         }
+        if loss.lost == LostPackets::OnlyLarge {
+            return problem(
+                format!("only small packets arrive: a link {place} has a smaller MTU"),
+                format!("on {sender}: heddle doctor, which measures the MTU of the path"),
+            );
+        }
+        let other_family_works = loss.families.len() < self.common_families(sender, receiver).len();
+        if other_family_works {
+            let other = family.choose(IpFamily::Ipv6, IpFamily::Ipv4);
+            let cause = format!(
+                "no packets arrive, but those of {other} do: a firewall, a route or a sysctl {place} drops {family}"
+            );
+            return problem(cause, trace);
+        }
+        let cause = format!("no packets arrive: a firewall or a route {place} drops them");
+        let remedy = match self.tunnel_port {
+            Some(port) => format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
+            None => trace,
+        };
+        problem(cause, remedy)
     }
 
-    /// What a report does not contain.
-    fn incomplete(
+    /// The reasons why the report of the node `name` may not show all lost packets.
+    fn gaps_in_report(
         &self,
         name: &str,
-        summary: &Summary,
-        reported: &Losses,
-        losses: &BTreeMap<Loss, Pairs<'a>>,
-    ) -> Vec<Problem> {
+        report: &NodeReport,
+        losses: &BTreeMap<Loss, SendersByReceiver<'a>>,
+    ) -> Vec<PathProblem> {
         let mut problems = Vec::new();
-        let mut add = |cause: &str, remedy: &str| problems.push(unknown(&[name], cause, remedy));
-        let (found, expected) = (summary.peers, self.cidrs.len().saturating_sub(1));
+        let mut add =
+            |cause: &str, remedy: &str| problems.push(unknown_paths(&[name], cause, remedy));
+        let found = report.summary.peers;
+        let expected = self.cidrs.len().saturating_sub(1);
         if found != expected {
             add(
                 &format!("it knows {found} other nodes instead of {expected}"),
                 &format!("on {name}: heddle nodes; heddle events"),
             );
         }
-        if reported.untested > 0 {
+        if report.losses.untested > 0 {
             add(
                 "it has not known all other nodes for long enough for a result",
                 "repeat this command after a few seconds",
             );
         }
-        if reported.left_out > 0 {
-            let count = reported.left_out;
+        if report.losses.left_out > 0 {
+            let count = report.losses.left_out;
             add(
                 &format!("packets on {count} further paths do not arrive"),
                 "solve the other problems first",
             );
         }
-        let is_lost = |from: &str, to: &str| {
-            let mut pairs = losses.values();
-            pairs.any(|pairs| pairs.get(to).is_some_and(|senders| senders.contains(from)))
-        };
-        let unreachable = summary.unreachable.iter().map(String::as_str);
-        let known = unreachable.filter(|peer| *peer != name && self.known(peer).is_some());
-        let unexplained = known.filter(|peer| !is_lost(peer, name) && !is_lost(name, peer));
-        let unexplained: Vec<_> = unexplained.collect();
-        if !unexplained.is_empty() && reported.untested == 0 && reported.left_out == 0 {
+        // Peers that the node does not reach, although no report has lost packets in either direction.
+        let unexplained: Vec<&str> = report
+            .summary
+            .unreachable
+            .iter()
+            .map(String::as_str)
+            .filter(|peer| *peer != name && self.reports.contains_key(*peer))
+            .filter(|peer| !has_loss(losses, peer, name) && !has_loss(losses, name, peer))
+            .collect();
+        let lists_all_losses = report.losses.untested == 0 && report.losses.left_out == 0;
+        if !unexplained.is_empty() && lists_all_losses {
             add(
                 &format!("it does not reach {}", unexplained.join(", ")),
                 &format!("on {name}: heddle peers shows the reason"),
@@ -320,26 +385,47 @@ impl<'a> Checker<'a> {
     }
 
     /// The address families that both nodes have.
-    fn families(&self, nodes: [&str; 2]) -> BTreeSet<IpFamily> {
-        let families = [IpFamily::Ipv4, IpFamily::Ipv6].into_iter();
-        let is_common = |family: &IpFamily| {
-            let mut nodes = nodes.iter();
-            nodes.all(|name| self.address(name, *family).is_some())
-        };
-        families.filter(is_common).collect()
+    fn common_families(&self, one: &str, other: &str) -> BTreeSet<IpFamily> {
+        IpFamily::ALL
+            .into_iter()
+            .filter(|family| {
+                self.address(one, *family).is_some() && self.address(other, *family).is_some()
+            })
+            .collect()
     }
 
-    /// The address of a node's VXLAN device.
+    /// The address of a node's VXLAN device, which is the network address of its pod CIDR.
     fn address(&self, name: &str, family: IpFamily) -> Option<IpAddr> {
-        let mut cidrs = self.cidrs.get(name)?.iter();
-        let cidr = cidrs.find(|cidr| cidr.is_ipv4() == (family == IpFamily::Ipv4));
-        cidr.map(IpNetwork::network)
+        let cidrs = self.cidrs.get(name)?;
+        let cidr = cidrs
+            .iter()
+            .find(|cidr| IpFamily::of(cidr.ip()) == family)?;
+        Some(cidr.network())
     }
 }
 
+/// Inverts the map of paths: for the name of each sender, the sorted names of the receivers.
+fn receivers_by_sender<'a>(paths: &SendersByReceiver<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let mut receivers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (receiver, senders) in paths {
+        for sender in senders {
+            receivers.entry(*sender).or_default().push(*receiver);
+        }
+    }
+    receivers
+}
+
+/// Whether the path from one node to another has a loss of any kind.
+fn has_loss(losses: &BTreeMap<Loss, SendersByReceiver>, from: &str, to: &str) -> bool {
+    losses
+        .values()
+        .filter_map(|paths| paths.get(to))
+        .any(|senders| senders.contains(from))
+}
+
 /// A problem of nodes whose paths are unknown.
-fn unknown(nodes: &[&str], cause: &str, remedy: &str) -> Problem {
-    Problem {
+fn unknown_paths(nodes: &[&str], cause: &str, remedy: &str) -> PathProblem {
+    PathProblem {
         from: Vec::new(),
         to: owned(nodes),
         families: Vec::new(),

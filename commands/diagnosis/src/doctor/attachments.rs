@@ -9,7 +9,7 @@ use node_host::runtime;
 use serde_json::Value;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 
 /// The number of pods that are listed.
@@ -17,7 +17,10 @@ const LISTED: usize = 5;
 /// Keys of the plugin `bridge` that protect other pods. CHECK accepts a pod that was created without them.
 const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+/// `None` if no pod could be checked.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    // Without our conflist, no pod can be checked. A host with only the plugins need not have one, and the check
+    // `conflist` reports its absence on other hosts.
     let mut list = Conflist::load(&context.config.conflist_path()).ok()?;
     // The remedy would not help against a failure of a neighbour's plugin.
     list.plugins
@@ -28,14 +31,18 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     // The check `leases` reports a failure.
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
     attachments.retain(|conf| inventory.has_attachment(&conf.attachment) && has_netns(conf));
-    let mut is_checked = false;
+
+    let mut has_passed_any = false;
     let mut problems = Vec::new();
-    let is_as_created = |pod: &&RuntimeConf| !rearranged.contains(&pod.attachment.container_id);
-    for attachment in attachments.iter().filter(is_as_created) {
-        match runtime.check(&list, attachment) {
-            Ok(()) => is_checked = true,
-            Err(error) if error.code == Code::Internal => problems.push(Problem::error(
-                format!("pod {}", name(attachment)),
+    for pod in &attachments {
+        if rearranged.contains(&pod.attachment.container_id) {
+            continue;
+        }
+        match runtime.check(&list, pod) {
+            Ok(()) => has_passed_any = true,
+            // The plugins report a missing or changed object with this code.
+            Err(error) if error.code == Code::Internal => problems.push(NodeProblem::error(
+                format!("pod {}", name(pod)),
                 error.msg,
                 "heddle-cni repair restores missing rules; otherwise delete the pod, so that it is created again",
             )),
@@ -46,18 +53,21 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
             break;
         }
     }
-    let unprotected = |key| created_without(key, &runtime, &list, &attachments);
-    problems.extend(PROTECTIONS.into_iter().filter_map(unprotected));
-    (is_checked || !problems.is_empty()).then_some(problems)
+    for key in PROTECTIONS {
+        problems.extend(created_without(key, &runtime, &list, &attachments));
+    }
+    (has_passed_any || !problems.is_empty()).then_some(problems)
 }
 
-/// A warning about the pods that are older than a key of the first plugin.
+/// A warning about the pods that were created before the conflist's first plugin, the bridge, had `key`. There is none
+/// if the key is `false`.
 fn created_without(
     key: &str,
     runtime: &Runtime,
     list: &Conflist,
     attachments: &[RuntimeConf],
-) -> Option<Problem> {
+) -> Option<NodeProblem> {
+    // `Conflist::load` has parsed these bytes, so this cannot fail.
     let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
     let bridge = &conf["plugins"][0];
     let is_older = |pod: &&RuntimeConf| {
@@ -70,7 +80,7 @@ fn created_without(
         return None;
     }
     let listed = pods.iter().take(LISTED).map(|pod| name(pod)).join(", ");
-    Some(Problem::warning(
+    Some(NodeProblem::warning(
         format!("{} of {} pods", pods.len(), attachments.len()),
         format!(
             "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
@@ -79,7 +89,8 @@ fn created_without(
     ))
 }
 
-/// False for a deleted pod, and for caches of libcni before 1.2, which do not contain the path.
+/// Whether the pod's namespace can be opened. This fails for a deleted pod, and for caches of libcni before 1.2, which
+/// do not contain the path.
 fn has_netns(attachment: &RuntimeConf) -> bool {
     let netns = attachment.netns.as_ref();
     netns.is_some_and(|path| Netns::open(path).is_ok())

@@ -1,5 +1,6 @@
-//! The runtime uses our network configuration: it takes the file whose name sorts first (libcni, `ConfFiles`). That can be the file of a
-//! neighbour which refers to ours, or contains a copy of it:
+//! Checks that the runtime uses our network configuration. The runtime takes the file whose name sorts first (libcni,
+//! `ConfFiles`). This can be the file of a neighbour, another CNI project on the node, which refers to ours or contains
+//! a copy of it:
 //!
 //! | neighbour | its file | source |
 //! |---|---|---|
@@ -17,7 +18,7 @@ use itertools::Itertools;
 use serde_json::Value;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 /// The extensions of network configurations.
 const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
@@ -29,7 +30,7 @@ const MESHES: [&str; 2] = ["istio-cni", "linkerd-cni"];
 /// The key of the conflist that repeats `chained_plugins` (`overlay-daemon/src/cni/foreign_plugins.rs`).
 const CHAINED_PLUGINS: &str = "heddle.dev/chainedPlugins";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
     let problem = problem_in(&config.cni_conf_dir, &config.conflist_path());
     Some(problem.into_iter().collect())
@@ -43,18 +44,25 @@ pub fn network_configurations(directory: &Path) -> impl Iterator<Item = PathBuf>
         .filter(|path| has_extension(path))
 }
 
-pub fn byte_order_mark(path: &Path) -> Option<Problem> {
-    files::reject_byte_order_mark(&files::read(path).ok()?).err()?;
-    Some(Problem::error(
+/// An error if a network configuration begins with a byte order mark.
+pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
+    // A file that this user cannot read has no known mark. The runtime reads it as root.
+    let content = files::read(path).ok()?;
+    let has_mark = files::reject_byte_order_mark(&content).is_err();
+    if !has_mark {
+        return None;
+    }
+    Some(NodeProblem::error(
         path.display().to_string(),
         "it begins with a byte order mark, so the runtime cannot parse it",
         format!(r"sed -i '1s/^\xef\xbb\xbf//' {}", path.display()),
     ))
 }
 
-fn problem_in(directory: &Path, own: &Path) -> Option<Problem> {
+/// Why a runtime with this directory of configurations does not use `own`, the path of our conflist; `None` if it does.
+fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
     let Some(first) = network_configurations(directory).min() else {
-        return Some(Problem::error(
+        return Some(NodeProblem::error(
             directory.display().to_string(),
             "no network configuration, so the runtime reports \"cni plugin not initialized\"",
             WAITING,
@@ -68,7 +76,11 @@ fn problem_in(directory: &Path, own: &Path) -> Option<Problem> {
             "the runtime uses this file, since {} does not exist",
             own.display()
         );
-        return Some(Problem::error(first.display().to_string(), cause, WAITING));
+        return Some(NodeProblem::error(
+            first.display().to_string(),
+            cause,
+            WAITING,
+        ));
     }
     let configuration = read(&first);
     match multus_in(&configuration) {
@@ -77,9 +89,11 @@ fn problem_in(directory: &Path, own: &Path) -> Option<Problem> {
     }
 }
 
+/// Why Multus does not use our current conflist `own`. `multus` is its entry in `file`.
+///
 /// Multus creates the first interface with `clusterNetwork`: a path, possibly in a container, or the name of a network. Without that key, it
 /// uses the first of its `delegates`.
-fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<Problem> {
+fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<NodeProblem> {
     let current = read(own);
     let Some(network) = multus["clusterNetwork"].as_str() else {
         let delegate = &multus["delegates"][0];
@@ -89,18 +103,21 @@ fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<Problem>
         let remedy = "restart Multus' pod on this node, which copies it again; with --cleanup-config-on-exit, Multus follows each change";
         return outdated_copy(file, delegate, &current, remedy);
     };
-    let named = own.with_file_name(Path::new(network).file_name().unwrap_or_default());
     if current["name"] == network {
-        None
-    } else if is_copy(&read(&named), &current) {
+        return None;
+    }
+    // The path may be one in Multus' container, so only its file name is used.
+    let file_name = Path::new(network).file_name().unwrap_or_default();
+    let named = own.with_file_name(file_name);
+    if is_copy(&read(&named), &current) {
         problem_of_file(&named, own)
     } else {
         Some(unused_by_multus(file, own))
     }
 }
 
-fn unused_by_multus(file: &Path, own: &Path) -> Problem {
-    Problem::error(
+fn unused_by_multus(file: &Path, own: &Path) -> NodeProblem {
+    NodeProblem::error(
         file.display().to_string(),
         "Multus does not use Heddle for the first interface of pods",
         format!(
@@ -110,17 +127,14 @@ fn unused_by_multus(file: &Path, own: &Path) -> Problem {
     )
 }
 
-/// The problem of a file with which pods get their first interface.
-fn problem_of_file(file: &Path, own: &Path) -> Option<Problem> {
+/// The problem of the file with which pods get their first interface; `None` if it is our conflist `own`, or a current
+/// copy of it.
+fn problem_of_file(file: &Path, own: &Path) -> Option<NodeProblem> {
     if file == own {
         return None;
     }
     let configuration = read(file);
     let current = read(own);
-    let mesh = MESHES.into_iter().find(|mesh| {
-        let mut plugins = plugins(&configuration);
-        plugins.any(|plugin| plugin["type"] == *mesh)
-    });
     if is_copy(&configuration, &current) {
         let is_istios = file.to_string_lossy().contains("istio");
         let remedy = if is_istios {
@@ -130,6 +144,9 @@ fn problem_of_file(file: &Path, own: &Path) -> Option<Problem> {
         };
         return outdated_copy(file, &configuration, &current, &remedy);
     }
+    let mesh = MESHES
+        .into_iter()
+        .find(|mesh| plugins(&configuration).any(|plugin| plugin["type"] == *mesh));
     let remedy = match mesh {
         // New pods would start outside of the mesh until its plugin is in our conflist.
         Some(mesh) => format!(
@@ -141,15 +158,21 @@ fn problem_of_file(file: &Path, own: &Path) -> Option<Problem> {
         "the runtime uses this file, since its name sorts before {}",
         own.display()
     );
-    Some(Problem::error(file.display().to_string(), cause, remedy))
+    Some(NodeProblem::error(
+        file.display().to_string(),
+        cause,
+        remedy,
+    ))
 }
 
+/// Whether a configuration is a copy, possibly outdated, of our `current` conflist: it has the same name and our plugins.
 fn is_copy(configuration: &Value, current: &Value) -> bool {
     configuration["name"] == current["name"] && !daemons_plugins(configuration).is_empty()
 }
 
+/// An error that names the keys in which the `copy` in `file` differs from our `current` conflist, if there are any.
 /// Neighbours append their plugins and may set another `cniVersion`, so only the daemon's entries are compared.
-fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<Problem> {
+fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<NodeProblem> {
     let copied = daemons_plugins(copy);
     let current = daemons_plugins(current);
     let mut keys = BTreeSet::new();
@@ -157,9 +180,12 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
         keys.insert("plugins");
     }
     for (copied, current) in copied.into_iter().zip(current) {
-        let all = [copied, current].into_iter().filter_map(Value::as_object);
-        let all = all.flat_map(|plugin| plugin.keys()).map(String::as_str);
-        keys.extend(all.filter(|key| copied[key] != current[key]));
+        let keys_of_either = [copied, current]
+            .into_iter()
+            .filter_map(Value::as_object)
+            .flat_map(|plugin| plugin.keys())
+            .map(String::as_str);
+        keys.extend(keys_of_either.filter(|key| copied[key] != current[key]));
     }
     if keys.is_empty() {
         return None;
@@ -167,10 +193,14 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
     let keys = keys.iter().map(|key| format!("{key:?}")).join(", ");
     let cause =
         format!("its copy of Heddle's conflist is outdated, so new pods get old values of {keys}");
-    Some(Problem::error(file.display().to_string(), cause, remedy))
+    Some(NodeProblem::error(
+        file.display().to_string(),
+        cause,
+        remedy,
+    ))
 }
 
-/// The entries that the daemon has written.
+/// The entries of a conflist that the daemon has written: our plugins, and those of the setting `chained_plugins`.
 fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
     let chained = conflist[CHAINED_PLUGINS].as_array();
     let is_daemons = |plugin: &&Value| {
@@ -180,6 +210,7 @@ fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
     plugins(conflist).filter(is_daemons).collect()
 }
 
+/// The first entry of a configuration, if it is a plugin of Multus.
 fn multus_in(configuration: &Value) -> Option<&Value> {
     let first = plugins(configuration).next()?;
     MULTUS.contains(&first["type"].as_str()?).then_some(first)
@@ -187,17 +218,20 @@ fn multus_in(configuration: &Value) -> Option<&Value> {
 
 /// The entries of a list, or the configuration of a single plugin.
 fn plugins(configuration: &Value) -> impl Iterator<Item = &Value> {
-    let list = configuration["plugins"].as_array();
-    list.map_or(std::slice::from_ref(configuration), Vec::as_slice)
-        .iter()
+    match configuration["plugins"].as_array() {
+        Some(list) => list.iter(),
+        None => std::slice::from_ref(configuration).iter(),
+    }
 }
 
-/// The content of a network configuration, or `null` if it is malformed.
+/// The content of a network configuration, or `null` if it is missing, unreadable or malformed. No problem is hidden by
+/// that: `null` is no copy of our conflist, so the callers report that the runtime does not use Heddle.
 fn read(path: &Path) -> Value {
     let text = files::read(path).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
+/// Whether the file has one of the [`EXTENSIONS`].
 fn has_extension(path: &Path) -> bool {
     let extension = path.extension().and_then(|extension| extension.to_str());
     extension.is_some_and(|extension| EXTENSIONS.contains(&extension))

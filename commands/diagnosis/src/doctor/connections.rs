@@ -6,18 +6,22 @@ use node_host::leases;
 use overlay_daemon::inspect;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
+use crate::inventory::owner;
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+/// `None` if the node has no limit.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let limit = context.config.connection_limit()?;
     let addresses = inspect::blocked_addresses(&mut context.nft).unwrap_or_default();
+    // Without the leases, pods are named by their addresses. The check `leases` reports the failure.
     let leases = leases::leases(&context.config.network).unwrap_or_default();
     let problem = |address: IpAddr| {
-        let mut leases = leases.iter();
-        let lease = leases.find(|lease| lease.address == address);
-        let owner = lease.and_then(|lease| lease.owner.as_ref());
-        let pod = owner.map_or_else(|| address.to_string(), |owner| owner.0.container_id.clone());
-        Problem::error(
+        let lease = leases.iter().find(|lease| lease.address == address);
+        let pod = match lease.and_then(owner) {
+            Some(owner) => owner.container_id.clone(),
+            None => address.to_string(),
+        };
+        NodeProblem::error(
             format!("pod {pod}"),
             format!("it has reached the limit of {limit} connections, so new ones are dropped"),
             format!(

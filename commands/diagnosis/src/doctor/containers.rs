@@ -1,10 +1,10 @@
-//! The running containers of a node with `names`.
+//! The running containers of a node with the setting `names`, for the checks `names` and `networks`.
 
 use std::io;
 use std::net::IpAddr;
 
 use cni::networks::DEFAULT;
-use cni::runtime::Conflist;
+use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use itertools::Itertools;
 use netlink::Handle;
 use netlink::netns::Netns;
@@ -17,75 +17,92 @@ use super::context::wait_for;
 use crate::client;
 use crate::inventory::Inventory;
 
-pub struct Client {
+/// A container of this node that uses the names of the cluster.
+pub struct RunningContainer {
     pub name: String,
     pub netns: Netns,
-    /// The server in its resolv.conf.
-    pub server: IpAddr,
+    /// The first server in the container's resolv.conf.
+    pub name_server: IpAddr,
 }
 
-impl Client {
-    /// Those of `all` networks in which it has an address.
+impl RunningContainer {
+    /// The names of those of `all` networks in which the container has an address, or else the default network.
     pub fn networks<'a>(&self, all: &'a [ListedNetwork]) -> Vec<&'a str> {
+        // If the namespace cannot be entered, the query of the check `names` fails too, and reports the error.
         let own = Handle::in_netns(&self.netns)
             .and_then(|mut handle| handle.addresses(None))
             .unwrap_or_default();
-        let is_member = |network: &&ListedNetwork| {
-            let mut addresses = network
+        let is_own = |address: &IpAddr| own.iter().any(|own| own.network.ip() == *address);
+        let mut names = Vec::new();
+        for network in all {
+            let is_member = network
                 .containers
                 .iter()
-                .flat_map(|container| &container.addresses);
-            addresses.any(|address| own.iter().any(|own| own.network.ip() == *address))
-        };
-        let names: Vec<&str> = all
-            .iter()
-            .filter(is_member)
-            .map(|network| network.name.as_str())
-            .collect();
-        if names.is_empty() {
-            vec![DEFAULT]
-        } else {
-            names
+                .flat_map(|container| &container.addresses)
+                .any(is_own);
+            if is_member {
+                names.push(network.name.as_str());
+            }
         }
+        if names.is_empty() {
+            names.push(DEFAULT);
+        }
+        names
     }
 }
 
-/// `None` if there are none.
-pub fn clients(config: &Config) -> Option<Vec<Client>> {
-    let list = &Conflist::load(&config.conflist_path())
-        .ok()
-        .filter(|_| config.names)?;
-    let runtime = &runtime::local();
-    let of_docker = docker_driver::containers_with_names(runtime, list).into_iter();
-    let of_docker = of_docker.map(|(name, netns)| Client {
-        name,
-        netns,
-        server: docker_driver::RESOLVER,
-    });
-    // The check `leases` reports a failure.
-    let inventory = Inventory::read(&mut Handle::new().ok()?, config).ok()?;
-    let others = runtime.attachments(&list.name).into_iter();
-    let others = others.filter(|conf| inventory.has_attachment(&conf.attachment));
-    let others = others.filter(|conf| {
-        !conf
-            .attachment
-            .container_id
-            .starts_with(docker_driver::ID_PREFIX)
-    });
-    let others = others
-        .unique_by(|conf| conf.netns.clone())
-        .filter_map(|conf| {
-            let result = runtime.cached_result(list, &conf).ok()??;
-            Some(Client {
-                netns: Netns::open(conf.netns.as_ref()?).ok()?,
-                server: result.dns.nameservers.first()?.parse().ok()?,
-                name: runtime::pod_name(&conf).unwrap_or(conf.attachment.container_id),
-            })
+/// The containers of Docker, then those of other runtimes. `None` if there are none, or the setting `names` is off.
+pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
+    if !config.names {
+        return None;
+    }
+    // Without a usable conflist, no container can start. The check `conflist` reports a missing one.
+    let list = Conflist::load(&config.conflist_path()).ok()?;
+    let runtime = runtime::local();
+    let mut containers = Vec::new();
+    for (name, netns) in docker_driver::containers_with_names(&runtime, &list) {
+        containers.push(RunningContainer {
+            name,
+            netns,
+            name_server: docker_driver::RESOLVER,
         });
-    Some(of_docker.chain(others).collect_vec()).filter(|all| !all.is_empty())
+    }
+    // The check `leases` reports a failure.
+    let mut handle = Handle::new().ok()?;
+    let inventory = Inventory::read(&mut handle, config).ok()?;
+    let of_other_runtimes = runtime
+        .attachments(&list.name)
+        .into_iter()
+        .filter(|conf| inventory.has_attachment(&conf.attachment))
+        .filter(|conf| {
+            !conf
+                .attachment
+                .container_id
+                .starts_with(docker_driver::ID_PREFIX)
+        })
+        .unique_by(|conf| conf.netns.clone());
+    for conf in of_other_runtimes {
+        containers.extend(from_cache(&runtime, &list, conf));
+    }
+    (!containers.is_empty()).then_some(containers)
 }
 
-/// A document of the daemon.
+/// The container of an attachment, from the runtime's cached result of ADD. `None` if that names no name server.
+///
+/// An error also gives `None`: the container has been deleted in the meantime, or its name server is unknown, so there
+/// is nothing to test.
+fn from_cache(runtime: &Runtime, list: &Conflist, conf: RuntimeConf) -> Option<RunningContainer> {
+    let result = runtime.cached_result(list, &conf).ok().flatten()?;
+    let netns = Netns::open(conf.netns.as_ref()?).ok()?;
+    let name_server = result.dns.nameservers.first()?.parse().ok()?;
+    Some(RunningContainer {
+        name: runtime::pod_name(&conf).unwrap_or(conf.attachment.container_id),
+        netns,
+        name_server,
+    })
+}
+
+/// Requests a JSON document from the daemon, and blocks until it arrives.
 pub fn fetch<T: DeserializeOwned + Send>(config: &Config, path: &str) -> io::Result<T> {
     wait_for(client::get(&config.run_dir, path))?.map_err(io::Error::other)
 }

@@ -14,6 +14,7 @@ use crate::{client, services};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The inputs that all checks share.
 pub struct Context<'a> {
     pub config: &'a Config,
     /// The status of the daemon, or why it cannot be read.
@@ -31,12 +32,13 @@ pub struct Context<'a> {
 impl<'a> Context<'a> {
     pub fn new(config: &'a Config, status: Result<Status, client::Error>) -> netlink::Result<Self> {
         let mut route = Handle::new()?;
-        let local = inspect::uplink(&mut route, config);
+        // The daemon reports why there is no uplink. The checks that need one are skipped, or use a placeholder.
+        let uplink = inspect::uplink(&mut route, config).ok();
         Ok(Self {
             config,
             status,
             nft: nft::Handle::new()?,
-            uplink: local.ok().map(|local| local.name),
+            uplink: uplink.map(|uplink| uplink.name),
             blockades: Vec::new(),
             route,
         })
@@ -49,16 +51,22 @@ impl<'a> Context<'a> {
             config.membership != MembershipKind::Gossip || !config.electors.is_empty();
         let has_state = match fs::read_dir(&config.state_dir) {
             Ok(mut files) => files.next().is_some(),
+            // A directory that this user may not read exists nonetheless.
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         };
         is_configured || has_state || self.status.is_ok()
     }
 
+    /// The status of the daemon; `None` if it cannot be read. The check `daemon` reports the error.
+    pub fn daemon_status(&self) -> Option<&Status> {
+        self.status.as_ref().ok()
+    }
+
     /// Whether the daemon replaces kube-proxy.
     pub fn implements_services(&self) -> bool {
-        match &self.status {
-            Ok(status) => status.services.is_some(),
-            Err(_) => services::are_expected(self.config),
+        match self.daemon_status() {
+            Some(status) => status.services.is_some(),
+            None => services::are_expected(self.config),
         }
     }
 
@@ -67,20 +75,25 @@ impl<'a> Context<'a> {
         self.config.membership == MembershipKind::Kubernetes
     }
 
-    /// The value of a sysctl, by its path below `/proc/sys`.
+    /// The value of a sysctl, by its path below `/proc/sys`. `None` if it cannot be read: the sysctls of the checks are
+    /// readable for everyone, so its module is not loaded or its interface does not exist.
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
     }
 }
 
-/// Waits for a request. It needs a thread of its own, because the checks block the runtime of the command.
+/// Waits for a request, at most for [`REQUEST_TIMEOUT`]. The request runs in a thread with a runtime of its own, because
+/// the checks block the runtime of the command.
 pub fn wait_for<T: Send>(request: impl Future<Output = T> + Send) -> io::Result<T> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        Ok(runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await })?)
+        // The timer must be created inside the runtime.
+        let response =
+            runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await });
+        response.map_err(io::Error::from)
     };
-    thread::scope(|scope| scope.spawn(run).join())
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let joined = thread::scope(|scope| scope.spawn(run).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -7,31 +7,36 @@ use node_api::names::DEVICE;
 use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 const CONNTRACK_MAX: &str = "net.netfilter.nf_conntrack_max";
+/// From this use of the connection tracking table on, it is reported as almost full.
+const ALMOST_FULL_PERCENT: u64 = 90;
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = connection_tracking(context).into_iter().collect();
-    if let Ok(status) = &context.status {
+    if let Some(status) = context.daemon_status() {
         let uplink = context.uplink.as_deref().unwrap_or("IFACE");
-        let drops = status.drops.iter();
-        problems.extend(drops.filter_map(|(reason, count)| explain(reason, *count, uplink)));
-        problems.extend(Guard::ALL.into_iter().filter_map(|guard| {
-            let count = status.drops.get(guard.name())?;
-            Some(explain_guard(guard, *count, context.config))
-        }));
+        for (reason, count) in &status.drops {
+            problems.extend(explain(reason, *count, uplink));
+        }
+        for guard in Guard::ALL {
+            if let Some(count) = status.drops.get(guard.name()) {
+                problems.push(explain_guard(guard, *count, context.config));
+            }
+        }
     }
     Some(problems)
 }
 
-/// The table is 90 % full.
-fn connection_tracking(context: &Context) -> Option<Problem> {
+/// An error if the connection tracking table is almost full. Without the module nf_conntrack, there is no table.
+fn connection_tracking(context: &Context) -> Option<NodeProblem> {
+    // The kernel writes these values as numbers, so parsing cannot fail.
     let number = |key: &str| context.sysctl(key)?.parse::<u64>().ok();
     let count = number("net/netfilter/nf_conntrack_count")?;
     let limit = number("net/netfilter/nf_conntrack_max")?;
-    (limit > 0 && count * 10 >= limit * 9).then(|| {
-        Problem::error(
+    (limit > 0 && count * 100 >= limit * ALMOST_FULL_PERCENT).then(|| {
+        NodeProblem::error(
             "connection tracking",
             format!("{count} of {limit} entries are in use; if the table is full, new connections are dropped"),
             format!("sysctl -w {CONNTRACK_MAX}={}", limit * 2),
@@ -39,27 +44,28 @@ fn connection_tracking(context: &Context) -> Option<Problem> {
     })
 }
 
-fn explain(reason: &str, count: u64, uplink: &str) -> Option<Problem> {
+/// The cause and remedy for the kernel's drops of one kind; `None` for other reasons, such as the name of a guard.
+fn explain(reason: &str, count: u64, uplink: &str) -> Option<NodeProblem> {
     let dropped = format!("{count} packets dropped in the last 10 seconds");
     Some(match reason {
-        CHECKSUM => Problem::error(
+        CHECKSUM => NodeProblem::error(
             "UDP checksums",
             format!("{dropped}: a network card or hypervisor on the path corrupts checksums"),
             format!(
                 "ethtool -K {uplink} tx off rx off, on this node and its peers; if it helps, make it permanent"
             ),
         ),
-        CONNTRACK => Problem::error(
+        CONNTRACK => NodeProblem::error(
             "connection tracking",
             format!("{dropped}: the table is full"),
             format!("double {CONNTRACK_MAX}; conntrack -S shows the drops"),
         ),
-        REVERSE_PATH => Problem::warning(
+        REVERSE_PATH => NodeProblem::warning(
             "reverse path filter",
             dropped,
             "sysctl -a -r '\\.rp_filter' | grep '= 1' shows the strict filters; 2 is loose",
         ),
-        VXLAN => Problem::warning(
+        VXLAN => NodeProblem::warning(
             DEVICE,
             dropped,
             "heddle peers shows which peer loses packets, and ip -s -s link show type vxlan the kind of error",
@@ -68,7 +74,8 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<Problem> {
     })
 }
 
-fn explain_guard(guard: Guard, count: u64, config: &Config) -> Problem {
+/// A warning that says which packets a guard has dropped, and what to do.
+fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
     let (packets, remedy) = match guard {
         Guard::ConnectionLimit => (
             "new connections of a pod that has too many, or opens them too fast".to_owned(),
@@ -98,7 +105,7 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> Problem {
             "ss -tnp shows the clients of the port in \"http\"",
         ),
     };
-    Problem::warning(
+    NodeProblem::warning(
         format!("guard {}", guard.name()),
         format!("{count} packets dropped in the last 10 seconds: {packets}"),
         format!("{remedy}; \"disabled_guards\" turns the guard off"),

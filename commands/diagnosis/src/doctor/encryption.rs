@@ -1,4 +1,5 @@
-//! Encryption: unencrypted packets are dropped if it is required, and the peers to which packets are not encrypted.
+//! Checks the encryption between nodes. If it is preferred, the check names the peers to which packets are not encrypted.
+//! If it is required, the check looks for the rules and routes that drop unencrypted packets.
 
 use itertools::Itertools;
 use node_api::config::{Encryption, MembershipKind};
@@ -9,88 +10,100 @@ use overlay_daemon::inspect;
 use overlay_daemon::inspect::key_age_days;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 const SUBJECT: &str = "encryption";
 const RESTORED: &str = "heddle status: a running daemon restores it within a second";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let mut problems = Vec::new();
     match context.config.encryption {
-        Encryption::Off => None,
-        Encryption::Preferred => Some(unencrypted_peers(context)),
-        Encryption::Required => Some(barriers(context)),
+        Encryption::Off => return None,
+        Encryption::Preferred => problems.extend(unencrypted_peers(context)),
+        Encryption::Required => {
+            // Both the table and the routes must exist, since each protects while the other is missing.
+            problems.extend(missing_table(context));
+            problems.extend(missing_reject_routes(context));
+            problems.extend(dropped_packets(context));
+        }
     }
-    .map(|problems| problems.into_iter().chain(key_age(context)).collect())
+    problems.extend(key_age(context));
+    Some(problems)
 }
 
-fn unencrypted_peers(context: &Context) -> Vec<Problem> {
-    let Ok(status) = &context.status else {
-        return Vec::new();
-    };
-    let peers = status.peers.iter();
-    let names = peers
+/// One warning for all peers that this node reaches on another path than WireGuard.
+fn unencrypted_peers(context: &Context) -> Option<NodeProblem> {
+    let names = context
+        .daemon_status()?
+        .peers
+        .iter()
         .filter(|(_, peer)| !matches!(peer.path, PeerPath::Wireguard | PeerPath::None))
         .map(|(name, _)| name)
         .join(", ");
-    let problem = (!names.is_empty()).then(|| {
-        let remedy = "set \"encryption\" to \"preferred\" on these nodes, and open \"wireguard_port\" between all nodes";
-        Problem::warning(SUBJECT, format!("packets to {names} are not encrypted"), remedy)
-    });
-    problem.into_iter().collect()
+    if names.is_empty() {
+        return None;
+    }
+    let cause = format!("packets to {names} are not encrypted");
+    let remedy = "set \"encryption\" to \"preferred\" on these nodes, and open \"wireguard_port\" between all nodes";
+    Some(NodeProblem::warning(SUBJECT, cause, remedy))
 }
 
-/// Both must exist, since each of them protects while the other one is missing.
-fn barriers(context: &mut Context) -> Vec<Problem> {
-    let mut problems = Vec::new();
+fn missing_table(context: &mut Context) -> Option<NodeProblem> {
     match context.nft.rules(ENCRYPTION_TABLE) {
         Ok(rules) if rules.is_empty() => {
             let cause = "the nftables table inet heddle_encryption, which drops unencrypted packets, is missing";
-            problems.push(Problem::error(SUBJECT, cause, RESTORED));
+            Some(NodeProblem::error(SUBJECT, cause, RESTORED))
         }
-        Ok(_) => {}
-        Err(error) => problems.push(Problem::unknown(SUBJECT, error)),
+        Ok(_) => None,
+        Err(error) => Some(NodeProblem::unknown(SUBJECT, error)),
     }
-    match context.route.reject_routes() {
-        Ok(routes) => {
-            let ours = |cidr| {
-                let mut routes = routes.iter();
-                routes.any(|route| route.dst == cidr && route.protocol == PROTOCOL)
-            };
-            let cidrs = context.config.cluster_cidrs.iter();
-            problems.extend(cidrs.filter(|cidr| !ours(**cidr)).map(|cidr| {
-                let cause = format!(
-                    "the route is missing that rejects packets to {cidr} without an encrypted path"
-                );
-                Problem::error(SUBJECT, cause, RESTORED)
-            }));
+}
+
+/// One problem for each cluster CIDR without our route that rejects the packets for which there is no tunnel.
+fn missing_reject_routes(context: &mut Context) -> Vec<NodeProblem> {
+    let routes = match context.route.reject_routes() {
+        Ok(routes) => routes,
+        Err(error) => return vec![NodeProblem::unknown(SUBJECT, error)],
+    };
+    let mut problems = Vec::new();
+    for cidr in &context.config.cluster_cidrs {
+        let has_route = routes
+            .iter()
+            .any(|route| route.dst == *cidr && route.protocol == PROTOCOL);
+        if !has_route {
+            let cause = format!(
+                "the route is missing that rejects packets to {cidr} without an encrypted path"
+            );
+            problems.push(NodeProblem::error(SUBJECT, cause, RESTORED));
         }
-        Err(error) => problems.push(Problem::unknown(SUBJECT, error)),
     }
-    problems.extend(dropped_packets(context));
     problems
 }
 
-fn dropped_packets(context: &mut Context) -> Option<Problem> {
+/// A warning if the table has dropped unencrypted packets since its creation.
+fn dropped_packets(context: &mut Context) -> Option<NodeProblem> {
     match inspect::unencrypted_drops(&mut context.nft) {
         Ok((0, 0)) => None,
-        Ok((sent, received)) => Some(Problem::warning(
+        Ok((sent, received)) => Some(NodeProblem::warning(
             SUBJECT,
             format!(
                 "unencrypted packets were dropped: {sent} from this node, {received} from other hosts"
             ),
             "if the numbers grow, set \"encryption\" on the nodes that `heddle peers` shows without a key",
         )),
-        Err(error) => Some(Problem::unknown(SUBJECT, error)),
+        Err(error) => Some(NodeProblem::unknown(SUBJECT, error)),
     }
 }
 
-fn key_age(context: &Context) -> Option<Problem> {
+/// The age of the WireGuard key: a warning if its rotation is overdue, otherwise a line without a problem.
+fn key_age(context: &Context) -> Option<NodeProblem> {
     let days = key_age_days(context.config)?;
     let text = format!("the WireGuard key is {days} days old");
     let limit = u64::from(context.config.key_rotation_days);
     let is_rotated = limit > 0 && context.config.membership != MembershipKind::Static;
-    Some(match is_rotated && days > limit {
-        true => Problem::warning(SUBJECT, text, "heddle rotate-key"),
-        false => Problem::ok(SUBJECT, text),
-    })
+    if is_rotated && days > limit {
+        Some(NodeProblem::warning(SUBJECT, text, "heddle rotate-key"))
+    } else {
+        Some(NodeProblem::ok(SUBJECT, text))
+    }
 }

@@ -4,47 +4,52 @@ use node_api::config::Config;
 use node_api::status::PeerState;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 use crate::firewall::{Blockade, blockades};
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let status = context.status.as_ref().ok();
-    context.blockades = match blockades(context.config, status) {
+/// Reports the blockades, and stores them in the context for the check `paths`.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    context.blockades = match blockades(context.config, context.daemon_status()) {
         Ok(found) => found,
-        Err(error) => return Some(vec![Problem::unreadable_rules(&error)]),
+        Err(error) => return Some(vec![NodeProblem::unreadable_rules(&error)]),
     };
-    let mut peers = status.iter().flat_map(|status| status.peers.values());
-    let is_connected = peers.all(|peer| peer.state == PeerState::Established);
-    Some(
-        context
-            .blockades
-            .iter()
-            .map(|blockade| problem(context.config, blockade, is_connected))
-            .collect(),
-    )
+    let is_connected = context.daemon_status().is_none_or(|status| {
+        status
+            .peers
+            .values()
+            .all(|peer| peer.state == PeerState::Established)
+    });
+    let problems = context
+        .blockades
+        .iter()
+        .map(|blockade| problem(context.config, blockade, is_connected));
+    Some(problems.collect())
 }
 
-/// An accept rule in our own table cannot override another table: a packet passes only if every table accepts it. A closed port is only a
-/// warning while all peers are reached, because this node may be the one that connects.
-fn problem(config: &Config, blockade: &Blockade, is_connected: bool) -> Problem {
+/// Describes a blockade. The remedy changes the foreign chain: an accept rule in our own table would not help, because a
+/// packet passes only if every table accepts it.
+///
+/// `is_connected` says that no peer is known to be out of reach. A closed port is then only a warning, because this node
+/// may be the one that connects.
+fn problem(config: &Config, blockade: &Blockade, is_connected: bool) -> NodeProblem {
     let remedy = if blockade.is_opened_by_daemon(config) {
         "heddle status: a running daemon appends rules for the pod CIDRs within a second".to_owned()
     } else {
         blockade.commands().join("; ")
     };
     if blockade.is_certain && blockade.separates_containers() {
-        Problem::error(
+        NodeProblem::error(
             blockade.chain(),
             format!("{blockade}, so pods of different nodes cannot connect"),
             remedy,
         )
     } else if blockade.is_certain && blockade.separates_nodes() && !is_connected {
-        Problem::error(
+        NodeProblem::error(
             blockade.chain(),
             format!("{blockade}, so other nodes cannot reach this one"),
             remedy,
         )
     } else {
-        Problem::warning(blockade.chain(), blockade.to_string(), remedy)
+        NodeProblem::warning(blockade.chain(), blockade.to_string(), remedy)
     }
 }

@@ -1,7 +1,6 @@
 //! Packet filters that block the heartbeats by which nodes agree on the holders of the addresses of load balancers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::IpFamily;
 use foreign_rules::{FilterHook, FirstPacket, Refusal, UDP};
@@ -9,21 +8,21 @@ use node_api::config::Announce;
 use node_api::ports::{HEARTBEAT, heartbeat_group};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
+use crate::addresses::unspecified;
 use crate::packet_filter::{interface_to, refusing_chains};
 
 const PORT: u16 = HEARTBEAT.fixed_number();
 
-/// One problem for each chain.
-pub(super) fn problems(context: &mut Context) -> Vec<Problem> {
+/// One problem for each chain that refuses a heartbeat on the interface of a pool that is announced by ARP or NDP.
+pub(super) fn problems(context: &mut Context) -> Vec<NodeProblem> {
     let mut chains = BTreeMap::new();
     for pool in context.config.pool_networks(Announce::Layer2) {
         let family = IpFamily::of(pool.ip());
         // The route to an address that this node holds leads to the loopback interface.
         let interface = interface_to(&mut context.route, pool.ip()).filter(|name| name != "lo");
         let packet = FirstPacket {
-            source: family
-                .choose::<IpAddr>(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()),
+            source: unspecified(family),
             destination: heartbeat_group(family),
             input: interface.or_else(|| context.uplink.clone()),
             output: None,
@@ -31,13 +30,12 @@ pub(super) fn problems(context: &mut Context) -> Vec<Problem> {
             port: Some(PORT),
         };
         for hook in [FilterHook::Prerouting, FilterHook::Input] {
-            match refusing_chains(&mut context.nft, hook, &packet) {
-                Ok(found) => chains.extend(
-                    found
-                        .into_iter()
-                        .map(|chain| (chain.to_string(), chain.refusal)),
-                ),
-                Err(error) => return vec![Problem::unreadable_rules(&error)],
+            let found = match refusing_chains(&mut context.nft, hook, &packet) {
+                Ok(found) => found,
+                Err(error) => return vec![NodeProblem::unreadable_rules(&error)],
+            };
+            for chain in found {
+                chains.insert(chain.to_string(), chain.refusal);
             }
         }
     }
@@ -47,14 +45,16 @@ pub(super) fn problems(context: &mut Context) -> Vec<Problem> {
         .collect()
 }
 
-fn problem(chain: String, refusal: &Refusal) -> Problem {
+/// An error if the chain certainly drops heartbeats; a warning if a rule that cannot be evaluated may accept them.
+fn problem(chain: String, refusal: &Refusal) -> NodeProblem {
     let effect =
         "the heartbeats of other nodes, so two nodes can answer for an address of a load balancer";
-    let [v4, v6] = IpFamily::ALL.map(heartbeat_group);
+    let v4 = heartbeat_group(IpFamily::Ipv4);
+    let v6 = heartbeat_group(IpFamily::Ipv6);
     let remedy = format!("accept UDP port {PORT} to {v4} and {v6} there");
     if refusal.has_exceptions {
-        Problem::warning(chain, format!("it may drop {effect}"), remedy)
+        NodeProblem::warning(chain, format!("it may drop {effect}"), remedy)
     } else {
-        Problem::error(chain, format!("it drops {effect}"), remedy)
+        NodeProblem::error(chain, format!("it drops {effect}"), remedy)
     }
 }

@@ -1,32 +1,34 @@
 //! Addresses, routes and bridge ports of the node that other programs may have changed.
 
-use netlink::{Link, RouteFilter};
+use ipnetwork::IpNetwork;
+use netlink::{Link, Route, RouteFilter};
 use node_api::config::IngressPolicy;
 use node_api::names::PROTOCOL;
 use node_host::{is_pod_port, routing_rules};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let links = context.route.links().unwrap_or_default();
     let mut problems = duplicate_addresses(context, &links);
     problems.extend(foreign_routes(context));
-    problems.extend(
-        diversions(context).unwrap_or_else(|error| vec![Problem::unknown("routing rules", error)]),
-    );
+    match diversions(context) {
+        Ok(found) => problems.extend(found),
+        Err(error) => problems.push(NodeProblem::unknown("routing rules", error)),
+    }
     problems.extend(bridge(context, &links));
     Some(problems)
 }
 
 /// IPv6 addresses that failed duplicate address detection (RFC 4862, 5.4). The kernel does not use them.
-fn duplicate_addresses(context: &mut Context, links: &[Link]) -> Vec<Problem> {
+fn duplicate_addresses(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
     let addresses = context.route.addresses(None).unwrap_or_default();
     let duplicates = addresses.iter().filter(|address| address.duplicate);
     duplicates
         .filter_map(|address| {
             let link = links.iter().find(|link| link.index == address.index)?;
-            Some(Problem::error(
+            Some(NodeProblem::error(
                 address.network.ip().to_string(),
                 format!(
                     "another host uses this address, so the kernel does not use it on {}",
@@ -42,7 +44,8 @@ fn duplicate_addresses(context: &mut Context, links: &[Link]) -> Vec<Problem> {
 }
 
 /// Routes of other programs that take precedence over ours for a peer's pods.
-fn foreign_routes(context: &mut Context) -> Vec<Problem> {
+fn foreign_routes(context: &mut Context) -> Vec<NodeProblem> {
+    // The check `daemon` reports a missing status.
     let Ok(status) = &context.status else {
         return Vec::new();
     };
@@ -54,14 +57,11 @@ fn foreign_routes(context: &mut Context) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
         for cidr in &peer.pod_cidrs {
-            let foreign = routes.iter().find(|route| {
-                route.protocol != Some(PROTOCOL)
-                    && route.dst.is_ipv4() == cidr.is_ipv4()
-                    && route.dst.prefix() >= cidr.prefix()
-                    && cidr.contains(route.dst.network())
-            });
+            let foreign = routes
+                .iter()
+                .find(|route| is_foreign_route_into(route, *cidr));
             if let Some(route) = foreign {
-                problems.push(Problem::error(
+                problems.push(NodeProblem::error(
                     format!("route {}", route.dst),
                     format!(
                         "another program's route diverts packets for the pods of {name} ({cidr})"
@@ -77,14 +77,23 @@ fn foreign_routes(context: &mut Context) -> Vec<Problem> {
     problems
 }
 
+/// Whether another program has added the route, and its destination is `cidr` or a part of it.
+fn is_foreign_route_into(route: &Route, cidr: IpNetwork) -> bool {
+    route.protocol != Some(PROTOCOL)
+        && route.dst.is_ipv4() == cidr.is_ipv4()
+        && route.dst.prefix() >= cidr.prefix()
+        && cidr.contains(route.dst.network())
+}
+
 /// Routing rules that take the packets for pods to another table, each rule once.
-fn diversions(context: &mut Context) -> netlink::Result<Vec<Problem>> {
+fn diversions(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
+    // The check `daemon` reports a missing status.
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
     };
     let rules = routing_rules::list(&mut context.route)?;
     let of_peers = status.peers.values().flat_map(|peer| &peer.pod_cidrs);
-    let mut problems: Vec<Problem> = Vec::new();
+    let mut problems: Vec<NodeProblem> = Vec::new();
     for cidr in status.pod_cidrs.iter().chain(of_peers) {
         let Some(diversion) = routing_rules::diversion(&mut context.route, &rules, *cidr)? else {
             continue;
@@ -92,37 +101,47 @@ fn diversions(context: &mut Context) -> netlink::Result<Vec<Problem>> {
         let subject = diversion.to_string();
         if problems.iter().all(|known| known.subject != subject) {
             let cause = format!("another program's rule diverts the packets for {cidr}");
-            problems.push(Problem::error(subject, cause, diversion.remedy(*cidr)));
+            problems.push(NodeProblem::error(subject, cause, diversion.remedy(*cidr)));
         }
     }
     Ok(problems)
 }
 
-/// The bridge and its ports are up, and ports are isolated only for a policy.
-fn bridge(context: &mut Context, links: &[Link]) -> Vec<Problem> {
+/// Checks that the bridge and its ports are up, and that ports are isolated only for a policy.
+fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
     let Some(bridge) = links.iter().find(|link| link.name == context.config.bridge) else {
         return Vec::new();
     };
     let config = context.config;
-    let isolates = config.network_policy || config.ingress_policy == Some(IngressPolicy::Isolated);
-    let up = |link: &Link| format!("ip link set dev {} up", link.name);
+    let expects_isolation =
+        config.network_policy || config.ingress_policy == Some(IngressPolicy::Isolated);
+    let command_to_set_up = |link: &Link| format!("ip link set dev {} up", link.name);
     let mut problems = Vec::new();
     if !bridge.up {
         let cause = "the bridge is down, so the pods of this node have no connectivity";
-        problems.push(Problem::error(&bridge.name, cause, up(bridge)));
+        problems.push(NodeProblem::error(
+            &bridge.name,
+            cause,
+            command_to_set_up(bridge),
+        ));
     }
     for port in links.iter().filter(|link| is_pod_port(link, bridge.index)) {
-        if !isolates && port.port.as_ref().is_some_and(|port| port.isolated) {
+        let is_isolated = port.port.as_ref().is_some_and(|settings| settings.isolated);
+        if is_isolated && !expects_isolation {
             let cause = format!(
                 "this port of {} is isolated, so its pod cannot reach other pods of this node",
                 bridge.name
             );
             let remedy = format!("bridge link set dev {} isolated off", port.name);
-            problems.push(Problem::error(&port.name, cause, remedy));
+            problems.push(NodeProblem::error(&port.name, cause, remedy));
         }
         if !port.up {
             let cause = "the interface is down, so its pod has no connectivity";
-            problems.push(Problem::error(&port.name, cause, up(port)));
+            problems.push(NodeProblem::error(
+                &port.name,
+                cause,
+                command_to_set_up(port),
+            ));
         }
     }
     problems

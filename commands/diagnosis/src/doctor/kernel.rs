@@ -5,26 +5,26 @@ use node_api::Severity;
 use node_api::config::{Config, Encryption, FastPath};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
-/// A feature, and what happens without it.
-struct Use {
+/// A kernel feature that this node uses, with the severity and the effect of its absence.
+struct FeatureUse {
     feature: Feature,
     severity: Severity,
     effect: String,
 }
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let uses = uses(context.config);
     let all: Vec<_> = uses.iter().map(|used| used.feature).collect();
     let Some(missing) = features::missing(&all) else {
         let reason = "this needs root with all capabilities";
-        return Some(vec![Problem::unknown("kernel features", reason)]);
+        return Some(vec![NodeProblem::unknown("kernel features", reason)]);
     };
-    let missing = uses.iter().filter(|used| missing.contains(&used.feature));
-    let problems = missing.map(|used| Problem {
+    let affected = uses.iter().filter(|used| missing.contains(&used.feature));
+    let problems = affected.map(|used| NodeProblem {
         severity: used.severity,
-        ..Problem::error(
+        ..NodeProblem::error(
             used.feature.name,
             format!("the kernel does not have this feature: {}", used.effect),
             used.feature.remedy(),
@@ -33,10 +33,11 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(problems.collect())
 }
 
-fn uses(config: &Config) -> Vec<Use> {
+/// The features that this configuration uses, in the order of the output.
+fn uses(config: &Config) -> Vec<FeatureUse> {
     let mut uses = Vec::new();
     let mut add = |feature, severity, effect: &str| {
-        uses.push(Use {
+        uses.push(FeatureUse {
             feature,
             severity,
             effect: effect.to_owned(),
@@ -89,36 +90,37 @@ fn uses(config: &Config) -> Vec<Use> {
         ),
         Encryption::Off => {}
     }
-    let optional = [
-        (
-            true,
-            features::CONNTRACK_NETLINK,
-            "connections of deleted pods remain, and there is neither a connection limit nor a fast path",
-        ),
-        (
-            true,
-            features::SHAPING,
-            "pods with a bandwidth limit cannot start",
-        ),
-        (
-            config.fast_path != FastPath::Off,
-            features::CLSACT,
-            "there is no fast path",
-        ),
-        (
-            config.http.is_some(),
+    add(
+        features::CONNTRACK_NETLINK,
+        Severity::Warning,
+        "connections of deleted pods remain, and there is neither a connection limit nor a fast path",
+    );
+    add(
+        features::SHAPING,
+        Severity::Warning,
+        "pods with a bandwidth limit cannot start",
+    );
+    if config.fast_path != FastPath::Off {
+        add(features::CLSACT, Severity::Warning, "there is no fast path");
+    }
+    if config.http.is_some() {
+        add(
             features::LIMIT,
+            Severity::Warning,
             "connections to the status port are not limited",
-        ),
-        (true, features::LIMITED_LOG, "no flows are recorded"),
-        (
-            config.ingress_policy.is_some(),
+        );
+    }
+    add(
+        features::LIMITED_LOG,
+        Severity::Warning,
+        "no flows are recorded",
+    );
+    if config.ingress_policy.is_some() {
+        add(
             features::IPTABLES_MATCH,
+            Severity::Warning,
             "pods cannot start if iptables has a chain FORWARD",
-        ),
-    ];
-    for (_, feature, effect) in optional.into_iter().filter(|(is_used, ..)| *is_used) {
-        add(feature, Severity::Warning, effect);
+        );
     }
     uses
 }

@@ -9,44 +9,56 @@ use crate::packet_filter::LegacyProxyTables;
 pub const CHAIN: &str = "KUBE-SERVICES";
 const IPVS_INTERFACE: &str = "kube-ipvs0";
 
-/// Objects of kube-proxy in the kernel.
-pub struct Objects {
+/// The objects in the kernel that belong to one mode of kube-proxy.
+pub struct ProxyObjects {
     pub mode: &'static str,
-    /// `Inet` for both.
+    /// The address family of the objects; `Inet` for both families.
     pub family: Family,
     /// A description of the objects.
     pub name: String,
-    /// The command that removes them.
+    /// The command that removes the objects.
     pub removal: String,
-    /// Whether their chain or table has no content.
+    /// Whether the chain or table has no content.
     pub is_empty: bool,
 }
 
-/// What exists on this node.
+/// The objects of kube-proxy that exist on this node.
 #[derive(Default)]
-pub struct Found {
-    pub objects: Vec<Objects>,
+pub struct ProxyInventory {
+    pub objects: Vec<ProxyObjects>,
     /// The legacy variants of iptables with a table `nat` that cannot be read.
     pub unreadable: Vec<String>,
 }
 
-pub fn find(context: &mut Context) -> Found {
-    let mut found = Found::default();
+/// Looks for the objects of each mode of kube-proxy, in both address families.
+pub fn find(context: &mut Context) -> ProxyInventory {
+    let mut found = ProxyInventory::default();
     for ip_family in IpFamily::ALL {
-        let (family, nft_family, program) = ip_family.choose(
-            (Family::Ipv4, "ip", "iptables"),
-            (Family::Ipv6, "ip6", "ip6tables"),
-        );
-        let table = |name| Table { family, name };
-        if let Ok(Some(_)) = context.nft.chain(table("nat"), CHAIN) {
-            let rules = context.nft.rule_handles(table("nat"), CHAIN);
+        let family = ip_family.choose(Family::Ipv4, Family::Ipv6);
+        let program = ip_family.choose("iptables", "ip6tables");
+
+        // The mode `iptables`, with the nftables backend.
+        let nat = Table {
+            family,
+            name: "nat",
+        };
+        if let Ok(Some(_)) = context.nft.chain(nat, CHAIN) {
+            let rules = context.nft.rule_handles(nat, CHAIN);
             let is_empty = rules.is_ok_and(|rules| rules.is_empty());
-            let objects = chains(family, &format!("{program}-nft"), is_empty);
-            found.objects.push(objects);
+            found
+                .objects
+                .push(iptables_chains(family, &format!("{program}-nft"), is_empty));
         }
-        if context.nft.has_table(table("kube-proxy")).unwrap_or(false) {
-            let chains = context.nft.chains(table("kube-proxy"));
-            found.objects.push(Objects {
+
+        // The mode `nftables`.
+        let own_table = Table {
+            family,
+            name: "kube-proxy",
+        };
+        if context.nft.has_table(own_table).unwrap_or(false) {
+            let chains = context.nft.chains(own_table);
+            let nft_family = ip_family.choose("ip", "ip6");
+            found.objects.push(ProxyObjects {
                 mode: "nftables",
                 family,
                 name: format!("the table {nft_family} kube-proxy"),
@@ -54,15 +66,24 @@ pub fn find(context: &mut Context) -> Found {
                 is_empty: chains.is_ok_and(|chains| chains.is_empty()),
             });
         }
+
+        // The mode `iptables`, with the legacy backend.
         let legacy = format!("{program}-legacy");
-        match LegacyProxyTables::read(ip_family).map(|tables| tables?.chain_length(CHAIN)) {
-            Ok(Some(length)) => found.objects.push(chains(family, &legacy, length == 0)),
-            Ok(None) => {}
+        match LegacyProxyTables::read(ip_family) {
+            Ok(tables) => {
+                if let Some(length) = tables.and_then(|tables| tables.chain_length(CHAIN)) {
+                    let is_empty = length == 0;
+                    found
+                        .objects
+                        .push(iptables_chains(family, &legacy, is_empty));
+                }
+            }
+            // The check `services` names the program, with the command that shows the table or the error.
             Err(_) => found.unreadable.push(legacy),
         }
     }
     if let Ok(Some(_)) = context.route.link(IPVS_INTERFACE) {
-        found.objects.push(Objects {
+        found.objects.push(ProxyObjects {
             mode: "ipvs",
             family: Family::Inet,
             name: format!("the interface {IPVS_INTERFACE} and the virtual servers"),
@@ -73,10 +94,10 @@ pub fn find(context: &mut Context) -> Found {
     found
 }
 
-/// The kubelet's own chains are kept.
-fn chains(family: Family, program: &str, is_empty: bool) -> Objects {
+/// Describes kube-proxy's chains in the tables of `program`. The command for their removal keeps the kubelet's chains.
+fn iptables_chains(family: Family, program: &str, is_empty: bool) -> ProxyObjects {
     let filter = "awk '!/KUBE-/ || /KUBE-(FIREWALL|KUBELET|IPTABLES)/'";
-    Objects {
+    ProxyObjects {
         mode: "iptables",
         family,
         name: format!("the chains of {program}"),

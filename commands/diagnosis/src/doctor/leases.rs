@@ -4,18 +4,18 @@ use nix::sys::statvfs::statvfs;
 use node_host::leases;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 
 /// The number of addresses or interfaces that are listed by name.
 const LISTED: usize = 5;
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = full_file_system(context).into_iter().collect();
     let inventory = match Inventory::read(&mut context.route, context.config) {
         Ok(inventory) => inventory,
         Err(error) => {
-            problems.push(Problem::unknown("leases", error));
+            problems.push(NodeProblem::unknown("leases", error));
             return Some(problems);
         }
     };
@@ -26,7 +26,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         .map(|lease| lease.address.to_string())
         .collect();
     if !unused.is_empty() {
-        problems.push(Problem::error(
+        problems.push(NodeProblem::error(
             "leases",
             format!(
                 "{} of {} belong to no pod of this node: {}",
@@ -39,7 +39,7 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     }
     let unleased = inventory.unleased();
     if !unleased.is_empty() {
-        problems.push(Problem::error(
+        problems.push(NodeProblem::error(
             "leases",
             format!(
                 "{} pods have none, so another pod may get their address: {}",
@@ -52,16 +52,17 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     Some(problems)
 }
 
-/// `host-local` creates a file for each address.
-fn full_file_system(context: &Context) -> Option<Problem> {
+/// An error if the file system of the leases has no free block or inode: `host-local` creates a file for each address.
+fn full_file_system(context: &Context) -> Option<NodeProblem> {
     let leases = leases::directory(&context.config.network);
     let directory = leases.parent()?;
+    // The directory does not exist before the first pod. `check` reports other errors when it reads the leases.
     let state = statvfs(directory).ok()?;
     // Some file systems, such as btrfs, do not limit the number of files and report 0.
     let has_no_inode = state.files() > 0 && state.files_free() == 0;
     (state.blocks_free() == 0 || has_no_inode).then(|| {
         let directory = directory.display();
-        Problem::error(
+        NodeProblem::error(
             directory.to_string(),
             "the file system is full, so new pods get no address",
             format!("df -h {directory}; df -i {directory}; delete files that are not needed"),
@@ -69,9 +70,9 @@ fn full_file_system(context: &Context) -> Option<Problem> {
     })
 }
 
-/// All IPv4 addresses are leased. IPv6 ranges cannot be exhausted.
-fn full_range(context: &Context, inventory: &Inventory) -> Option<Problem> {
-    let size = context.status.as_ref().ok()?.ipv4_capacity();
+/// An error if all IPv4 addresses of this node are leased. IPv6 ranges cannot be exhausted.
+fn full_range(context: &Context, inventory: &Inventory) -> Option<NodeProblem> {
+    let size = context.daemon_status()?.ipv4_capacity();
     let leases = inventory.leases.iter();
     let used = leases.filter(|lease| lease.address.is_ipv4()).count() as u64;
     let relief = if context.has_kubernetes() {
@@ -80,7 +81,7 @@ fn full_range(context: &Context, inventory: &Inventory) -> Option<Problem> {
         "start further containers on other nodes"
     };
     (size > 0 && used >= size).then(|| {
-        Problem::error(
+        NodeProblem::error(
             "leases",
             format!("all {size} IPv4 addresses of this node are leased, so the next pod gets none"),
             format!("heddle gc removes leases of deleted pods; if there are none, {relief}"),
@@ -88,6 +89,7 @@ fn full_range(context: &Context, inventory: &Inventory) -> Option<Problem> {
     })
 }
 
+/// The first [`LISTED`] names, with an ellipsis if there are more.
 fn list(names: &[impl AsRef<str>]) -> String {
     let listed: Vec<_> = names.iter().take(LISTED).map(AsRef::as_ref).collect();
     let more = if names.len() > LISTED { " …" } else { "" };

@@ -1,4 +1,4 @@
-//! NetworkManager, systemd-networkd and udev do not change our interfaces.
+//! Checks that NetworkManager, systemd-networkd and udev do not change our interfaces.
 
 use std::fs;
 use std::path::Path;
@@ -7,11 +7,11 @@ use cni::files;
 use node_api::names::{DEVICE, DEVICES};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 /// NetworkManager writes a file here for each device, named after the interface index.
 const NETWORK_MANAGER_DEVICES: &str = "/run/NetworkManager/devices";
-/// systemd-networkd does the same.
+/// systemd-networkd writes a file here for each link, named after the interface index.
 const NETWORKD_LINKS: &str = "/run/systemd/netif/links";
 /// The directories of udev's `.link` files, in order of precedence (systemd.link(5)).
 const LINK_FILES: [&str; 3] = [
@@ -19,13 +19,16 @@ const LINK_FILES: [&str; 3] = [
     "/run/systemd/network",
     "/usr/lib/systemd/network",
 ];
+/// The content of `addr_assign_type` for a MAC address that the kernel has generated (`NET_ADDR_RANDOM`).
+const RANDOM_ADDRESS: &str = "1";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let problems = [network_manager(context), networkd(context), udev(context)];
     Some(problems.into_iter().flatten().collect())
 }
 
-fn network_manager(context: &mut Context) -> Option<Problem> {
+/// An error if NetworkManager manages one of our interfaces; a warning if it runs and is not told to leave them alone.
+fn network_manager(context: &mut Context) -> Option<NodeProblem> {
     let bridge = &context.config.bridge;
     let remedy = format!(
         "printf '[keyfile]\\nunmanaged-devices=interface-name:{bridge};interface-name:{DEVICE}*;interface-name:veth*\\n' >/etc/NetworkManager/conf.d/heddle.conf && nmcli general reload"
@@ -33,10 +36,10 @@ fn network_manager(context: &mut Context) -> Option<Problem> {
     let managed = managed_interface(context, Path::new(NETWORK_MANAGER_DEVICES), "managed=true");
     if let Some(name) = managed {
         let cause = "NetworkManager manages this interface and removes its addresses and routes";
-        return Some(Problem::error(name, cause, remedy));
+        return Some(NodeProblem::error(name, cause, remedy));
     }
-    // Its state of a device exists only after it has seen the device, so its configuration is checked as well.
-    let excluded = any_line(
+    // NetworkManager has a state for a device only after it has seen the device, so its configuration is checked too.
+    let is_excluded = any_line(
         "/etc/NetworkManager/NetworkManager.conf",
         &[
             "/etc/NetworkManager/conf.d",
@@ -46,13 +49,14 @@ fn network_manager(context: &mut Context) -> Option<Problem> {
         |line| line.starts_with("unmanaged-devices") && line.contains("heddle"),
     );
     let is_running = Path::new("/run/NetworkManager").is_dir();
-    (is_running && !excluded).then(|| {
+    (is_running && !is_excluded).then(|| {
         let cause = "it is running and may remove addresses and routes of our interfaces";
-        Problem::warning("NetworkManager", cause, remedy)
+        NodeProblem::warning("NetworkManager", cause, remedy)
     })
 }
 
-fn networkd(context: &mut Context) -> Option<Problem> {
+/// An error if systemd-networkd manages one of our interfaces; a warning if it removes the routes of other programs.
+fn networkd(context: &mut Context) -> Option<NodeProblem> {
     if !Path::new(NETWORKD_LINKS).is_dir() {
         return None;
     }
@@ -63,7 +67,7 @@ fn networkd(context: &mut Context) -> Option<Problem> {
             "printf '[Match]\\nName={name}\\n[Link]\\nUnmanaged=yes\\n' >/etc/systemd/network/05-heddle.network && networkctl reload"
         );
         let cause = "systemd-networkd manages this interface and removes its addresses and routes";
-        return Some(Problem::error(name, cause, remedy));
+        return Some(NodeProblem::error(name, cause, remedy));
     }
     let keeps_foreign_routes = any_line(
         "/etc/systemd/networkd.conf",
@@ -78,7 +82,7 @@ fn networkd(context: &mut Context) -> Option<Problem> {
         },
     );
     (!keeps_foreign_routes).then(|| {
-        Problem::warning(
+        NodeProblem::warning(
             "systemd-networkd",
             "it removes routes of other programs whenever it restarts",
             "mkdir -p /etc/systemd/networkd.conf.d && printf '[Network]\\nManageForeignRoutes=no\\n' >/etc/systemd/networkd.conf.d/heddle.conf && systemctl restart systemd-networkd",
@@ -86,21 +90,19 @@ fn networkd(context: &mut Context) -> Option<Problem> {
     })
 }
 
+/// Reports a VXLAN device whose MAC address udev may replace.
+///
 /// `MACAddressPolicy=` applies only to addresses that the kernel generated (`addr_assign_type` 1). The daemon creates the device
 /// with a fixed address, so a device with a generated one was created by another program.
-fn udev(context: &Context) -> Option<Problem> {
-    let device = DEVICES.into_iter().find(|device| {
-        let path = format!("/sys/class/net/{device}/addr_assign_type");
-        fs::read_to_string(path).is_ok_and(|kind| kind.trim() == "1")
-    })?;
-    let policy = LINK_FILES.iter().find_map(|directory| {
-        let file = Path::new(directory).join("99-default.link");
-        let text = files::read_text(&file).ok()?;
-        text.lines()
-            .any(|line| line.starts_with("MACAddressPolicy=persistent"))
-            .then_some(file)
-    })?;
-    Some(Problem::error(
+fn udev(context: &Context) -> Option<NodeProblem> {
+    let device = DEVICES
+        .into_iter()
+        .find(|device| has_generated_mac(device))?;
+    let policy = LINK_FILES
+        .iter()
+        .map(|directory| Path::new(directory).join("99-default.link"))
+        .find(|file| has_persistent_mac_policy(file))?;
+    Some(NodeProblem::error(
         device,
         format!(
             "udev may change the MAC address, because of {}; then peers send to the previous one",
@@ -113,6 +115,21 @@ fn udev(context: &Context) -> Option<Problem> {
     ))
 }
 
+fn has_generated_mac(device: &str) -> bool {
+    // Everyone may read this file, so an error means that the device does not exist.
+    let kind = fs::read_to_string(format!("/sys/class/net/{device}/addr_assign_type"));
+    kind.is_ok_and(|kind| kind.trim() == RANDOM_ADDRESS)
+}
+
+fn has_persistent_mac_policy(link_file: &Path) -> bool {
+    // Usually only one of the directories has the file.
+    let Ok(text) = files::read_text(link_file) else {
+        return false;
+    };
+    text.lines()
+        .any(|line| line.starts_with("MACAddressPolicy=persistent"))
+}
+
 /// The first of our interfaces whose file in `directory` has a line with this prefix.
 fn managed_interface(context: &mut Context, directory: &Path, prefix: &str) -> Option<String> {
     let links = context.route.links().unwrap_or_default();
@@ -120,20 +137,27 @@ fn managed_interface(context: &mut Context, directory: &Path, prefix: &str) -> O
         .into_iter()
         .filter(|link| DEVICES.contains(&&*link.name) || link.name == context.config.bridge);
     let managed = ours.find(|link| {
+        // The file is missing if the manager does not run, or has not seen the link.
         let state = fs::read_to_string(directory.join(link.index.to_string())).unwrap_or_default();
         state.lines().any(|line| line.starts_with(prefix))
     });
     managed.map(|link| link.name)
 }
 
-/// Whether a line of a configuration file, or of a file in its drop-in directories, matches.
+/// Whether a line of the configuration file `main`, or of a file in its drop-in directories, matches.
+///
+/// Most of these paths do not exist, so what cannot be read is skipped. That hides no problem: the callers warn unless
+/// a line matches.
 fn any_line(main: &str, directories: &[&str], matches: impl Fn(&str) -> bool) -> bool {
-    let entries = directories
+    let mut paths = Vec::new();
+    for directory in directories {
+        if let Ok(entries) = fs::read_dir(directory) {
+            paths.extend(entries.filter_map(Result::ok).map(|entry| entry.path()));
+        }
+    }
+    paths.push(main.into());
+    paths
         .iter()
-        .filter_map(|path| fs::read_dir(path).ok());
-    let files = entries.flatten().flatten().map(|entry| entry.path());
-    files
-        .chain([main.into()])
-        .filter_map(|file| files::read_text(file.as_ref()).ok())
+        .filter_map(|path| files::read_text(path).ok())
         .any(|text| text.lines().map(str::trim).any(&matches))
 }

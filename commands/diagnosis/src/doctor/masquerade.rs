@@ -1,35 +1,43 @@
-//! Exemptions from NAT in iptables. They only end their own chain, so the daemon's table masquerades the packets anyway.
+//! Exemptions from NAT in iptables. An exemption only ends its own chain, so the daemon's table masquerades the
+//! packets anyway.
 
 use foreign_rules::{Exemption, nat_exemptions};
 use ipnetwork::IpNetwork;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let status = context.status.as_ref().ok();
-    let status = status.filter(|_| context.config.masquerade)?;
-    let peers = status.peers.values().flat_map(|peer| &peer.pod_cidrs);
-    let pods = status.pod_cidrs.iter().chain(peers).copied();
-    let excluded: Vec<_> = context.config.excluded_destinations().chain(pods).collect();
+/// Warns about each exemption for pods whose destination the daemon masquerades. `None` if the daemon does not run, or
+/// masquerades nothing.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let status = context.daemon_status()?;
+    if !context.config.masquerade {
+        return None;
+    }
+    // The destinations that the daemon does not masquerade either.
+    let mut excluded: Vec<IpNetwork> = context.config.excluded_destinations().collect();
+    excluded.extend(&status.pod_cidrs);
+    excluded.extend(status.peers.values().flat_map(|peer| &peer.pod_cidrs));
     let is_excluded = |network: IpNetwork| {
-        let mut excluded = excluded.iter();
-        excluded.any(|it| it.prefix() <= network.prefix() && it.contains(network.ip()))
+        excluded
+            .iter()
+            .any(|range| range.prefix() <= network.prefix() && range.contains(network.ip()))
     };
     let mut problems = Vec::new();
     for cidr in &status.pod_cidrs {
         match nat_exemptions(*cidr) {
             Ok(mut exemptions) => {
-                exemptions.retain(|it| !it.destination.is_some_and(is_excluded));
+                exemptions.retain(|exemption| !exemption.destination.is_some_and(is_excluded));
                 problems.extend(exemptions.iter().map(problem));
             }
-            Err(error) => problems.push(Problem::unknown("table nat", error)),
+            Err(error) => problems.push(NodeProblem::unknown("table nat", error)),
         }
     }
     Some(problems)
 }
 
-fn problem(exemption: &Exemption) -> Problem {
+/// The warning about an exemption that has no effect on pods.
+fn problem(exemption: &Exemption) -> NodeProblem {
     let Exemption {
         program,
         chain,
@@ -40,7 +48,7 @@ fn problem(exemption: &Exemption) -> Problem {
         Some(network) => (format!("packets to {network}"), format!("\"{network}\"")),
         None => ("some packets".to_owned(), "their destinations".to_owned()),
     };
-    Problem::warning(
+    NodeProblem::warning(
         format!("{program} -t nat chain {}", chain.escape_debug()),
         format!(
             "rule {position} exempts {packets} from NAT, but has no effect on pods: Heddle masquerades in its own table"

@@ -1,7 +1,7 @@
 //! Resolves a name of another node in each running container, and on the host, through the server that a program there would ask.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -9,108 +9,163 @@ use base::IpFamily;
 use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
+use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
 use node_host::resolver_files::{DNS_PORT, parse_servers};
 
-use super::containers::{Client, clients, fetch};
+use super::containers::{RunningContainer, fetch, running_containers};
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
+use crate::addresses::unspecified;
 
 /// The number of containers that are listed.
 const LISTED: usize = 5;
+/// The number of containers that are examined at the same time, because a dropped query takes the whole timeout.
+const BATCH_SIZE: usize = 5;
+const MAX_RESPONSE_LENGTH: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The stub resolver of systemd-resolved.
 const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let (config, status) = (context.config, context.status.as_ref().ok()?);
-    let clients = clients(config)?;
-    let mut listed: Vec<ListedName> = match fetch(config, PATH) {
-        Ok(listed) => listed,
-        Err(error) => return Some(vec![Problem::unknown("names", error)]),
+/// `None` unless the daemon runs, this node has containers, and the cluster has an active name.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let config = context.config;
+    let status = context.daemon_status()?;
+    let containers = running_containers(config)?;
+    let mut records: Vec<ListedName> = match fetch(config, PATH) {
+        Ok(records) => records,
+        Err(error) => return Some(vec![NodeProblem::unknown("names", error)]),
     };
-    listed.retain(|record| record.state == NameState::Active);
-    listed.sort_by_key(|record| (record.node == status.node, record.name.contains('.')));
-    let first = listed.first()?;
+    records.retain(|record| record.state == NameState::Active);
+    // The best tests come first (`false` sorts before `true`): names of other nodes, and among them those without a dot.
+    records.sort_by_key(|record| (record.node == status.node, record.name.contains('.')));
+    let best_record = records.first()?;
     // The check `networks` reports a failure.
     let networks: Vec<ListedNetwork> = fetch(config, networks::PATH).unwrap_or_default();
-    let with_domain = |record: &ListedName| format!("{}.{}", record.name, config.names_domain);
-    let examine = |client: &Client| {
-        let own = client.networks(&networks);
-        let record = listed
-            .iter()
-            .find(|record| own.contains(&record.network.as_deref().unwrap_or(DEFAULT)))?;
-        let (full, family) = (with_domain(record), IpFamily::of(record.address));
-        // Docker's containers have no search domain.
-        let is_docker = client.server == docker_driver::RESOLVER;
-        let short = Some(&record.name).filter(|name| is_docker && !name.contains('.'));
-        [Some(&full), short].into_iter().flatten().find_map(|name| {
-            let result = client.netns.run(|| resolve(client.server, name, family));
-            let error = result.unwrap_or_else(|error| Err(io::Error::other(error))).err()?;
-            let cause = format!("it does not resolve {name} of node {}: {error}", record.node);
-            let subject = format!("container {}", client.name);
-            Some(if *name != full {
-                Problem::warning(subject, cause, "use the name with its domain, or remove `ndots` from the container's DNS options")
-            } else if is_docker {
-                Problem::error(subject, cause, "journalctl -u heddle-docker shows the cause; then restart the container")
-            } else {
-                Problem::error(subject, cause, format!("accept UDP port {} from {} in the host's firewall", config.names_port, config.bridge))
-            })
-        })
-    };
-    // Several at a time, because a dropped query takes the whole timeout.
-    let batches = clients.chunks(LISTED).flat_map(|batch| {
-        thread::scope(|scope| {
-            let threads: Vec<_> = batch
-                .iter()
-                .map(|client| scope.spawn(|| examine(client)))
-                .collect();
-            Vec::from_iter(threads.into_iter().filter_map(|thread| thread.join().ok()?))
-        })
-    });
-    Some(
-        batches
-            .take(LISTED)
-            .chain(host(
-                &with_domain(first),
-                IpFamily::of(first.address),
-                &config.bridge,
-            ))
-            .collect(),
-    )
+
+    let mut problems = Vec::new();
+    for batch in containers.chunks(BATCH_SIZE) {
+        problems.extend(examine_in_parallel(config, batch, &records, &networks));
+        if problems.len() >= LISTED {
+            break;
+        }
+    }
+    problems.truncate(LISTED);
+    problems.extend(examine_host(config, best_record));
+    Some(problems)
 }
 
-/// Only systemd-resolved is configured by the daemon.
-fn host(name: &str, family: IpFamily, bridge: &str) -> Option<Problem> {
-    let servers = parse_servers(&fs::read_to_string("/etc/resolv.conf").ok()?);
-    servers.first().filter(|server| server.ip() == STUB)?;
-    let error = resolve(STUB, name, family).err()?;
-    Some(Problem::warning(
-        "this host",
-        format!("it does not resolve {name}: {error}"),
-        format!("resolvectl status {bridge}"),
+/// Runs [`examine_container`] for each container in a thread of its own.
+fn examine_in_parallel(
+    config: &Config,
+    containers: &[RunningContainer],
+    records: &[ListedName],
+    networks: &[ListedNetwork],
+) -> Vec<NodeProblem> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = containers
+            .iter()
+            .map(|container| {
+                scope.spawn(move || examine_container(config, container, records, networks))
+            })
+            .collect();
+        // Joining fails only after a panic, whose message is already on stderr.
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok().flatten())
+            .collect()
+    })
+}
+
+/// Resolves, inside a container, the first of `records` that is in one of the container's networks.
+fn examine_container(
+    config: &Config,
+    container: &RunningContainer,
+    records: &[ListedName],
+    networks: &[ListedNetwork],
+) -> Option<NodeProblem> {
+    let own_networks = container.networks(networks);
+    let record = records
+        .iter()
+        .find(|record| own_networks.contains(&record.network.as_deref().unwrap_or(DEFAULT)))?;
+    let subject = format!("container {}", container.name);
+    let is_docker = container.name_server == docker_driver::RESOLVER;
+    if let Some(cause) = failure_in(container, &full_name(config, record), record) {
+        let remedy = if is_docker {
+            "journalctl -u heddle-docker shows the cause; then restart the container".to_owned()
+        } else {
+            format!(
+                "accept UDP port {} from {} in the host's firewall",
+                config.names_port, config.bridge
+            )
+        };
+        return Some(NodeProblem::error(subject, cause, remedy));
+    }
+    // Docker's containers have no search domain, so their server must also resolve a name without the domain.
+    if !is_docker || record.name.contains('.') {
+        return None;
+    }
+    let cause = failure_in(container, &record.name, record)?;
+    let remedy = "use the name with its domain, or remove `ndots` from the container's DNS options";
+    Some(NodeProblem::warning(subject, cause, remedy))
+}
+
+/// Why the container does not resolve `name`, which is a spelling of `record`; `None` if it does.
+fn failure_in(container: &RunningContainer, name: &str, record: &ListedName) -> Option<String> {
+    let family = IpFamily::of(record.address);
+    let error = match container
+        .netns
+        .run(|| resolve(container.name_server, name, family))
+    {
+        Ok(Ok(())) => return None,
+        Ok(Err(query_error)) => query_error.to_string(),
+        Err(netns_error) => netns_error.to_string(),
+    };
+    Some(format!(
+        "it does not resolve {name} of node {}: {error}",
+        record.node
     ))
 }
 
-/// Succeeds if the server returns an address of this family.
+/// The name of a record with the domain of the cluster.
+fn full_name(config: &Config, record: &ListedName) -> String {
+    format!("{}.{}", record.name, config.names_domain)
+}
+
+/// Resolves a name on the host, if the host uses systemd-resolved. The daemon configures no other resolver.
+fn examine_host(config: &Config, record: &ListedName) -> Option<NodeProblem> {
+    // Programs that cannot read this file do not use systemd-resolved's stub.
+    let resolv_conf = fs::read_to_string("/etc/resolv.conf").ok()?;
+    let servers = parse_servers(&resolv_conf);
+    if servers.first()?.ip() != STUB {
+        return None;
+    }
+    let name = full_name(config, record);
+    let Err(error) = resolve(STUB, &name, IpFamily::of(record.address)) else {
+        return None;
+    };
+    Some(NodeProblem::warning(
+        "this host",
+        format!("it does not resolve {name}: {error}"),
+        format!("resolvectl status {}", config.bridge),
+    ))
+}
+
+/// Sends one query from the network namespace of the calling thread. Succeeds if the server returns an address of this
+/// family.
 fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
     let kind = family.choose(RecordType::A, RecordType::AAAA);
     let mut query = Message::query();
     query.metadata.recursion_desired = true;
-    query.add_query(Query::query(
-        Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?,
-        kind,
-    ));
-    let any = IpFamily::of(server).choose(
-        IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        Ipv6Addr::UNSPECIFIED.into(),
-    );
+    let absolute_name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
+    query.add_query(Query::query(absolute_name, kind));
+    let any = unspecified(IpFamily::of(server));
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(SocketAddr::new(server, DNS_PORT))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(&query.to_vec().map_err(io::Error::other)?)?;
-    let mut buffer = [0; 4096];
+    let mut buffer = [0; MAX_RESPONSE_LENGTH];
     let length = socket
         .recv(&mut buffer)
         .map_err(|error| match error.kind() {
@@ -118,11 +173,11 @@ fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
             _ => io::Error::other(format!("{server}: {error}")),
         })?;
     let response = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
-    if response
+    let has_address = response
         .answers
         .iter()
-        .any(|record| record.record_type() == kind)
-    {
+        .any(|record| record.record_type() == kind);
+    if has_address {
         return Ok(());
     }
     Err(io::Error::other(format!(

@@ -6,36 +6,44 @@ use netlink::Handle;
 use node_api::config::Config;
 use node_api::socket::networks::{ListedNetwork, PATH};
 
-use super::containers::{Client, clients, fetch};
+use super::containers::{RunningContainer, fetch, running_containers};
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 /// The kinds of links that drivers add. A tunnel that the container has created itself passes through its other interfaces.
 const KINDS: [&str; 5] = ["veth", "macvlan", "ipvlan", "vlan", "netkit"];
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let clients = clients(context.config).filter(|_| context.status.is_ok())?;
+/// `None` unless the daemon runs, this node has containers, and there is a network beside the default one.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let containers = running_containers(context.config)?;
+    let is_daemon_running = context.daemon_status().is_some();
+    if !is_daemon_running {
+        return None;
+    }
     let networks: Vec<ListedNetwork> = match fetch(context.config, PATH) {
         Ok(networks) => networks,
-        Err(error) => return Some(vec![Problem::unknown("networks", error)]),
+        Err(error) => return Some(vec![NodeProblem::unknown("networks", error)]),
     };
-    networks.iter().find(|network| network.name != DEFAULT)?;
-    let isolated = clients
-        .iter()
-        .filter(|client| client.networks(&networks) != [DEFAULT]);
-    Some(
-        isolated
-            .filter_map(|client| bypass(context.config, client))
-            .chain(networks.iter().filter_map(partly_internal))
-            .collect(),
-    )
+    if networks.iter().all(|network| network.name == DEFAULT) {
+        return None;
+    }
+    let mut problems = Vec::new();
+    for container in &containers {
+        let is_isolated = container.networks(&networks) != [DEFAULT];
+        if is_isolated {
+            problems.extend(bypass(context.config, container));
+        }
+    }
+    problems.extend(networks.iter().filter_map(partly_internal));
+    Some(problems)
 }
 
-fn bypass(config: &Config, client: &Client) -> Option<Problem> {
-    let subject = format!("container {}", client.name);
-    match foreign_links(config, client) {
+/// A warning if the container has an interface of another driver, to which the rules of networks do not apply.
+fn bypass(config: &Config, container: &RunningContainer) -> Option<NodeProblem> {
+    let subject = format!("container {}", container.name);
+    match foreign_links(config, container) {
         Ok(links) if links.is_empty() => None,
-        Ok(links) => Some(Problem::warning(
+        Ok(links) => Some(NodeProblem::warning(
             subject,
             format!(
                 "another driver's interface connects it past the isolation of its networks: {}",
@@ -43,12 +51,13 @@ fn bypass(config: &Config, client: &Client) -> Option<Problem> {
             ),
             "give all its networks the driver heddle, in Compose also `default`",
         )),
-        Err(error) => Some(Problem::unknown(subject, error)),
+        Err(error) => Some(NodeProblem::unknown(subject, error)),
     }
 }
 
-fn foreign_links(config: &Config, client: &Client) -> netlink::Result<Vec<String>> {
-    let mut handle = Handle::in_netns(&client.netns)?;
+/// The names of the container's connected interfaces that another driver has added: they have no address in the cluster.
+fn foreign_links(config: &Config, container: &RunningContainer) -> netlink::Result<Vec<String>> {
+    let mut handle = Handle::in_netns(&container.netns)?;
     let mut foreign = Vec::new();
     for link in handle.links()? {
         let addresses = handle.addresses(Some(link.index))?;
@@ -58,36 +67,35 @@ fn foreign_links(config: &Config, client: &Client) -> netlink::Result<Vec<String
                 .iter()
                 .any(|cidr| cidr.contains(address.network.ip()))
         });
-        // The driver unplugs the interface in `docker_gwbridge`.
-        if !is_ours
-            && link.carrier
-            && link
-                .kind
-                .as_deref()
-                .is_some_and(|kind| KINDS.contains(&kind))
-        {
+        let is_of_driver = link
+            .kind
+            .as_deref()
+            .is_some_and(|kind| KINDS.contains(&kind));
+        // Our driver unplugs the interface in `docker_gwbridge`, which therefore has no carrier.
+        if !is_ours && is_of_driver && link.carrier {
             foreign.push(link.name);
         }
     }
     Ok(foreign)
 }
 
-fn partly_internal(network: &ListedNetwork) -> Option<Problem> {
+/// A warning if a network was created as internal on some hosts only.
+fn partly_internal(network: &ListedNetwork) -> Option<NodeProblem> {
     let (internal, open): (Vec<_>, Vec<_>) = network
         .containers
         .iter()
         .partition(|container| container.internal);
-    (!internal.is_empty() && !open.is_empty()).then(|| {
-        Problem::warning(
-            format!("network {}", network.name),
-            format!(
-                "it is internal for some containers, but not for those on {}",
-                open.iter()
-                    .map(|container| &container.node)
-                    .dedup()
-                    .join(", ")
-            ),
-            "create it with the same options on all hosts",
-        )
-    })
+    if internal.is_empty() || open.is_empty() {
+        return None;
+    }
+    let nodes = open
+        .iter()
+        .map(|container| &container.node)
+        .dedup()
+        .join(", ");
+    Some(NodeProblem::warning(
+        format!("network {}", network.name),
+        format!("it is internal for some containers, but not for those on {nodes}"),
+        "create it with the same options on all hosts",
+    ))
 }

@@ -7,120 +7,157 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use base::IpFamily;
 use node_api::channel::Kind;
 use node_api::channel::probe::payload;
 use node_api::config::{Config, MembershipKind};
 use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
+use crate::addresses::unspecified;
+use crate::firewall::Blockade;
 
 /// IPv6 needs 1280 bytes, and the headers of the tunnel up to 80.
 const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";
 const UNDERLAY_TIMEOUT: Duration = Duration::from_millis(400);
 /// The number of unreachable peers that are probed over the underlay, to bound the duration of the check.
 const MAX_PROBED: usize = 3;
-/// In bytes.
+/// The size of a probe in bytes.
 const PROBE_SIZE: u32 = 64;
+/// The bytes by which an IPv6 header is longer than an IPv4 header.
+const IPV6_EXTRA_HEADER: u32 = 20;
+const MAX_RESPONSE_LENGTH: usize = 1_500;
+const SEE_PEERS: &str = "heddle peers shows the reason";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let status = context.status.as_ref().ok()?;
-    let mut blockades = context.blockades.iter();
-    let own_blockade = blockades.find(|blockade| blockade.is_certain && blockade.separates_nodes());
+/// Reports at most one problem for each peer.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let status = context.daemon_status()?;
+    let own_blockade = context
+        .blockades
+        .iter()
+        .find(|blockade| blockade.is_certain && blockade.separates_nodes());
     let mut probed = 0;
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
-        problems.extend(match peer.state {
-            PeerState::Established if peer.is_direct_path_filtered => Some(Problem::warning(
-                name,
-                "packets with pod addresses are lost on the direct path, so VXLAN is used",
-                "disable the source and destination check of the cloud network for both nodes, or allow the pod CIDRs, then systemctl restart heddle; or set \"routing\" to \"vxlan\"",
-            )),
-            PeerState::Established if peer.relay.is_some() && peer.reason.is_none() => {
-                peer.relay.as_ref().map(|relay| relayed(name, relay))
+        match peer.state {
+            PeerState::Established => problems.extend(established(name, peer, status)),
+            // The daemon reports a failed peer as a problem of its own.
+            PeerState::Failed => {}
+            PeerState::Unreachable | PeerState::Down => {
+                if let Some(blockade) = own_blockade {
+                    problems.push(blocked(name, peer, blockade));
+                } else if has_lost_its_routes(peer) {
+                    // No probe is sent, because another host may have the peer's address.
+                    let remedy =
+                        format!("start {name}; if it will never return: heddle forget {name}");
+                    problems.push(NodeProblem::error(
+                        name,
+                        peer.reason.as_deref().unwrap_or("down"),
+                        remedy,
+                    ));
+                } else if probed < MAX_PROBED {
+                    probed += 1;
+                    problems.push(probe_unreachable(name, peer, context.config));
+                } else {
+                    problems.push(NodeProblem::error(name, peer.state.to_string(), SEE_PEERS));
+                }
             }
-            PeerState::Established => unreachable_endpoint(name, peer)
-                .or_else(|| small_mtu(name, peer, status)),
-            // The daemon reports it as a problem of its own.
-            PeerState::Failed => None,
-            PeerState::Unreachable | PeerState::Down if own_blockade.is_some() => own_blockade.map(|blockade| Problem::error(
-                name,
-                format!("{}: the {} of this host refuses its packets", peer.state, blockade.chain()),
-                blockade.commands().join("; "),
-            )),
-            // The daemon has removed its routes, and another host may have its address.
-            PeerState::Down if peer.down_since.is_some() && peer.pod_cidrs.is_empty() => {
-                let remedy = format!("start {name}; if it will never return: heddle forget {name}");
-                Some(Problem::error(name, peer.reason.as_deref().unwrap_or("down"), remedy))
+            PeerState::Probing | PeerState::Waiting | PeerState::Suspect => {
+                problems.push(NodeProblem::warning(name, peer.state.as_str(), SEE_PEERS));
             }
-            PeerState::Unreachable | PeerState::Down if probed < MAX_PROBED => {
-                probed += 1;
-                Some(unreachable(name, peer, context.config))
-            }
-            PeerState::Unreachable | PeerState::Down => Some(Problem::error(
-                name,
-                peer.state.to_string(),
-                "heddle peers shows the reason",
-            )),
-            state => Some(Problem::warning(
-                name,
-                state.as_str(),
-                "heddle peers shows the reason",
-            )),
-        });
+        }
     }
     Some(problems)
 }
 
-/// NAT on both sides is no fault.
-fn relayed(name: &str, relay: &Relay) -> Problem {
+/// What is unusual about the path to a peer that answers probes.
+fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
+    if peer.is_direct_path_filtered {
+        return Some(NodeProblem::warning(
+            name,
+            "packets with pod addresses are lost on the direct path, so VXLAN is used",
+            "disable the source and destination check of the cloud network for both nodes, or allow the pod CIDRs, then systemctl restart heddle; or set \"routing\" to \"vxlan\"",
+        ));
+    }
+    if let Some(relay) = &peer.relay
+        && peer.reason.is_none()
+    {
+        return Some(relayed(name, relay));
+    }
+    unreachable_endpoint(name, peer).or_else(|| small_mtu(name, peer, status))
+}
+
+/// The problem of a peer whose packets the firewall of this host refuses.
+fn blocked(name: &str, peer: &Peer, blockade: &Blockade) -> NodeProblem {
+    let cause = format!(
+        "{}: the {} of this host refuses its packets",
+        peer.state,
+        blockade.chain()
+    );
+    NodeProblem::error(name, cause, blockade.commands().join("; "))
+}
+
+/// Whether a peer has been down for so long that the daemon has removed its routes.
+fn has_lost_its_routes(peer: &Peer) -> bool {
+    peer.state == PeerState::Down && peer.down_since.is_some() && peer.pod_cidrs.is_empty()
+}
+
+/// Explains why a peer is reached through a relay. This is a warning only if the operator can remove the cause: NAT on
+/// both sides, for example, is no fault.
+fn relayed(name: &str, relay: &Relay) -> NodeProblem {
     let text = format!("through {}, because {}", relay.node, relay.reason);
     match relay.cause {
         RelayCause::Blocked => {
-            Problem::warning(name, text, "open this port and the next one on the path")
+            NodeProblem::warning(name, text, "open this port and the next one on the path")
         }
-        RelayCause::SmallMtu => Problem::warning(name, text, RAISE_MTU),
+        RelayCause::SmallMtu => NodeProblem::warning(name, text, RAISE_MTU),
         RelayCause::Untested
         | RelayCause::Nat
         | RelayCause::RandomNat
         | RelayCause::Families
-        | RelayCause::KeyRotation => Problem::ok(name, text),
+        | RelayCause::KeyRotation => NodeProblem::ok(name, text),
     }
 }
 
-fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<Problem> {
-    let (unreachable, used) = (peer.unreachable_endpoint?, peer.endpoint?);
-    Some(Problem::warning(
+/// A warning if the daemon has switched to another underlay address of the peer.
+fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<NodeProblem> {
+    let unreachable = peer.unreachable_endpoint?;
+    let used = peer.endpoint?;
+    Some(NodeProblem::warning(
         name,
         format!("its underlay address {unreachable} does not respond, so packets use {used}"),
         format!("ip address show on {name}: has it lost {unreachable}?"),
     ))
 }
 
-/// Packets of the minimum MTU are lost, or pods learn a lower MTU from their node.
-fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<Problem> {
+/// For an established peer: an error if packets of the minimum MTU are lost, which the daemon states in `peer.reason`,
+/// or a line without a problem if the path has a lower MTU than the pods, which learn that MTU from their node.
+fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
     if let Some(reason) = &peer.reason {
-        return Some(Problem::error(
+        return Some(NodeProblem::error(
             name,
             format!("{reason}: the MTU of a link on the path is too small"),
             RAISE_MTU,
         ));
     }
-    let (path, own) = (peer.mtu?, status.mtu?);
-    let is_ipv6 = |ip: Option<&IpAddr>| ip.is_some_and(IpAddr::is_ipv6);
-    // The outer header of VXLAN is longer than that for most other peers.
-    let own = match is_ipv6(peer.endpoint.as_ref()) && !is_ipv6(status.endpoints.first()) {
-        true => own.saturating_sub(20),
-        false => own,
-    };
-    (path < own).then(|| {
+    let path = peer.mtu?;
+    let mut expected = status.mtu?;
+    let peer_uses_ipv6 = peer.endpoint.is_some_and(|endpoint| endpoint.is_ipv6());
+    let node_prefers_ipv6 = status.endpoints.first().is_some_and(IpAddr::is_ipv6);
+    // The MTU of the pods allows for an outer IPv4 header, whereas the tunnel to this peer has an IPv6 header.
+    if peer_uses_ipv6 && !node_prefers_ipv6 {
+        expected = expected.saturating_sub(IPV6_EXTRA_HEADER);
+    }
+    (path < expected).then(|| {
         let text =
             format!("the path carries packets of up to {path} bytes, so its routes have that MTU");
-        Problem::ok(name, text)
+        NodeProblem::ok(name, text)
     })
 }
 
-fn unreachable(name: &str, peer: &Peer, config: &Config) -> Problem {
+/// Sends a probe over the underlay to a peer that is unreachable or down, and derives the cause from the response.
+fn probe_unreachable(name: &str, peer: &Peer, config: &Config) -> NodeProblem {
     let reason = peer
         .reason
         .as_deref()
@@ -128,38 +165,41 @@ fn unreachable(name: &str, peer: &Peer, config: &Config) -> Problem {
     let state = &peer.state;
     let Some(endpoint) = peer.endpoint else {
         let remedy = format!("heddle doctor on {name}");
-        return Problem::error(name, format!("{state}: {reason}"), remedy);
+        return NodeProblem::error(name, format!("{state}: {reason}"), remedy);
     };
     // A port is suspected only if the peer's daemon is known to run, and its tunnel loses the probes.
     let has_direct_tunnel = *state == PeerState::Unreachable && peer.relay.is_none();
-    let port = peer.path.port(config).filter(|_| has_direct_tunnel);
-    let port_remedy = port.map_or_else(String::new, |port| {
-        format!("; open UDP port {port} on the path")
-    });
+    let port_remedy = match peer.path.port(config) {
+        Some(port) if has_direct_tunnel => format!("; open UDP port {port} on the path"),
+        _ => String::new(),
+    };
+    // A peer whose gossip does not arrive would be down instead of unreachable.
     let sends_gossip =
         config.membership == MembershipKind::Gossip && *state == PeerState::Unreachable;
     match probe_underlay(endpoint, config.probe_port) {
-        Response::Daemon => {
-            let address = peer.pod_cidrs.first().map(ipnetwork::IpNetwork::network);
-            let address = address.map_or_else(|| "ADDRESS".to_owned(), |ip| ip.to_string());
-            Problem::error(
+        ProbeResponse::Daemon => {
+            let address = match peer.pod_cidrs.first() {
+                Some(cidr) => cidr.network().to_string(),
+                None => "ADDRESS".to_owned(),
+            };
+            NodeProblem::error(
                 name,
                 format!("{state}: {reason} (its daemon responds at {endpoint})"),
                 format!("heddle trace node {address}; heddle doctor on {name}{port_remedy}"),
             )
         }
-        Response::PortUnreachable => Problem::error(
+        ProbeResponse::PortUnreachable => NodeProblem::error(
             name,
             format!("{state}: the node responds at {endpoint}, but no daemon is running"),
             format!("systemctl start heddle on {name}; journalctl -u heddle shows why it ended"),
         ),
         // Across the internet, the port of the probes is usually closed.
-        Response::None if peer.tunnel.is_some() && sends_gossip => Problem::error(
+        ProbeResponse::None if peer.tunnel.is_some() && sends_gossip => NodeProblem::error(
             name,
             format!("{state}: {reason}"),
             format!("heddle doctor on {name}{port_remedy}"),
         ),
-        Response::None => Problem::error(
+        ProbeResponse::None => NodeProblem::error(
             name,
             format!(
                 "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
@@ -170,28 +210,29 @@ fn unreachable(name: &str, peer: &Peer, config: &Config) -> Problem {
 }
 
 /// The response to a probe over the underlay.
-enum Response {
+enum ProbeResponse {
     Daemon,
     /// ICMP port unreachable: the node runs, its daemon does not.
     PortUnreachable,
     None,
 }
 
-fn probe_underlay(endpoint: IpAddr, port: u16) -> Response {
-    let any: IpAddr = match endpoint {
-        IpAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
-    };
+/// Sends one probe to the underlay address of a peer, and waits for the response.
+fn probe_underlay(endpoint: IpAddr, port: u16) -> ProbeResponse {
+    let any = unspecified(IpFamily::of(endpoint));
     let exchange = || {
         let socket = UdpSocket::bind((any, 0))?;
         socket.set_read_timeout(Some(UNDERLAY_TIMEOUT))?;
         socket.connect(SocketAddr::new(endpoint, port))?;
         socket.send(&payload(Kind::ProbeRequest, 0, endpoint, PROBE_SIZE))?;
-        socket.recv(&mut [0; 1_500])
+        socket.recv(&mut [0; MAX_RESPONSE_LENGTH])
     };
     match exchange() {
-        Ok(_) => Response::Daemon,
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Response::PortUnreachable,
-        Err(_) => Response::None,
+        Ok(_) => ProbeResponse::Daemon,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+            ProbeResponse::PortUnreachable
+        }
+        // A timeout, or an error such as "no route to host": in each case, the peer's node is not reached.
+        Err(_) => ProbeResponse::None,
     }
 }

@@ -1,4 +1,5 @@
-//! The installed plugins are intact. On a host with only the plugins, runtimes can also parse the network configurations.
+//! Checks that the installed plugins are intact and, on a host with only the plugins, that runtimes can parse the network
+//! configurations.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -10,10 +11,10 @@ use serde_json::Value;
 
 use super::conflist::{byte_order_mark, network_configurations};
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
 /// Compares the plugins with their manifests. `None` if no known directory has plugins.
-pub fn check_files(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check_files(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let remedy = if context.has_kubernetes() {
         upkeep::REMEDY_ON_KUBERNETES
     } else {
@@ -24,44 +25,56 @@ pub fn check_files(context: &mut Context) -> Option<Vec<Problem>> {
         directories.extend(env::split_paths(&path));
     }
     directories.retain(|bin| installer::is_installed(bin) || upkeep::program_in(bin).exists());
-    let problems = directories.iter().filter_map(|bin| damage_in(bin, remedy));
-    (!directories.is_empty()).then(|| problems.collect())
+    if directories.is_empty() {
+        return None;
+    }
+    Some(
+        directories
+            .iter()
+            .filter_map(|bin| damage_in(bin, remedy))
+            .collect(),
+    )
 }
 
-/// The check for a host without a daemon.
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+/// The check for a host without a daemon: [`check_files`], and the syntax of the network configurations.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = check_files(context).unwrap_or_default();
-    let Ok((_, directory)) = installer::installed_plugins() else {
+    let Ok((_, conf_dir)) = installer::installed_plugins() else {
+        // No runtime has the plugins. If there are damaged ones, that is the more precise cause.
         if !problems.is_empty() {
             return Some(problems);
         }
-        return Some(vec![Problem::error(
+        return Some(vec![NodeProblem::error(
             "Heddle",
             "neither the plugins nor the daemon are set up on this host",
             "heddle init creates a cluster, heddle join enters one, and heddle install adds only the plugins",
         )]);
     };
     // Nomad has a directory of its own.
-    let directories = BTreeSet::from([&directory, &context.config.cni_conf_dir]);
+    let directories = BTreeSet::from([&conf_dir, &context.config.cni_conf_dir]);
     let malformed = directories
         .into_iter()
-        .flat_map(|directory| network_configurations(directory))
+        .flat_map(|conf_dir| network_configurations(conf_dir))
         .filter_map(|path| byte_order_mark(&path).or_else(|| syntax_error(&path)));
     problems.extend(malformed);
     Some(problems)
 }
 
 /// One problem for all damaged files of a directory.
-fn damage_in(bin: &Path, remedy: &str) -> Option<Problem> {
+fn damage_in(bin: &Path, remedy: &str) -> Option<NodeProblem> {
     if !installer::is_installed(bin) {
-        upkeep::identify(bin).err()?;
+        // Without a manifest, only running the program shows whether it is intact. Each failure has the same remedy.
+        let identified = upkeep::identify(bin);
+        if identified.is_ok() {
+            return None;
+        }
         let program = upkeep::program_in(bin).display().to_string();
         let cause = "it does not run as Heddle's plugins, so no pod can start";
-        return Some(Problem::error(program, cause, remedy));
+        return Some(NodeProblem::error(program, cause, remedy));
     }
     let damaged = match upkeep::examine(bin) {
         Ok(damaged) => damaged,
-        Err(error) => return Some(Problem::unknown(bin.display().to_string(), error)),
+        Err(error) => return Some(NodeProblem::unknown(bin.display().to_string(), error)),
     };
     let (first, others) = damaged.split_first()?;
     let Damage { path, kind } = first;
@@ -71,16 +84,18 @@ fn damage_in(bin: &Path, remedy: &str) -> Option<Problem> {
         count => format!("{kind}, and {count} further plugins are damaged"),
     };
     Some(if first.is_essential() {
-        Problem::error(path, cause, remedy)
+        NodeProblem::error(path, cause, remedy)
     } else {
-        Problem::warning(path, cause, remedy)
+        NodeProblem::warning(path, cause, remedy)
     })
 }
 
-fn syntax_error(path: &Path) -> Option<Problem> {
+/// An error if a network configuration is no valid JSON.
+fn syntax_error(path: &Path) -> Option<NodeProblem> {
+    // A file that this user cannot read has no known syntax error. The runtime reads it as root.
     let json = files::read(path).ok()?;
     let error = serde_json::from_slice::<Value>(&json).err()?;
-    Some(Problem::error(
+    Some(NodeProblem::error(
         path.display().to_string(),
         "the runtime cannot parse it",
         files::explain_json_error(&json, &error),

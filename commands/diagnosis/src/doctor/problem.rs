@@ -6,11 +6,11 @@ use node_api::Severity;
 
 /// Something that is wrong on this node. It is printed as `SUBJECT: CAUSE`, with the remedy on the next line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct NodeProblem {
     pub severity: Severity,
     /// The object that is wrong: an interface, a file, a peer.
     pub subject: String,
-    /// What is wrong with it, and the effect on pods.
+    /// What is wrong with the subject, and the effect on pods.
     pub cause: String,
     /// What to do, as a command where there is one.
     pub remedy: Option<String>,
@@ -27,8 +27,8 @@ pub struct Sysctl {
     pub value: &'static str,
 }
 
-impl Problem {
-    /// Pods are affected, or will be.
+impl NodeProblem {
+    /// A problem that affects pods, or will do so.
     pub fn error(
         subject: impl Into<String>,
         cause: impl Into<String>,
@@ -43,7 +43,7 @@ impl Problem {
         }
     }
 
-    /// Pods may be affected in some situations.
+    /// A problem that may affect pods in some situations.
     pub fn warning(
         subject: impl Into<String>,
         cause: impl Into<String>,
@@ -64,7 +64,7 @@ impl Problem {
         }
     }
 
-    /// The check could not read what it needs.
+    /// A warning that the check could not read what it needs.
     pub fn unknown(subject: impl Into<String>, error: impl fmt::Display) -> Self {
         Self {
             remedy: None,
@@ -72,7 +72,7 @@ impl Problem {
         }
     }
 
-    /// Without the rules of other programs, no result says that packets pass.
+    /// The rules of other programs cannot be read. This is an error, because no result then shows that packets pass.
     pub fn unreadable_rules(error: &netlink::Error) -> Self {
         Self::error(
             "firewall",
@@ -94,7 +94,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for NodeProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.subject, self.cause)
     }
@@ -103,7 +103,7 @@ impl fmt::Display for Problem {
 /// As sysctl(8) expects it: dots as separators, and slashes for the dots in an interface name.
 impl fmt::Display for Sysctl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = self.key.chars().map(|c| match c {
+        let key = self.key.chars().map(|character| match character {
             '/' => '.',
             '.' => '/',
             other => other,
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn sysctl_keys_keep_the_dots_of_interface_names() {
-        let problem = Problem::sysctl("net/ipv4/conf/vxlan.heddle/rp_filter", "is 1", "2");
+        let problem = NodeProblem::sysctl("net/ipv4/conf/vxlan.heddle/rp_filter", "is 1", "2");
         let remedy = "sysctl -w net.ipv4.conf.vxlan/heddle.rp_filter=2";
         assert_eq!(problem.remedy.as_deref(), Some(remedy));
     }

@@ -5,12 +5,12 @@ use installer::Podman;
 use node_api::config::{Config, MembershipKind};
 
 use super::context::{Context, wait_for};
-use super::problem::Problem;
+use super::problem::NodeProblem;
 
-/// These versions of dockerd panic when a container leaves the network of a plugin (moby 51554).
+/// The versions of dockerd that panic when a container leaves the network of a plugin (moby 51554).
 const CRASHING_DOCKERS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership == MembershipKind::Kubernetes {
         return None;
     }
@@ -19,29 +19,35 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
     (!problems.is_empty()).then_some(problems)
 }
 
-fn docker() -> Vec<Problem> {
-    match wait_for(docker_driver::engine()) {
-        Ok(Ok(Some(engine))) => crash(&engine)
-            .into_iter()
-            .chain([driver(&engine)])
-            .collect(),
-        Ok(Ok(None)) => Vec::new(),
-        Ok(Err(error)) => vec![Problem::unknown("Docker", error)],
-        Err(error) => vec![Problem::unknown("Docker", error)],
-    }
+/// The state of Docker; empty if it does not run.
+fn docker() -> Vec<NodeProblem> {
+    let response = match wait_for(docker_driver::engine()) {
+        Ok(response) => response,
+        Err(error) => return vec![NodeProblem::unknown("Docker", error)],
+    };
+    let engine = match response {
+        Ok(Some(engine)) => engine,
+        Ok(None) => return Vec::new(),
+        Err(error) => return vec![NodeProblem::unknown("Docker", error)],
+    };
+    let mut problems = Vec::new();
+    problems.extend(crash(&engine));
+    problems.push(driver(&engine));
+    problems
 }
 
-fn crash(engine: &Engine) -> Option<Problem> {
+/// An error if Docker uses Heddle and has one of the [`CRASHING_DOCKERS`].
+fn crash(engine: &Engine) -> Option<NodeProblem> {
     // Distributions and release candidates add a suffix.
     let mut parts = engine
         .version
-        .split(|c: char| !c.is_ascii_digit() && c != '.');
+        .split(|character: char| !character.is_ascii_digit() && character != '.');
     let is_affected = parts
         .next()
         .is_some_and(|release| CRASHING_DOCKERS.contains(&release));
     let uses_heddle = engine.has_driver || engine.has_network;
     (is_affected && uses_heddle).then(|| {
-        Problem::error(
+        NodeProblem::error(
             format!("Docker {}", engine.version),
             "versions 29.0.0 to 29.0.2 crash when a container leaves the network of any plugin (moby issue 51554)",
             "upgrade Docker to 29.0.3 or later",
@@ -49,39 +55,41 @@ fn crash(engine: &Engine) -> Option<Problem> {
     })
 }
 
-fn driver(engine: &Engine) -> Problem {
+/// Whether Docker has our driver and our network. Only one without the other is a problem.
+fn driver(engine: &Engine) -> NodeProblem {
     let subject = format!("Docker {}", engine.version);
     match (engine.has_driver, engine.has_network) {
-        (true, true) => Problem::ok(subject, "it has the network \"heddle\""),
-        (true, false) => Problem::error(
+        (true, true) => NodeProblem::ok(subject, "it has the network \"heddle\""),
+        (true, false) => NodeProblem::error(
             subject,
             "the driver has not created the network \"heddle\"",
             "journalctl -u heddle-docker",
         ),
-        (false, true) => Problem::error(
+        (false, true) => NodeProblem::error(
             subject,
             "the driver does not run, so containers in the network \"heddle\" cannot start",
             "systemctl start heddle-docker",
         ),
-        (false, false) => Problem::ok(
+        (false, false) => NodeProblem::ok(
             subject,
             "it does not use Heddle; `heddle install --daemon` adds the driver",
         ),
     }
 }
 
-fn podman(config: &Config) -> Option<Problem> {
+/// Whether podman has our driver and our network; `None` if there is no podman that needs a driver.
+fn podman(config: &Config) -> Option<NodeProblem> {
     let podman = Podman::find().filter(Podman::needs_driver)?;
     let subject = format!("podman {}", podman.version);
     Some(if !podman.has_driver() {
-        Problem::ok(
+        NodeProblem::ok(
             subject,
             "it does not use Heddle; `heddle install` adds the driver",
         )
     } else if podman.has_network() {
-        Problem::ok(subject, "it has the network \"heddle\"")
+        NodeProblem::ok(subject, "it has the network \"heddle\"")
     } else {
-        Problem::error(
+        NodeProblem::error(
             subject,
             "its network \"heddle\" is missing, as after `podman network prune` or `podman system reset`",
             format!(

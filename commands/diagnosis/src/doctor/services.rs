@@ -7,14 +7,15 @@ use node_host::tables::SERVICES_TABLE;
 use overlay_daemon::inspect::InstalledTable;
 
 use super::context::Context;
-use super::kube_proxy::{self, CHAIN, Found};
-use super::problem::Problem;
+use super::kube_proxy::{self, CHAIN, ProxyInventory};
+use super::problem::NodeProblem;
 use super::{daemon, heartbeats, pods};
 use crate::packet_filter::bridge_netfilter;
 
 const UNREACHABLE: &str = "so Services are unreachable from this node";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
+/// Checks whatever implements Services on this node, and the heartbeats of load balancers. Applies only to Kubernetes.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership != MembershipKind::Kubernetes {
         return None;
     }
@@ -29,39 +30,41 @@ pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
         problems.extend(missing_rules(context, &found));
     }
     problems.extend(heartbeats::problems(context));
-    problems.extend(daemon::warnings(context, "Services", daemon::SERVICES).unwrap_or_default());
+    if let Some(warnings) = daemon::warnings(context, "Services", daemon::SERVICES) {
+        problems.extend(warnings);
+    }
     Some(problems)
 }
 
-fn own_table(context: &Context) -> Problem {
+/// The state of Heddle's table of Services, which is also printed if there is no problem.
+fn own_table(context: &Context) -> NodeProblem {
     let subject = format!("table inet {}", SERVICES_TABLE.name);
-    let status = context.status.as_ref().ok();
-    match (
-        InstalledTable::open(),
-        status.and_then(|status| status.services.as_ref()),
-    ) {
+    let reported = context
+        .daemon_status()
+        .and_then(|status| status.services.as_ref());
+    match (InstalledTable::open(), reported) {
         (Ok(Some(_)), Some(state)) if state.in_force => {
-            Problem::ok(subject, format!("in force for {} Services", state.services))
+            NodeProblem::ok(subject, format!("in force for {} Services", state.services))
         }
-        (Ok(Some(_)), _) => Problem::warning(
+        (Ok(Some(_)), _) => NodeProblem::warning(
             subject,
             "it works, but does not follow the changes of Services",
             "heddle status shows why",
         ),
-        (Ok(None), _) => Problem::error(
+        (Ok(None), _) => NodeProblem::error(
             subject,
             "its rules are missing, so Heddle translates no address of a Service",
             "heddle status: a running daemon writes them as soon as it knows the Services",
         ),
-        (Err(error), _) => Problem::unknown(subject, error),
+        (Err(error), _) => NodeProblem::unknown(subject, error),
     }
 }
 
-/// They affect only their own Service.
-fn invalid_parts(context: &Context) -> Option<Problem> {
-    let count = context.status.as_ref().ok()?.services.as_ref()?.problems;
+/// The parts of Services that the daemon cannot serve. Each affects only its own Service, so this is a warning.
+fn invalid_parts(context: &Context) -> Option<NodeProblem> {
+    let count = context.daemon_status()?.services.as_ref()?.problems;
     (count > 0).then(|| {
-        Problem::warning(
+        NodeProblem::warning(
             "Services",
             format!("{count} of their parts cannot be served"),
             "heddle services names them",
@@ -69,26 +72,28 @@ fn invalid_parts(context: &Context) -> Option<Problem> {
     })
 }
 
-/// A reply that an endpoint sends directly to a pod on its bridge is translated only with br_netfilter.
-fn bridged_replies(context: &mut Context) -> Option<Problem> {
+/// Reports pods whose replies bypass the rules of Services. A reply that an endpoint sends directly to a pod on its
+/// bridge is translated only with br_netfilter.
+fn bridged_replies(context: &mut Context) -> Option<NodeProblem> {
     let mut affected = pods::bypassing_gateway(context);
-    affected
-        .retain(|(_, address)| context.sysctl(bridge_netfilter(*address)).as_deref() != Some("1"));
-    let (first, address) = affected.first()?.clone();
-    affected.dedup_by(|a, b| a.0 == b.0);
-    Some(Problem::error(
-        format!("{} pods, such as {first}", affected.len()),
+    affected.retain(|pod| context.sysctl(bridge_netfilter(pod.address)).as_deref() != Some("1"));
+    // A pod with both families counts once.
+    affected.dedup_by(|one, other| one.interface == other.interface);
+    let first = affected.first()?;
+    Some(NodeProblem::error(
+        format!("{} pods, such as {}", affected.len(), first.interface),
         "they started without \"services\" and bypass the gateway, so other pods of this node cannot reach them through a Service",
         format!(
             "delete them, so that they are created again, or: modprobe br_netfilter; sysctl -w {}=1",
-            bridge_netfilter(address).replace('/', ".")
+            bridge_netfilter(first.address).replace('/', ".")
         ),
     ))
 }
 
-fn leftovers(found: &Found) -> impl Iterator<Item = Problem> {
+/// Warnings about the objects of kube-proxy on a node on which Heddle has replaced it.
+fn leftovers(found: &ProxyInventory) -> impl Iterator<Item = NodeProblem> {
     let known = found.objects.iter().map(|objects| {
-        Problem::warning(
+        NodeProblem::warning(
             "kube-proxy",
             format!(
                 "leftovers of its mode {}: {}; Heddle's rules come first, but these keep the addresses of deleted Services working",
@@ -104,39 +109,39 @@ fn leftovers(found: &Found) -> impl Iterator<Item = Problem> {
     known.chain(found.unreadable.iter().map(|program| unreadable(program)))
 }
 
-/// Only IPv4 is required on a node with both families.
-fn missing_rules(context: &Context, found: &Found) -> Option<Problem> {
-    let cidrs = context
-        .status
-        .as_ref()
-        .map_or(&[][..], |status| &status.pod_cidrs);
-    let is_ipv6_only = !cidrs.is_empty() && cidrs.iter().all(IpNetwork::is_ipv6);
-    let other = if is_ipv6_only {
+/// Reports that kube-proxy has no rules on this node. Only IPv4 is required on a node with both families.
+fn missing_rules(context: &Context, found: &ProxyInventory) -> Option<NodeProblem> {
+    let is_ipv6_only = context.daemon_status().is_some_and(|status| {
+        !status.pod_cidrs.is_empty() && status.pod_cidrs.iter().all(IpNetwork::is_ipv6)
+    });
+    let ignored_family = if is_ipv6_only {
         Family::Ipv4
     } else {
         Family::Ipv6
     };
-    let mut objects = found
+    let relevant: Vec<_> = found
         .objects
         .iter()
-        .filter(|objects| objects.family != other);
-    if objects.clone().any(|objects| !objects.is_empty) {
+        .filter(|objects| objects.family != ignored_family)
+        .collect();
+    if relevant.iter().any(|objects| !objects.is_empty) {
         return None;
     }
     if let Some(program) = found.unreadable.first() {
         return Some(unreadable(program));
     }
-    let cause = match objects.next() {
+    let cause = match relevant.first() {
         Some(objects) => format!("it has no rules in {}, {UNREACHABLE}", objects.name),
         None => format!("its rules are missing and \"services\" is false, {UNREACHABLE}"),
     };
     let remedy = "kubectl -n kube-system logs -l k8s-app=kube-proxy --tail 20; restart its pod on this node, which writes the rules; \
                   without kube-proxy, set \"services\" to true (Helm: services.enabled=true)";
-    Some(Problem::error("kube-proxy", cause, remedy))
+    Some(NodeProblem::error("kube-proxy", cause, remedy))
 }
 
-fn unreadable(program: &str) -> Problem {
-    Problem::warning(
+/// A warning about a legacy variant of iptables, whose table may contain kube-proxy's rules.
+fn unreadable(program: &str) -> NodeProblem {
+    NodeProblem::warning(
         program,
         "the table \"nat\" exists and cannot be read by this command",
         format!("{program} -t nat -S {CHAIN} | head"),

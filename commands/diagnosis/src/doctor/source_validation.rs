@@ -9,7 +9,7 @@ use node_host::source_check;
 use node_host::tables::TABLE;
 
 use super::context::Context;
-use super::problem::Problem;
+use super::problem::NodeProblem;
 use crate::pods;
 
 /// What is validated, the chain that enforces it, and the effect without it.
@@ -17,8 +17,9 @@ struct KernelRule {
     subject: &'static str,
     table: Table,
     chain: &'static str,
-    /// The key that switches it off, if the configuration does so.
+    /// Returns the setting that switches the rule off, if the configuration does so.
     disabled_by: fn(&Config) -> Option<&'static str>,
+    /// The effect of the rule's absence.
     missing: &'static str,
     remedy: &'static str,
 }
@@ -60,65 +61,57 @@ const KERNEL_RULES: [KernelRule; 4] = [
 
 const RESTORED: &str = "heddle status: a running daemon restores the rules within a second";
 
-pub fn check(context: &mut Context) -> Option<Vec<Problem>> {
-    let mut rows: Vec<_> = KERNEL_RULES
-        .iter()
-        .map(|rule| kernel_row(context, rule))
-        .collect();
+/// One row for each kind of source, which is also printed if it has no problem.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let mut rows = Vec::new();
+    for rule in &KERNEL_RULES {
+        rows.push(kernel_row(context, rule));
+    }
     rows.extend(dropping_pods(context));
-    let claims: &[_] = match context.config.membership {
-        MembershipKind::Static => &[
-            (
-                "endpoints and CIDRs of nodes",
-                "the file of nodes, which only root can change",
-            ),
-            (
-                "changes of the cluster",
-                "the file of nodes, which only root can change",
-            ),
-        ],
-        MembershipKind::Gossip => &[
-            (
-                "endpoints and CIDRs of nodes",
-                "the daemon, which validates each record",
-            ),
-            (
-                "gossip datagrams",
-                "the daemon, by encryption with the gossip key",
-            ),
-        ],
-        MembershipKind::Etcd => &[(
-            "endpoints and CIDRs of nodes",
-            "the daemon, which compares each record with the claims",
-        )],
-        MembershipKind::Kubernetes => &[
-            (
-                "endpoints and CIDRs of nodes",
-                "the daemon, which validates each Node",
-            ),
-            ("changes of Nodes", "the Kubernetes API server"),
-        ],
-    };
-    rows.extend(
-        claims
-            .iter()
-            .map(|&(subject, object)| match &context.status {
-                Ok(_) => Problem::ok(subject, format!("enforced by {object}")),
-                Err(_) => Problem::warning(
-                    subject,
-                    "not enforced: the daemon does not run",
-                    "start the daemon, as the check \"daemon\" says",
-                ),
-            }),
-    );
+    rows.extend(claim_rows(context));
     if context.config.membership == MembershipKind::Etcd {
         rows.push(etcd_row(context.config));
     }
     Some(rows)
 }
 
+/// The rows for what the membership source says about nodes: who validates it while the daemon runs.
+fn claim_rows(context: &Context) -> Vec<NodeProblem> {
+    const NODES: &str = "endpoints and CIDRs of nodes";
+    const FILE: &str = "the file of nodes, which only root can change";
+    let row = |subject: &str, enforcer: &str| {
+        if context.daemon_status().is_some() {
+            NodeProblem::ok(subject, format!("enforced by {enforcer}"))
+        } else {
+            NodeProblem::warning(
+                subject,
+                "not enforced: the daemon does not run",
+                "start the daemon, as the check \"daemon\" says",
+            )
+        }
+    };
+    match context.config.membership {
+        MembershipKind::Static => vec![row(NODES, FILE), row("changes of the cluster", FILE)],
+        MembershipKind::Gossip => vec![
+            row(NODES, "the daemon, which validates each record"),
+            row(
+                "gossip datagrams",
+                "the daemon, by encryption with the gossip key",
+            ),
+        ],
+        MembershipKind::Etcd => vec![row(
+            NODES,
+            "the daemon, which compares each record with the claims",
+        )],
+        MembershipKind::Kubernetes => vec![
+            row(NODES, "the daemon, which validates each Node"),
+            row("changes of Nodes", "the Kubernetes API server"),
+        ],
+    }
+}
+
 /// What etcd can enforce, judging by the credentials that this node presents.
-fn etcd_row(config: &Config) -> Problem {
+fn etcd_row(config: &Config) -> NodeProblem {
     const SUBJECT: &str = "changes in etcd";
     let is_plain = |url: &&String| !url.to_ascii_lowercase().starts_with("https:");
     if let Some(url) = config.etcd_endpoints.iter().find(is_plain) {
@@ -128,7 +121,7 @@ fn etcd_row(config: &Config) -> Problem {
             "any host that reaches it can redirect the traffic of pods"
         };
         let cause = format!("not protected: {url} is plain HTTP, so {effect}");
-        return Problem::warning(
+        return NodeProblem::warning(
             SUBJECT,
             cause,
             "use https:// in \"etcd_endpoints\", with a client certificate or a user",
@@ -139,16 +132,17 @@ fn etcd_row(config: &Config) -> Problem {
         (Some(_), None) => "by client certificates, if it runs with --client-cert-auth",
         (None, None) => {
             let cause = "not protected: this node has no credentials, so any host that reaches etcd can redirect the traffic of pods";
-            return Problem::warning(
+            return NodeProblem::warning(
                 SUBJECT,
                 cause,
                 "let etcd require a client certificate or a user",
             );
         }
     };
-    Problem::ok(SUBJECT, format!("enforced by etcd, {means}"))
+    NodeProblem::ok(SUBJECT, format!("enforced by etcd, {means}"))
 }
 
+/// The name of the setting that switches a guard off, if the configuration lists the guard there.
 fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
     config
         .disabled_guards
@@ -157,20 +151,20 @@ fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
 }
 
 /// The pods whose frames the source check has dropped in the last minute.
-fn dropping_pods(context: &mut Context) -> Vec<Problem> {
+fn dropping_pods(context: &mut Context) -> Vec<NodeProblem> {
     let ports = match source_check::dropping_ports(&mut context.nft) {
         Ok(ports) if ports.is_empty() => return Vec::new(),
         Ok(ports) => ports,
-        Err(error) => return vec![Problem::unknown("drops of the source check", error)],
+        Err(error) => return vec![NodeProblem::unknown("drops of the source check", error)],
     };
     let pods = match pods::pods(context.config) {
         Ok(pods) => pods,
-        Err(error) => return vec![Problem::unknown("drops of the source check", error)],
+        Err(error) => return vec![NodeProblem::unknown("drops of the source check", error)],
     };
     let problems = pods.into_iter().filter_map(|pod| {
         let port = pod.interface?;
         let count = ports.get(&port)?;
-        Some(Problem::warning(
+        Some(NodeProblem::warning(
             format!("pod {}", pod.name.unwrap_or(pod.container)),
             format!("the source check has dropped {count} of its frames on {port}, the last one within a minute"),
             source_check::REMEDY,
@@ -179,13 +173,14 @@ fn dropping_pods(context: &mut Context) -> Vec<Problem> {
     problems.collect()
 }
 
-fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
+/// The row for one rule: whether the configuration wants its chain, and whether the kernel has it.
+fn kernel_row(context: &mut Context, rule: &KernelRule) -> NodeProblem {
     if let Some(key) = (rule.disabled_by)(context.config) {
         let state = format!(
             "not enforced, because \"{key}\" switches it off: {}",
             rule.missing
         );
-        return Problem::ok(rule.subject, state);
+        return NodeProblem::ok(rule.subject, state);
     }
     let family = match rule.table.family {
         Family::Bridge => "bridge",
@@ -193,15 +188,17 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
     };
     let chain = format!("{family} {} {}", rule.table.name, rule.chain);
     match context.nft.rules(rule.table) {
-        Ok(rules) if rules.iter().any(|found| found.chain == rule.chain) => Problem::ok(
+        Ok(rules) if rules.iter().any(|found| found.chain == rule.chain) => NodeProblem::ok(
             rule.subject,
             format!("enforced by the nftables chain {chain}"),
         ),
-        Ok(_) if rule.table == source_check::TABLE && has_no_pods(context.config) => Problem::ok(
-            rule.subject,
-            "this node has no pods; the first one gets the rules",
-        ),
-        Ok(_) => Problem::warning(
+        Ok(_) if rule.table == source_check::TABLE && has_no_pods(context.config) => {
+            NodeProblem::ok(
+                rule.subject,
+                "this node has no pods; the first one gets the rules",
+            )
+        }
+        Ok(_) => NodeProblem::warning(
             rule.subject,
             format!(
                 "not enforced, since the nftables chain {chain} does not exist: {}",
@@ -209,10 +206,11 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> Problem {
             ),
             rule.remedy,
         ),
-        Err(error) => Problem::unknown(rule.subject, error),
+        Err(error) => NodeProblem::unknown(rule.subject, error),
     }
 }
 
+/// False if the pods cannot be read, so that the missing chain is reported. The check `leases` reports the error.
 fn has_no_pods(config: &Config) -> bool {
     pods::pods(config).is_ok_and(|pods| pods.is_empty())
 }

@@ -1,7 +1,10 @@
 //! Evaluates the rules of other programs for the packets of each [`Opening`].
+//!
+//! Each opening is turned into sample packets. The chains that refuse a sample become [`Blockade`]s, which collect the
+//! refused openings and know the commands that would accept them.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use base::IpFamily;
 use foreign_rules::{FilterHook, FirstPacket};
@@ -13,13 +16,14 @@ use node_api::status::Status;
 use overlay_daemon::inspect;
 
 use super::{Opening, openings};
-use crate::packet_filter::{self, Filter, ForeignChain, Program, first_pod};
+use crate::addresses::{first_pod, unspecified};
+use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
 /// A chain of this host that refuses packets of the cluster.
 #[derive(Clone, Debug)]
 pub struct Blockade {
     chain: ForeignChain,
-    /// What it refuses, with only the refused ports.
+    /// The openings that the chain refuses, each with only the refused ports.
     pub openings: Vec<Opening>,
     /// False if a rule that cannot be evaluated may accept each of these packets.
     pub is_certain: bool,
@@ -35,37 +39,40 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
         found: Vec::new(),
     };
     let mut route = Handle::new()?;
-    // Without an uplink, the rules for any interface are evaluated.
+    // Without an uplink, the ports for other hosts are not evaluated. The daemon reports a missing uplink.
     let uplink = inspect::uplink(&mut route, config).ok();
-    let own = uplink.iter().flat_map(|uplink| &uplink.endpoints);
-    let families: Vec<IpFamily> = own.map(|address| IpFamily::of(*address)).collect();
+    let uplink_families: Vec<IpFamily> = uplink
+        .iter()
+        .flat_map(|uplink| &uplink.endpoints)
+        .map(|address| IpFamily::of(*address))
+        .collect();
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
     for opening in openings(config) {
         match &opening {
             Opening::Ports {
                 from: Some(range), ..
             } => {
-                evaluation.add_ports(&opening, first_pod(*range), Some(&config.bridge))?;
+                evaluation.evaluate_ports(&opening, first_pod(*range), Some(&config.bridge))?;
             }
             Opening::Ports { from: None, .. } => {
-                for family in &families {
+                for family in &uplink_families {
                     let input = uplink.as_ref().map(|uplink| &uplink.name);
-                    evaluation.add_ports(&opening, peer_address(status, *family), input)?;
+                    evaluation.evaluate_ports(&opening, peer_address(status, *family), input)?;
                 }
             }
-            Opening::Forwarding(range) => evaluation.add_forwarding(*range, &from_peers)?,
+            Opening::Forwarding(range) => evaluation.evaluate_forwarding(*range, &from_peers)?,
         }
     }
     // A cluster of Kubernetes can have unknown ranges.
     if config.cluster_cidrs.is_empty() {
         for range in status.iter().flat_map(|status| &status.pod_cidrs) {
-            evaluation.add_forwarding(*range, &from_peers)?;
+            evaluation.evaluate_forwarding(*range, &from_peers)?;
         }
     }
     Ok(evaluation.found)
 }
 
-/// The address of some peer, or else the unspecified one.
+/// The underlay address of some peer, or else the unspecified address, which stands for any source.
 fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
     let peers = status.iter().flat_map(|status| status.peers.values());
     let mut endpoints = peers.filter_map(|peer| peer.endpoint);
@@ -74,17 +81,16 @@ fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
         .unwrap_or(unspecified(family))
 }
 
-fn unspecified(family: IpFamily) -> IpAddr {
-    family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
-}
-
+/// Collects the blockades while the openings are evaluated one by one.
 struct Evaluation {
     nft: nft::Handle,
     found: Vec<Blockade>,
 }
 
 impl Evaluation {
-    fn add_ports(
+    /// Records the chains that refuse a packet from `source`, on the interface `input`, to any port of the opening.
+    /// An [`Opening::Forwarding`] has no ports, and is ignored.
+    fn evaluate_ports(
         &mut self,
         opening: &Opening,
         source: IpAddr,
@@ -112,21 +118,22 @@ impl Evaluation {
                 ports: vec![*port],
                 from: *from,
             };
-            self.add(FilterHook::Prerouting, &packet, &refused)?;
-            self.add(FilterHook::Input, &packet, &refused)?;
+            self.evaluate_packet(FilterHook::Prerouting, &packet, &refused)?;
+            self.evaluate_packet(FilterHook::Input, &packet, &refused)?;
         }
         Ok(())
     }
 
-    fn add_forwarding(
+    /// Records the chains that refuse to forward one of the sample packets to `range`, or its reply.
+    fn evaluate_forwarding(
         &mut self,
         range: IpNetwork,
         from_peers: &[FirstPacket],
     ) -> netlink::Result<()> {
-        for packet in from_peers
+        let to_range = from_peers
             .iter()
-            .filter(|packet| range.contains(packet.destination))
-        {
+            .filter(|packet| range.contains(packet.destination));
+        for packet in to_range {
             let reversed = FirstPacket {
                 source: packet.destination,
                 destination: packet.source,
@@ -134,14 +141,14 @@ impl Evaluation {
                 output: packet.input.clone(),
                 ..*packet
             };
-            self.add(FilterHook::Forward, packet, &Opening::Forwarding(range))?;
-            self.add(FilterHook::Forward, &reversed, &Opening::Forwarding(range))?;
+            self.evaluate_packet(FilterHook::Forward, packet, &Opening::Forwarding(range))?;
+            self.evaluate_packet(FilterHook::Forward, &reversed, &Opening::Forwarding(range))?;
         }
         Ok(())
     }
 
-    /// Records the chains that refuse the packet. A chain has one entry for each refusing rule.
-    fn add(
+    /// Records that the chains which refuse the packet block `opening`. A chain gets one blockade for each refusing rule.
+    fn evaluate_packet(
         &mut self,
         hook: FilterHook,
         packet: &FirstPacket,
@@ -150,7 +157,7 @@ impl Evaluation {
         for chain in packet_filter::refusing_chains(&mut self.nft, hook, packet)? {
             let is_certain = !chain.refusal.has_exceptions;
             match self.found.iter_mut().find(|found| found.chain == chain) {
-                Some(found) => found.add(opening),
+                Some(found) => found.add_opening(opening),
                 None => self.found.push(Blockade {
                     chain,
                     openings: vec![opening.clone()],
@@ -168,83 +175,93 @@ impl Blockade {
         self.chain.to_string()
     }
 
-    /// Whether it refuses the datagrams by which nodes reach each other.
+    /// Whether the chain refuses the datagrams by which nodes reach each other.
     pub fn separates_nodes(&self) -> bool {
-        let is_between_nodes = |opening: &Opening| {
-            matches!(
-                opening,
-                Opening::Ports {
-                    protocol: base::Protocol::Udp,
-                    from: None,
-                    ..
-                }
-            )
-        };
-        self.openings.iter().any(is_between_nodes)
+        self.openings.iter().any(|opening| match opening {
+            Opening::Ports { protocol, from, .. } => {
+                *protocol == base::Protocol::Udp && from.is_none()
+            }
+            Opening::Forwarding(_) => false,
+        })
     }
 
-    /// Whether it refuses the packets that containers of different nodes exchange.
+    /// Whether the chain refuses the packets that containers of different nodes exchange.
     pub fn separates_containers(&self) -> bool {
         self.openings
             .iter()
             .any(|opening| matches!(opening, Opening::Forwarding(_)))
     }
 
-    /// Whether it is the policy of the iptables chain FORWARD, which a running daemon overrides for the cluster.
+    /// Whether the cause is the policy of the iptables chain FORWARD, which a running daemon overrides for the cluster.
     pub fn is_opened_by_daemon(&self, config: &Config) -> bool {
         config.forward_rules && self.chain.is_forward_policy()
     }
 
     /// The commands that make the firewall accept the packets.
     pub fn commands(&self) -> Vec<String> {
-        let of_opening = |opening: &Opening| match self.chain.filter() {
+        self.openings
+            .iter()
+            .flat_map(|opening| self.commands_for(opening))
+            .unique()
+            .collect()
+    }
+
+    /// The commands that accept one opening, for the program that manages the chain.
+    fn commands_for(&self, opening: &Opening) -> Vec<String> {
+        match self.chain.filter() {
             Filter::Ufw => opening
                 .ufw_rules()
                 .iter()
                 .map(|rule| format!("ufw {rule}"))
                 .collect(),
-            Filter::Firewalld => {
-                let runtime = opening.firewalld_commands().into_iter();
-                runtime
-                    .flat_map(|command| [format!("{command} --permanent"), command])
-                    .collect()
-            }
+            // firewalld keeps its permanent and its runtime configuration apart, so each command is needed twice.
+            Filter::Firewalld => opening
+                .firewalld_commands()
+                .into_iter()
+                .flat_map(|command| [format!("{command} --permanent"), command])
+                .collect(),
             Filter::Other(Program::Iptables(program)) => {
                 opening.iptables_commands(&program, &self.chain.name)
             }
             Filter::Other(Program::Nftables(chain)) => opening.nft_commands(&chain),
-        };
-        self.openings.iter().flat_map(of_opening).unique().collect()
+        }
     }
 
-    fn add(&mut self, new: &Opening) {
-        for opening in &mut self.openings {
-            if let (
-                Opening::Ports {
-                    protocol,
-                    ports,
-                    from,
-                },
-                Opening::Ports {
-                    protocol: new_protocol,
-                    ports: more,
-                    from: new_from,
-                },
-            ) = (opening, new)
-                && protocol == new_protocol
-                && from == new_from
-            {
-                *ports = ports.iter().chain(more).copied().sorted().dedup().collect();
-                return;
-            }
-        }
-        if !self.openings.contains(new) {
+    /// Adds a refused opening. Ports with the same protocol and source are merged into one opening.
+    fn add_opening(&mut self, new: &Opening) {
+        if let Opening::Ports {
+            protocol,
+            ports,
+            from,
+        } = new
+            && let Some(known) = self.ports_mut(*protocol, *from)
+        {
+            known.extend(ports);
+            known.sort_unstable();
+            known.dedup();
+        } else if !self.openings.contains(new) {
             self.openings.push(new.clone());
         }
     }
+
+    /// The refused ports that are already recorded for this protocol and source.
+    fn ports_mut(
+        &mut self,
+        wanted_protocol: base::Protocol,
+        wanted_from: Option<IpNetwork>,
+    ) -> Option<&mut Vec<u16>> {
+        self.openings.iter_mut().find_map(|opening| match opening {
+            Opening::Ports {
+                protocol,
+                ports,
+                from,
+            } if *protocol == wanted_protocol && *from == wanted_from => Some(ports),
+            _ => None,
+        })
+    }
 }
 
-/// The refusing rule, and what it refuses.
+/// Names the refusing rule, and the packets that the rule refuses.
 impl fmt::Display for Blockade {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let verb = if self.is_certain {

@@ -9,14 +9,15 @@ use super::Opening;
 
 /// The comment by which `heddle leave` finds our rules in ufw.
 pub const UFW_COMMENT: &str = "heddle";
-/// The priority by which it finds our rich rules in firewalld. It is positive, so the administrator's rules of the zone come first.
+/// The priority by which `heddle leave` finds our rich rules in firewalld. A positive priority lets the administrator's
+/// rules of the zone come first.
 pub const FIREWALLD_PRIORITY: &str = "priority=\"176\"";
 /// The zone of firewalld that accepts and forwards all packets of its sources. A zone of our own would need a reload, which discards the
 /// administrator's runtime settings.
 pub const FIREWALLD_TRUSTED_ZONE: &str = "trusted";
 
 impl Opening {
-    /// The only address family of its packets, if it has one.
+    /// The address family of the opening's packets; `None` if it is for both families.
     pub fn family(&self) -> Option<IpFamily> {
         match self {
             Self::Ports { from: None, .. } => None,
@@ -37,12 +38,13 @@ impl Opening {
             } => {
                 let ports = ports.iter().join(",");
                 let protocol = protocol.keyword();
-                vec![match from {
+                let rule = match from {
                     None => format!("allow {ports}/{protocol}"),
                     Some(range) => {
                         format!("allow from {range} to any port {ports} proto {protocol}")
                     }
-                }]
+                };
+                vec![rule]
             }
             Self::Forwarding(range) => vec![
                 format!("route allow from {range}"),
@@ -94,6 +96,7 @@ impl Opening {
 
     /// The commands that insert rules into an nftables chain, such as `inet filter input`.
     pub(super) fn nft_commands(&self, chain: &str) -> Vec<String> {
+        // The header is named only in matches on addresses, and an opening with addresses has a family.
         let header = self
             .family()
             .map_or("", |family| family.choose("ip", "ip6"));
@@ -123,7 +126,7 @@ impl Opening {
             .collect()
     }
 
-    /// The same for a chain of `program`, such as `iptables` or `ip6tables-legacy`.
+    /// The commands that insert rules into a chain of `program`, such as `iptables` or `ip6tables-legacy`.
     pub(super) fn iptables_commands(&self, program: &str, chain: &str) -> Vec<String> {
         let matches = match self {
             Self::Ports {
@@ -157,7 +160,10 @@ impl fmt::Display for Opening {
             } => {
                 let noun = if ports.len() == 1 { "port" } else { "ports" };
                 write!(f, "{} {noun} {}", protocol.name(), ports.iter().join(", "))?;
-                from.map_or(Ok(()), |range| write!(f, " from {range}"))
+                if let Some(range) = from {
+                    write!(f, " from {range}")?;
+                }
+                Ok(())
             }
             Self::Forwarding(range) => write!(f, "forwarding from and to {range}"),
         }

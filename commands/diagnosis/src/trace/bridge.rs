@@ -5,26 +5,39 @@ use std::net::IpAddr;
 use netlink::Link;
 use netlink::sysctl::Tree;
 
-use super::lookup::Pod;
+use super::lookup::TraceEnd;
 use super::result::{Hop, ProxyMode};
 use super::tracer::{Step, Tracer};
 use crate::packet_filter::bridge_netfilter;
 
+/// Where the bridge passes a frame.
+pub enum BridgeExit {
+    /// To the bridge's own address, and thus to the node's routing.
+    Gateway,
+    /// To the port of the destination.
+    OtherPort,
+}
+
 impl Tracer<'_> {
-    /// From a port to the bridge itself (`false`) or to the port of the destination (`true`). `next` is the next hop in the pod's
-    /// route.
+    /// From the source's `port` across the bridge. `next` is the next hop in the source's route, and `destination` the
+    /// pod of this node with the address `dst`, if any.
     pub fn cross_bridge(
         &mut self,
         bridge: &Link,
         port: &Link,
         next: IpAddr,
         dst: IpAddr,
-        destination: Option<&Pod>,
-    ) -> Step<bool> {
+        destination: Option<&TraceEnd>,
+    ) -> Step<BridgeExit> {
         if !bridge.up {
-            self.interface("node", bridge, "")?;
+            // Ends the trace, with the remedy for an interface that is down.
+            self.pass_interface("node", bridge, "")?;
         }
-        if port.port.as_ref().is_some_and(|port| !port.forwarding) {
+        if port
+            .port
+            .as_ref()
+            .is_some_and(|settings| !settings.forwarding)
+        {
             let hop = Hop::link("node", port, "").lost(
                 format!(
                     "{} is not in the forwarding state as a port of {}",
@@ -37,10 +50,11 @@ impl Tracer<'_> {
         let addresses = self.route.addresses(Some(bridge.index));
         let addresses = self.require("node", &bridge.name, addresses)?;
         if addresses.iter().any(|address| address.network.ip() == next) {
-            self.interface("node", bridge, &format!("has the gateway address {next}"))?;
-            return Step::Continue(false);
+            self.pass_interface("node", bridge, &format!("has the gateway address {next}"))?;
+            return Step::Continue(BridgeExit::Gateway);
         }
-        if next != dst {
+        let is_for_gateway = next != dst;
+        if is_for_gateway {
             let hop = Hop::link("node", bridge, "").lost(
                 format!("{} does not have the gateway address {next}", bridge.name),
                 format!(
@@ -50,13 +64,25 @@ impl Tracer<'_> {
             );
             self.pass(hop)?;
         }
-        self.interface("node", bridge, "forwards to another port")?;
-        // Such packets pass only the ports, so `--live` cannot capture them on the bridge interface.
+        self.forward_between_ports(bridge, port, dst, destination)?;
+        Step::Continue(BridgeExit::OtherPort)
+    }
+
+    /// From the source's `port` to the port of `destination`: netfilter, proxy ARP and isolated ports can prevent this.
+    fn forward_between_ports(
+        &mut self,
+        bridge: &Link,
+        port: &Link,
+        dst: IpAddr,
+        destination: Option<&TraceEnd>,
+    ) -> Step {
+        self.pass_interface("node", bridge, "forwards to another port")?;
+        // Bridged packets pass only the ports, so `--live` cannot capture them on the bridge interface.
         if let Some(hop) = self.hops.last_mut() {
             hop.link = None;
         }
         if self.sysctl(bridge_netfilter(dst)).as_deref() == Some("1") {
-            self.forward_filters(dst)?;
+            self.pass_forward_filters(dst)?;
         }
         let proxy_arp = format!("net/ipv4/conf/{}/proxy_arp", bridge.name);
         if dst.is_ipv4() && self.sysctl(&proxy_arp).as_deref() == Some("1") {
@@ -66,7 +92,8 @@ impl Tracer<'_> {
             );
             self.pass(hop)?;
         }
-        let is_isolated = |link: &Link| link.port.as_ref().is_some_and(|port| port.isolated);
+        let is_isolated =
+            |link: &Link| link.port.as_ref().is_some_and(|settings| settings.isolated);
         if let Some(other) = destination.and_then(|pod| self.host_link(pod))
             && is_isolated(port)
             && is_isolated(&other)
@@ -80,12 +107,17 @@ impl Tracer<'_> {
             );
             self.pass(hop)?;
         }
-        Step::Continue(true)
+        Step::Continue(())
     }
 
-    /// If the backend of a Service is on the bridge of the source, and has a direct route to it, its response is bridged. NAT
-    /// translates it back only with br_netfilter.
-    pub fn response_is_translated(&mut self, bridge: &Link, dst: IpAddr, mode: ProxyMode) -> Step {
+    /// Ends the trace unless br_netfilter is on. This is for a backend `dst` of a Service that is on the bridge of the
+    /// source and has a direct route to it: the response is bridged, and NAT translates it back only with br_netfilter.
+    pub fn require_translated_response(
+        &mut self,
+        bridge: &Link,
+        dst: IpAddr,
+        mode: ProxyMode,
+    ) -> Step {
         let proxy = if mode == ProxyMode::Heddle {
             "Heddle"
         } else {
@@ -102,6 +134,8 @@ impl Tracer<'_> {
         self.pass(hop)
     }
 
+    /// The value of a sysctl, by its path below `/proc/sys`. `None` if it cannot be read: these sysctls are readable for
+    /// everyone, so its module is not loaded or its interface does not exist.
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
     }

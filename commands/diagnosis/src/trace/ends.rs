@@ -19,39 +19,49 @@ pub async fn resolve(
     [from, to]: [&str; 2],
 ) -> Result<[String; 2], Error> {
     let directory = Directory::read(config).await;
-    let resolve_end = |text: &str, other: &str| -> Result<String, Error> {
-        let Err(cause @ (lookup::Error::Unknown(_) | lookup::Error::NoLocalPod { .. })) =
-            lookup::pod(&config.network, text)
-        else {
-            return Ok(text.to_owned());
-        };
-        let mut addresses = directory.addresses(text)?;
-        if addresses.is_empty() {
-            addresses = status
-                .map(|status| addresses_of_node(status, text))
-                .unwrap_or_default();
-        }
-        let wants_ipv6 = other.parse::<IpAddr>().is_ok_and(|other| other.is_ipv6());
-        let preferred = addresses
-            .iter()
-            .find(|address| address.is_ipv6() == wants_ipv6);
-        match preferred.or(addresses.first()) {
-            Some(address) => Ok(address.to_string()),
-            None => Err(Error::UnknownEnd {
-                remedy: remedy(config.membership, &cause),
-                cause,
-            }),
-        }
-    };
     let is_own_name = status.is_some_and(|status| status.node == from);
     // A container may have the name of its node.
     let is_node = from == NODE || (is_own_name && directory.addresses(from)?.is_empty());
     let source = if is_node {
         NODE.to_owned()
     } else {
-        resolve_end(from, to)?
+        resolve_end(config, status, &directory, from, to)?
     };
-    Ok([source, resolve_end(to, from)?])
+    let destination = resolve_end(config, status, &directory, to, from)?;
+    Ok([source, destination])
+}
+
+/// Returns `text` if this node knows it, and otherwise the address of the container or node with this name. The address
+/// is IPv6 if `other_end` is an IPv6 address, and otherwise IPv4, as far as there is a choice.
+fn resolve_end(
+    config: &Config,
+    status: Option<&Status>,
+    directory: &Directory,
+    text: &str,
+    other_end: &str,
+) -> Result<String, Error> {
+    let cause = match lookup::find(&config.network, text) {
+        Err(cause @ (lookup::Error::Unknown(_) | lookup::Error::NoLocalPod { .. })) => cause,
+        // The trace repeats the lookup, and reports any other error.
+        _ => return Ok(text.to_owned()),
+    };
+    let mut addresses = directory.addresses(text)?;
+    if addresses.is_empty()
+        && let Some(status) = status
+    {
+        addresses = addresses_of_node(status, text);
+    }
+    let wants_ipv6 = matches!(other_end.parse(), Ok(IpAddr::V6(_)));
+    let preferred = addresses
+        .iter()
+        .find(|address| address.is_ipv6() == wants_ipv6);
+    match preferred.or(addresses.first()) {
+        Some(address) => Ok(address.to_string()),
+        None => Err(Error::UnknownEnd {
+            remedy: remedy(config.membership, &cause),
+            cause,
+        }),
+    }
 }
 
 /// The addresses of a node in the underlay.
@@ -63,6 +73,7 @@ fn addresses_of_node(status: &Status, name: &str) -> Vec<IpAddr> {
     peer.and_then(|peer| peer.endpoint).into_iter().collect()
 }
 
+/// How the user finds the name or address of an end that is unknown.
 fn remedy(membership: MembershipKind, cause: &lookup::Error) -> String {
     match (membership, cause) {
         (MembershipKind::Kubernetes, lookup::Error::NoLocalPod { namespace, name }) => {

@@ -12,55 +12,86 @@ use super::result::Hop;
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
-    /// For a new connection from a pod that the node forwards or receives, after destination NAT.
+    /// Ends the trace if a guard drops a new connection from a pod, which the node forwards or receives. `dst` is the
+    /// address after destination NAT. The guards do not apply to the node's own packets.
     pub fn pass_guards(&mut self, dst: IpAddr) -> Step {
         if self.input.is_none() {
             return Step::Continue(());
         }
+        let mut nft = self.require("node", "nftables", nft::Handle::new())?;
+        self.pass_connection_limit(&mut nft)?;
+        self.pass_overlay_ports(&mut nft, dst)
+    }
+
+    /// Ends the trace if the source has too many connections.
+    fn pass_connection_limit(&mut self, nft: &mut nft::Handle) -> Step {
         let src = self.src;
-        let nft = nft::Handle::new();
-        let mut nft = self.require("node", "nftables", nft)?;
-        let hop =
-            |guard: Guard| Hop::new("node", format!("guard {}", guard.name()), "").owned(true);
-        if inspect::blocked_addresses(&mut nft).is_ok_and(|blocked| blocked.contains(&src)) {
-            let limit = self.config.max_connections_per_pod;
-            self.pass(hop(Guard::ConnectionLimit).lost(
-                format!(
-                    "the pod has reached the limit of {limit} connections, so new ones are dropped"
-                ),
-                format!(
-                    "conntrack -L -s {src} shows them; \"max_connections_per_pod\" is the limit"
-                ),
-            ))?;
-        }
-        let ports = self.config.guarded_ports();
-        let port = self.packet.port.filter(|_| self.protocol() == UDP);
-        let Some((key, port)) = ports.into_iter().find(|(_, own)| Some(*own) == port) else {
-            return Step::Continue(());
-        };
-        let rules = nft.rule_handles(TABLE, Guard::OverlayPorts.chain());
-        let is_enabled = rules.is_ok_and(|rules| !rules.is_empty());
-        // The daemon of a peer echoes the probes of `heddle check`.
-        let is_vtep = self.owner(dst).is_some_and(|(_, peer)| {
-            let mut cidrs = peer.pod_cidrs.iter();
-            cidrs.any(|cidr| cidr.network() == dst)
-        });
-        let is_echoed = is_vtep && port == self.config.probe_port;
-        if !is_enabled || is_echoed || !self.is_node(&mut nft, dst) {
+        let blocked = inspect::blocked_addresses(nft).unwrap_or_default();
+        if !blocked.contains(&src) {
             return Step::Continue(());
         }
-        self.pass(hop(Guard::OverlayPorts).lost(
-            format!("pods cannot send to UDP port {port} of a node, which is its \"{key}\""),
-            format!("use another port, or change \"{key}\" on all nodes; \"disabled_guards\" turns the guard off"),
+        let limit = self.config.max_connections_per_pod;
+        self.end_at(guard_hop(Guard::ConnectionLimit).lost(
+            format!(
+                "the pod has reached the limit of {limit} connections, so new ones are dropped"
+            ),
+            format!("conntrack -L -s {src} shows them; \"max_connections_per_pod\" is the limit"),
         ))
     }
 
+    /// Ends the trace if the packet goes to one of the overlay's UDP ports on a node.
+    fn pass_overlay_ports(&mut self, nft: &mut nft::Handle, dst: IpAddr) -> Step {
+        if self.protocol() != UDP {
+            return Step::Continue(());
+        }
+        let guarded = self
+            .config
+            .guarded_ports()
+            .into_iter()
+            .find(|(_, port)| Some(*port) == self.packet.port);
+        let Some((key, port)) = guarded else {
+            return Step::Continue(());
+        };
+        let rules = nft
+            .rule_handles(TABLE, Guard::OverlayPorts.chain())
+            .unwrap_or_default();
+        let is_enabled = !rules.is_empty();
+        // The guard lets the probes of `heddle check` reach the VXLAN device of a peer, whose daemon echoes them.
+        let is_vtep = self
+            .owner(dst)
+            .is_some_and(|(_, peer)| peer.pod_cidrs.iter().any(|cidr| cidr.network() == dst));
+        let is_echoed = is_vtep && port == self.config.probe_port;
+        if !is_enabled || is_echoed {
+            return Step::Continue(());
+        }
+        if !self.is_node(nft, dst) {
+            return Step::Continue(());
+        }
+        let reason =
+            format!("pods cannot send to UDP port {port} of a node, which is its \"{key}\"");
+        let remedy = format!(
+            "use another port, or change \"{key}\" on all nodes; \"disabled_guards\" turns the guard off"
+        );
+        self.end_at(guard_hop(Guard::OverlayPorts).lost(reason, remedy))
+    }
+
+    /// Whether the address belongs to this node, or to a peer in the overlay or the underlay.
     fn is_node(&mut self, nft: &mut nft::Handle, address: IpAddr) -> bool {
         let route = self.route.route_to(address).unwrap_or_default();
-        let peers = self.status.iter().flat_map(|status| status.peers.values());
-        let mut cidrs = peers.flat_map(|peer| &peer.pod_cidrs);
-        route.is_some_and(|route| route.local)
-            || cidrs.any(|cidr| node_addresses(*cidr).contains(&address))
-            || inspect::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
+        let is_own = route.is_some_and(|route| route.local);
+        let is_peer_in_overlay = self
+            .status
+            .iter()
+            .flat_map(|status| status.peers.values())
+            .flat_map(|peer| &peer.pod_cidrs)
+            .any(|cidr| node_addresses(*cidr).contains(&address));
+        if is_own || is_peer_in_overlay {
+            return true;
+        }
+        inspect::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
     }
+}
+
+fn guard_hop(guard: Guard) -> Hop {
+    Hop::new("node", format!("guard {}", guard.name()), "").of_heddle()
 }

@@ -18,20 +18,22 @@ use node_api::names::DEVICE;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use super::lookup;
-use super::result::{LinkNetns, Live, Packet, Problem, Trace};
+use super::lookup::{self, TraceEnd};
+use super::result::{HopProblem, LinkId, LinkNetns, Live, Packet, Trace};
 
 /// The first packets can be lost during address resolution.
 const MAX_PACKETS: u32 = 5;
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
-/// After the last packet.
+/// How long a response is awaited after the last packet.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// No service listens on this port, so the destination's kernel responds with an ICMP error (traceroute(8)).
 const CLOSED_PORT: u16 = 33_434;
 /// More than the headers before a mark: Ethernet, IPv6, UDP and VXLAN twice, ICMPv6.
 const CAPTURE_LENGTH: usize = 512;
-/// In bytes, for nodes with much traffic. Packets that do not fit are not captured.
+/// The receive buffer of a capture in bytes, for nodes with much traffic. Packets that do not fit are not captured.
 const CAPTURE_BUFFER: usize = 16 << 20;
+/// The payload of a marked packet is this text, followed by a random number.
+const MARK_TEXT: &[u8] = b"heddle trace mark ";
 
 /// Why marked packets cannot be sent or captured.
 #[derive(Debug, thiserror::Error)]
@@ -54,60 +56,103 @@ pub enum Error {
 /// If packets cannot be sent or captured.
 pub fn live(network: &str, trace: &mut Trace, from: &str, packet: Packet) -> Result<(), Error> {
     let to = destination(trace, packet);
-    let source = match from {
+    let source_pod = match from {
         lookup::NODE => None,
-        pod => lookup::pod(network, pod)?.netns,
+        pod => lookup::find(network, pod)?.netns,
     };
-    let destination = lookup::pod(network, &to.ip().to_string())?.netns;
+    let destination_pod = TraceEnd::at(to.ip()).netns;
     let mut captures = vec![PacketCapture::open(LinkNetns::Node, None)?];
-    for (place, netns) in [
-        (LinkNetns::SourcePod, &source),
-        (LinkNetns::DestinationPod, &destination),
-    ] {
-        if let Some(netns) = netns {
-            captures.push(PacketCapture::open(place, Some(netns))?);
-        }
+    if let Some(netns) = &source_pod {
+        captures.push(PacketCapture::open(LinkNetns::SourcePod, Some(netns))?);
     }
-    let sender = run_in(source.as_ref(), || {
+    if let Some(netns) = &destination_pod {
+        captures.push(PacketCapture::open(LinkNetns::DestinationPod, Some(netns))?);
+    }
+    let socket = run_in(source_pod.as_ref(), || {
         let socket = UdpSocket::bind((trace.src, 0))?;
         socket.connect(to)?;
         Ok(socket)
     });
-    let sender = sender.map_err(|error| Error::Send(trace.src, error))?;
-    let source_netns = match source.is_some() {
-        true => LinkNetns::SourcePod,
-        false => LinkNetns::Node,
+    let sender = MarkSender {
+        socket: socket.map_err(|error| Error::Send(trace.src, error))?,
+        netns: if source_pod.is_some() {
+            LinkNetns::SourcePod
+        } else {
+            LinkNetns::Node
+        },
+        destination: to.ip(),
     };
-    let mark = random_mark();
     let expected: BTreeSet<_> = trace.hops.iter().filter_map(|hop| hop.link).collect();
-    let (mut seen, mut is_answered, mut sent) = (BTreeSet::new(), false, 0);
-    while sent < MAX_PACKETS && !(is_answered && seen.is_superset(&expected)) {
-        // An error here is the ICMP response to the previous packet.
-        let _ = sender.send(&mark);
-        sent += 1;
-        let timeout = match sent {
-            MAX_PACKETS => RESPONSE_TIMEOUT,
-            _ => SEND_INTERVAL,
-        };
-        let end = Instant::now() + timeout;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
-            for found in capture(&captures, left, &mark) {
-                seen.insert((found.netns, found.link));
-                is_answered |= found.netns == source_netns && is_from(&found.frame, to.ip());
-            }
-            if is_answered && seen.is_superset(&expected) {
-                break;
-            }
-        }
-    }
-    trace.live = Some(Live { sent, is_answered });
-    record(trace, &seen);
+    let observed = sender.send_and_capture(&captures, &expected);
+    trace.live = Some(Live {
+        sent: observed.sent,
+        is_answered: observed.is_answered,
+    });
+    record(trace, &observed.links);
     Ok(())
 }
 
+/// The source of the marked packets.
+struct MarkSender {
+    /// Connected to the destination.
+    socket: UdpSocket,
+    /// The namespace of the socket, in which the response must arrive.
+    netns: LinkNetns,
+    destination: IpAddr,
+}
+
+/// What has happened to the marked packets so far.
+#[derive(Default)]
+struct Observations {
+    sent: u32,
+    /// The interfaces on which the mark was captured.
+    links: BTreeSet<LinkId>,
+    /// Whether a packet from the destination has returned the mark, as an echo or inside an ICMP error.
+    is_answered: bool,
+}
+
+impl MarkSender {
+    /// Sends up to [`MAX_PACKETS`], until the destination has responded and the mark was seen on all `expected` links.
+    fn send_and_capture(
+        &self,
+        captures: &[PacketCapture],
+        expected: &BTreeSet<LinkId>,
+    ) -> Observations {
+        let mark = random_mark();
+        let mut observed = Observations::default();
+        while observed.sent < MAX_PACKETS {
+            // An error here is the ICMP response to the previous packet.
+            let _ = self.socket.send(&mark);
+            observed.sent += 1;
+            let is_last = observed.sent == MAX_PACKETS;
+            let timeout = if is_last {
+                RESPONSE_TIMEOUT
+            } else {
+                SEND_INTERVAL
+            };
+            let end = Instant::now() + timeout;
+            while let Some(left) = end.checked_duration_since(Instant::now()) {
+                for marked in capture(captures, left, &mark) {
+                    observed.links.insert(marked.link);
+                    if marked.link.netns == self.netns && is_from(&marked.frame, self.destination) {
+                        observed.is_answered = true;
+                    }
+                }
+                if observed.is_answered && observed.links.is_superset(expected) {
+                    return observed;
+                }
+            }
+        }
+        observed
+    }
+}
+
+/// Where the marked packets are sent. For a Service, this is the backend to which the hops of the trace lead.
 fn destination(trace: &Trace, packet: Packet) -> SocketAddr {
-    let backends = trace.service.as_ref().map(|service| &service.backends[..]);
-    let backends = backends.unwrap_or_default();
+    let backends = match &trace.service {
+        Some(service) => service.backends.as_slice(),
+        None => &[],
+    };
     let lost = backends
         .iter()
         .find(|backend| backend.arrives == Some(false));
@@ -118,33 +163,33 @@ fn destination(trace: &Trace, packet: Packet) -> SocketAddr {
 }
 
 /// A payload that no other packet has.
-fn random_mark() -> [u8; 26] {
-    let mut mark = *b"heddle trace mark 00000000";
+fn random_mark() -> Vec<u8> {
+    // Without random numbers, 0 is used: the mark then equals only that of another trace at the same time.
     let number = SysRng.try_next_u64().unwrap_or_default();
-    mark[18..].copy_from_slice(&number.to_be_bytes());
-    mark
+    [MARK_TEXT, &number.to_be_bytes()].concat()
 }
 
 /// Records the captures in the hops. If the trace itself found no cause, the first interface without a capture gets a problem.
-fn record(trace: &mut Trace, seen: &BTreeSet<(LinkNetns, u32)>) {
-    let mut last = "the sender".to_owned();
+fn record(trace: &mut Trace, seen: &BTreeSet<LinkId>) {
+    let mut last_seen = "the sender".to_owned();
     let furthest = trace
         .hops
         .iter()
         .rposition(|hop| hop.link.is_some_and(|link| seen.contains(&link)));
     for (position, hop) in trace.hops.iter_mut().enumerate() {
         let Some(link) = hop.link else { continue };
-        // On a busy node, the fast path takes packets from the VXLAN device before they are captured.
-        let is_seen =
-            seen.contains(&link) || (hop.object.contains(DEVICE) && Some(position) < furthest);
+        // On a busy node, the fast path takes packets from the VXLAN device before they are captured. So a capture at a
+        // later hop also counts for that device.
+        let is_seen_later = furthest.is_some_and(|furthest| position < furthest);
+        let is_seen = seen.contains(&link) || (hop.object.contains(DEVICE) && is_seen_later);
         hop.seen = Some(is_seen);
         if is_seen {
-            last.clone_from(&hop.object);
+            last_seen.clone_from(&hop.object);
         } else if trace.arrives {
             trace.arrives = false;
-            hop.problem = Some(Problem {
+            hop.problem = Some(HopProblem {
                 reason: format!(
-                    "marked packets were captured at {last}, but not here: something between them drops them"
+                    "marked packets were captured at {last_seen}, but not here: something between them drops them"
                 ),
                 remedy: "nft list ruleset, iptables-save, tc filter show: rules of other programs"
                     .into(),
@@ -160,14 +205,13 @@ struct PacketCapture {
 }
 
 /// A captured frame that contains the mark.
-struct Match {
-    netns: LinkNetns,
-    /// The interface index.
-    link: u32,
+struct MarkedFrame {
+    link: LinkId,
     frame: Vec<u8>,
 }
 
 impl PacketCapture {
+    /// Starts a capture in `netns`, or in the node's namespace if that is `None`. `place` says which namespace that is.
     fn open(place: LinkNetns, netns: Option<&Netns>) -> Result<Self, Error> {
         let socket = run_in(netns, || {
             let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -184,6 +228,7 @@ impl PacketCapture {
     }
 }
 
+/// Runs a function in a network namespace, or in the current one if that is `None`.
 fn run_in<T: Send>(
     netns: Option<&Netns>,
     function: impl FnOnce() -> io::Result<T> + Send,
@@ -195,40 +240,55 @@ fn run_in<T: Send>(
 }
 
 /// Waits for packets, at most for `timeout`, and returns those that contain the mark.
-fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<Match> {
+fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<MarkedFrame> {
     let mut polled: Vec<PollFd> = captures
         .iter()
         .map(|capture| PollFd::new(capture.socket.as_fd(), PollFlags::POLLIN))
         .collect();
+    // The conversion fails only for a time of several weeks.
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
-    // After an error, for example EINTR, the sockets have no packets.
+    // After an error, for example EINTR, the sockets have no packets, and the caller waits again.
     let _ = poll(&mut polled, timeout);
-    let (mut matches, mut buffer) = (Vec::new(), [0; CAPTURE_LENGTH]);
+    let mut marked = Vec::new();
+    let mut buffer = [0; CAPTURE_LENGTH];
     for capture in captures {
+        // The socket does not block, so the loop ends with EAGAIN. After another error, the next call reads on.
         while let Ok((length, from)) = recvfrom::<LinkAddr>(capture.socket.as_raw_fd(), &mut buffer)
         {
             let frame = &buffer[..length];
-            if let Some(from) = from
-                && frame.windows(mark.len()).any(|window| window == mark)
-            {
-                matches.push(Match {
+            let has_mark = frame.windows(mark.len()).any(|window| window == mark);
+            if has_mark && let Some(from) = from {
+                let link = LinkId {
                     netns: capture.netns,
-                    link: u32::try_from(from.ifindex()).unwrap_or_default(),
+                    // The kernel's interface indexes have 32 bits, so the conversion cannot fail.
+                    index: u32::try_from(from.ifindex()).unwrap_or_default(),
+                };
+                marked.push(MarkedFrame {
+                    link,
                     frame: frame.to_vec(),
                 });
             }
         }
     }
-    matches
+    marked
 }
 
 /// Whether the source address of the packet in an Ethernet frame is `address`.
 fn is_from(frame: &[u8], address: IpAddr) -> bool {
-    const ETHERTYPE: std::ops::Range<usize> = 12..14;
-    let (ethertype, offset, octets) = match address {
-        IpAddr::V4(v4) => ([0x08, 0x00], 26, v4.octets().to_vec()),
-        IpAddr::V6(v6) => ([0x86, 0xdd], 22, v6.octets().to_vec()),
-    };
-    frame.get(ETHERTYPE) == Some(&ethertype[..])
-        && frame.get(offset..offset + octets.len()) == Some(&octets[..])
+    const ETHERTYPE_OFFSET: usize = 12;
+    const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
+    const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
+    // The Ethernet header has 14 bytes. The source address is at byte 12 of the IPv4 header, and at byte 8 of IPv6's.
+    const IPV4_SOURCE_OFFSET: usize = 14 + 12;
+    const IPV6_SOURCE_OFFSET: usize = 14 + 8;
+    let has_at =
+        |offset: usize, bytes: &[u8]| frame.get(offset..offset + bytes.len()) == Some(bytes);
+    match address {
+        IpAddr::V4(v4) => {
+            has_at(ETHERTYPE_OFFSET, &ETHERTYPE_IPV4) && has_at(IPV4_SOURCE_OFFSET, &v4.octets())
+        }
+        IpAddr::V6(v6) => {
+            has_at(ETHERTYPE_OFFSET, &ETHERTYPE_IPV6) && has_at(IPV6_SOURCE_OFFSET, &v6.octets())
+        }
+    }
 }

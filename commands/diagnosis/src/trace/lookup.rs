@@ -5,6 +5,7 @@ use std::path::Path;
 
 use cni::Attachment;
 use cni::runtime::RuntimeConf;
+use ipam::Lease;
 use itertools::Itertools;
 use netlink::Handle;
 use netlink::netns::Netns;
@@ -13,6 +14,7 @@ use node_host::pod_name::PodName;
 use node_host::runtime;
 
 use crate::directory::MIN_ID_PREFIX;
+use crate::inventory::owner;
 
 /// The name of the node itself as the source of a trace.
 pub const NODE: &str = "node";
@@ -32,26 +34,48 @@ pub enum Error {
     Ambiguous { name: String, pods: String },
 }
 
-/// The source or destination of a trace.
+/// The source or destination of a trace: a pod of this node, or any other address.
 #[derive(Debug)]
-pub struct Pod {
+pub struct TraceEnd {
     /// The text that the user gave.
     pub name: String,
-    /// Its network namespace, if it is on this node.
+    /// The network namespace, for a pod of this node.
     pub netns: Option<Netns>,
     /// At least one address.
     pub addresses: Vec<IpAddr>,
 }
 
-/// Finds a pod by an address, the path of its network namespace, a prefix of its container id, or its name. Any address
-/// is accepted, also one that belongs to no pod of this node.
-pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
-    let name = text.to_owned();
-    if let Ok(address) = text.parse::<IpAddr>() {
-        return Ok(Pod {
-            netns: by_address(address),
+impl TraceEnd {
+    /// The end with this address, which need not belong to a pod of this node.
+    pub fn at(address: IpAddr) -> Self {
+        Self {
+            name: address.to_string(),
+            netns: netns_with_address(address),
             addresses: vec![address],
-            name,
+        }
+    }
+
+    /// Whether this is a pod of this node.
+    pub fn is_local(&self) -> bool {
+        self.netns.is_some()
+    }
+
+    /// The first own address that has the family of `dst`.
+    pub fn address_for(&self, dst: IpAddr) -> Option<IpAddr> {
+        self.addresses
+            .iter()
+            .copied()
+            .find(|own| own.is_ipv4() == dst.is_ipv4())
+    }
+}
+
+/// Finds a pod by an address, its name, the path of its network namespace, or a prefix of its container id, in this
+/// order. Any address is accepted, also one that belongs to no pod of this node.
+pub fn find(network: &str, text: &str) -> Result<TraceEnd, Error> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(TraceEnd {
+            name: text.to_owned(),
+            ..TraceEnd::at(address)
         });
     }
     // Before paths, because the working directory may contain a file with the name of a container.
@@ -59,17 +83,9 @@ pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
         return Ok(pod);
     }
     if Path::new(text).exists() {
-        let netns = Netns::open(Path::new(text))?;
-        let addresses = addresses(&netns)?;
-        return match addresses.is_empty() {
-            true => Err(Error::NoAddress(name)),
-            false => Ok(Pod {
-                netns: Some(netns),
-                addresses,
-                name,
-            }),
-        };
+        return by_netns_path(text);
     }
+    // `NAMESPACE/NAME` cannot be a container id, and gets a more precise error.
     if let Some((namespace, pod)) = text.split_once('/')
         && !namespace.is_empty()
         && !pod.contains('/')
@@ -79,40 +95,61 @@ pub fn pod(network: &str, text: &str) -> Result<Pod, Error> {
             name: pod.to_owned(),
         });
     }
-    let leases = leases(network).unwrap_or_default().into_iter();
-    let addresses: Vec<IpAddr> = leases
-        .filter(|lease| {
-            let id = lease.owner.as_ref().map(|owner| &owner.0.container_id);
-            text.len() >= MIN_ID_PREFIX && id.is_some_and(|id| id.starts_with(text))
-        })
+    by_id_prefix(network, text).ok_or_else(|| Error::Unknown(text.to_owned()))
+}
+
+fn by_netns_path(path: &str) -> Result<TraceEnd, Error> {
+    let netns = Netns::open(Path::new(path))?;
+    let addresses = addresses(&netns)?;
+    if addresses.is_empty() {
+        return Err(Error::NoAddress(path.to_owned()));
+    }
+    Ok(TraceEnd {
+        name: path.to_owned(),
+        netns: Some(netns),
+        addresses,
+    })
+}
+
+/// Finds a pod by the container id in its leases.
+fn by_id_prefix(network: &str, prefix: &str) -> Option<TraceEnd> {
+    if prefix.len() < MIN_ID_PREFIX {
+        return None;
+    }
+    let addresses: Vec<IpAddr> = readable_leases(network)
+        .iter()
+        .filter(|lease| owner(lease).is_some_and(|owner| owner.container_id.starts_with(prefix)))
         .map(|lease| lease.address)
         .collect();
-    match addresses.first() {
-        Some(first) => Ok(Pod {
-            netns: by_address(*first),
-            addresses,
-            name,
-        }),
-        None => Err(Error::Unknown(name)),
-    }
+    let first = *addresses.first()?;
+    Some(TraceEnd {
+        name: prefix.to_owned(),
+        netns: netns_with_address(first),
+        addresses,
+    })
 }
 
 /// Finds a pod in the cached ADD results of the runtime. Entries of deleted sandboxes are skipped.
-fn by_name(network: &str, text: &str) -> Result<Option<Pod>, Error> {
+fn by_name(network: &str, text: &str) -> Result<Option<TraceEnd>, Error> {
     let cached = runtime::local().attachments(network);
-    let mut found: Vec<(PodName, Pod)> = Vec::new();
+    let mut found: Vec<(PodName, TraceEnd)> = Vec::new();
     for attachment in &cached {
-        if let Some(name) = PodName::of(attachment)
-            && name.matches(text)
-            && found.iter().all(|(known, _)| *known != name)
-            && let Some(pod) = running(network, attachment, text)
-        {
+        let Some(name) = PodName::of(attachment) else {
+            continue;
+        };
+        // A pod has several entries if it has several interfaces or has had several sandboxes.
+        let is_new = found.iter().all(|(known, _)| *known != name);
+        if !name.matches(text) || !is_new {
+            continue;
+        }
+        if let Some(pod) = running(network, attachment, text) {
             found.push((name, pod));
         }
     }
     if found.len() > 1 {
-        let pods = found.iter();
-        let pods = pods.map(|(name, pod)| format!("{} ({name})", pod.addresses[0]));
+        let pods = found
+            .iter()
+            .map(|(name, pod)| format!("{} ({name})", pod.addresses[0]));
         return Err(Error::Ambiguous {
             name: text.to_owned(),
             pods: pods.sorted().join(", "),
@@ -121,14 +158,19 @@ fn by_name(network: &str, text: &str) -> Result<Option<Pod>, Error> {
     Ok(found.pop().map(|(_, pod)| pod))
 }
 
-fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<Pod> {
+/// The pod of a cached attachment, if it still runs. A namespace that cannot be opened or has no address is that of a
+/// deleted sandbox, whose entry has stayed in the cache.
+fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<TraceEnd> {
     let netns = match &attachment.netns {
-        Some(path) => Netns::open(path).ok(),
+        Some(path) => Netns::open(path).ok()?,
         // libcni before 1.2, which containerd 1.6 and 1.7 use, does not cache the path.
-        None => by_lease(network, &attachment.attachment),
-    }?;
-    let addresses = addresses(&netns).ok().filter(|all| !all.is_empty())?;
-    Some(Pod {
+        None => netns_by_lease(network, &attachment.attachment)?,
+    };
+    let addresses = addresses(&netns).ok()?;
+    if addresses.is_empty() {
+        return None;
+    }
+    Some(TraceEnd {
         name: name.to_owned(),
         netns: Some(netns),
         addresses,
@@ -136,18 +178,30 @@ fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<Pod> {
 }
 
 /// The network namespace with the address that is leased to an attachment.
-fn by_lease(network: &str, attachment: &Attachment) -> Option<Netns> {
-    let leases = leases(network).unwrap_or_default();
-    let mut own = leases.iter().filter(|lease| {
-        let owner = lease.owner.as_ref();
-        owner.is_some_and(|owner| owner.0 == *attachment)
-    });
-    by_address(own.next()?.address)
+fn netns_by_lease(network: &str, attachment: &Attachment) -> Option<Netns> {
+    let leases = readable_leases(network);
+    let lease = leases
+        .iter()
+        .find(|lease| owner(lease) == Some(attachment))?;
+    netns_with_address(lease.address)
 }
 
-fn by_address(address: IpAddr) -> Option<Netns> {
-    let mut all = netlink::netns::all().map(|(_, netns)| netns);
-    all.find(|netns| addresses(netns).is_ok_and(|own| own.contains(&address)))
+/// The leases of the network, or none if they cannot be read. An error would keep the caller from trying the text as a
+/// DNS name or the name of a node. The check `leases` of `heddle doctor` reports it.
+fn readable_leases(network: &str) -> Vec<Lease> {
+    leases(network).unwrap_or_default()
+}
+
+/// The network namespace, other than that of the node, that has this address.
+fn netns_with_address(address: IpAddr) -> Option<Netns> {
+    for (_path, netns) in netlink::netns::all() {
+        // A namespace that cannot be entered is skipped, since it could not be traced either.
+        let has_address = addresses(&netns).is_ok_and(|own| own.contains(&address));
+        if has_address {
+            return Some(netns);
+        }
+    }
+    None
 }
 
 /// The addresses at which other hosts reach the pod, IPv4 first.

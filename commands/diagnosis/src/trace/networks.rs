@@ -1,5 +1,7 @@
 //! The rules of networks, which the daemon evaluates.
 
+use std::net::IpAddr;
+
 use netlink::nft;
 use node_api::config::Config;
 use node_api::gateway;
@@ -20,28 +22,45 @@ pub async fn apply_networks(
     packet: Packet,
 ) {
     let Trace { src, dst, .. } = *trace;
-    let in_pod = trace
+    let hops_in_pod = trace
         .hops
         .iter()
         .take_while(|hop| hop.place == "pod" && hop.problem.is_none())
         .count();
-    let leaves_pod = in_pod > 0 && trace.hops.get(in_pod).is_some_and(|hop| hop.place != "pod");
-    let is_query = packet.port == Some(DNS_PORT)
-        && status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
-    let has_no_rules = || {
-        matches!(
-            nft::Handle::new().and_then(|mut nft| nft.has_table(NETWORKS_TABLE)),
-            Ok(false)
-        )
-    };
-    if !leaves_pod || is_query || has_no_rules() {
+    let leaves_pod = hops_in_pod > 0
+        && trace
+            .hops
+            .get(hops_in_pod)
+            .is_some_and(|hop| hop.place != "pod");
+    // Containers of all networks may query the name server at their gateway.
+    let is_to_gateway =
+        status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
+    let is_dns_query = is_to_gateway && packet.port == Some(DNS_PORT);
+    if !leaves_pod || is_dns_query || !may_have_networks() {
         return;
     }
-    let hop = Hop::new("node", "networks", "").owned(true);
+    let Some(refusal) = ask_for_refusal(config, src, dst).await else {
+        return;
+    };
+    trace.hops.truncate(hops_in_pod);
+    trace.hops.push(refusal);
+    trace.arrives = false;
+}
+
+/// Whether the kernel may have the rules of networks.
+fn may_have_networks() -> bool {
+    let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(NETWORKS_TABLE));
+    // If nftables cannot be read, the daemon is asked.
+    has_table.unwrap_or(true)
+}
+
+/// Asks the daemon about packets from `src` to `dst`. Returns the hop at which they are lost; `None` if they are allowed.
+async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr) -> Option<Hop> {
+    let hop = Hop::new("node", "networks", "").of_heddle();
     let refusal: Result<Option<String>, _> =
         client::get_slowly(&config.run_dir, &format!("{REFUSAL_PATH}/{src}/{dst}")).await;
-    let hop = match refusal.as_ref().map(Option::as_deref) {
-        Ok(None) => return,
+    let lost = match refusal.as_ref().map(Option::as_deref) {
+        Ok(None) => return None,
         Ok(Some(NO_COMMON_NETWORK)) => hop.lost(
             format!("{src} and {dst} have {NO_COMMON_NETWORK}"),
             "connect both containers to one network; `heddle networks` lists them",
@@ -59,7 +78,5 @@ pub async fn apply_networks(
             "heddle status",
         ),
     };
-    trace.hops.truncate(in_pod);
-    trace.hops.push(hop);
-    trace.arrives = false;
+    Some(lost)
 }

@@ -1,16 +1,17 @@
 //! The node's own part of the path: routing, forwarding, and iptables.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use foreign_rules::FirstPacket;
-use netlink::{Route, RouteFilter, nft};
+use netlink::{Link, ResolvedRoute, Route, RouteFilter, nft};
 use node_api::names::PROTOCOL;
 use node_host::forwarding::disabled_by;
 use node_host::routing_rules;
 
 use super::reject_route;
-use super::result::Hop;
-use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
+use super::result::{Hop, HopProblem};
+use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 use super::underlay::Egress;
 use crate::doctor::Sysctl;
 use crate::packet_filter;
@@ -19,83 +20,52 @@ use crate::packet_filter;
 pub enum NextStep {
     /// The destination is the node itself.
     Arrived,
+    /// The route leads to the pods of this node.
     LocalPod,
+    /// The packet leaves the node.
     Underlay(Box<Egress>),
 }
 
 impl Tracer<'_> {
+    /// The node's routing decision for a packet, and the forwarding unless the node itself is the source `src`.
     pub fn leave_node(&mut self, src: IpAddr, dst: IpAddr) -> Step<NextStep> {
-        // An error such as ENETUNREACH means that there is no route.
-        let Some(found) = self.route.route_to(dst).unwrap_or_default() else {
-            let hop = reject_route::find(&mut self.route, "node", dst).unwrap_or_else(|| {
-                let (reason, remedy) = self.missing_route(dst);
-                Hop::new("node", format!("route to {dst}"), "").lost(reason, remedy)
-            });
-            self.pass(hop)?;
-            return Step::Break(());
+        let Some(resolved) = self.route.route_to(dst).unwrap_or_default() else {
+            return self.end_without_route(dst);
         };
-        if found.local {
+        if resolved.local {
             self.pass_guards(dst)?;
             let object = format!("address {dst}");
             self.pass(Hop::new("node", object, "belongs to the node: arrives"))?;
             return Step::Continue(NextStep::Arrived);
         }
-        if found.src != Some(src) {
-            self.forwarding(dst)?;
+        let is_forwarded = resolved.src != Some(src);
+        if is_forwarded {
+            self.pass_forwarding(dst)?;
         }
         self.require_main_table(dst)?;
+
+        // `resolved` says where the packet goes. The entry in the table says who has added the route.
         let routes = self.route.routes(RouteFilter {
             table: Some(netlink::route::MAIN_TABLE),
             ..RouteFilter::default()
         });
         let routes = self.require("node", "routes", routes)?;
         let route = best_route(&routes, dst);
-        let Some(dev) = self.link(found.dev).cloned() else {
+        let Some(dev) = self.link(resolved.dev).cloned() else {
+            // The link was created after the start of the trace.
             return Step::Break(());
         };
         let nexthop = route.and_then(|route| route.nexthop_id);
-        let gateway = match nexthop {
-            // The gateway of an IPv4 route can be an IPv6 address. Then only the nexthop object contains it.
-            Some(id) => {
-                let nexthops = self.route.nexthops(PROTOCOL);
-                let nexthops = self.require("node", "nexthops", nexthops)?;
-                let mut own = nexthops.iter().filter(|nexthop| nexthop.id == id);
-                own.next().map(|nexthop| nexthop.gw)
-            }
-            None => found.gw,
-        };
-        let is_ours = route.is_some_and(|route| route.protocol == Some(PROTOCOL));
-        let alias = dev.alias.as_deref();
-        let is_pod_link = dev.name == self.config.bridge
-            || alias.is_some_and(|alias| alias.starts_with("heddle/"));
-        let network = route.map_or_else(|| format!("to {dst}"), |route| route.dst.to_string());
-        let via = gateway.map_or_else(String::new, |gateway| format!("via {gateway} "));
+        let gateway = self.read_gateway(&resolved, nexthop)?;
         let hop = Hop {
-            mtu: found.mtu,
-            ours: is_ours,
-            ..Hop::new(
-                "node",
-                format!("route {network}"),
-                format!("{via}dev {}", dev.name),
-            )
+            effect: route_target(gateway, &dev.name),
+            mtu: resolved.mtu,
+            ..self.route_hop(dst, route, &dev)
         };
-        let is_default = route.is_none_or(|route| route.dst.prefix() == 0);
-        self.pass(if is_ours || is_pod_link || !self.is_in_cluster(dst) {
-            hop
-        } else if is_default {
-            let (reason, remedy) = self.missing_route(dst);
-            hop.lost(
-                format!("{reason}, and the packet leaves the cluster"),
-                remedy,
-            )
-        } else {
-            hop.lost(
-                "another program's route diverts packets for the pods of another node",
-                format!("ip route show {network}; remove it where it is configured"),
-            )
-        })?;
-        if is_pod_link {
-            self.interface("node", &dev, "leads to the pods of this node")?;
+        self.pass(hop)?;
+
+        if self.leads_to_local_pods(&dev) {
+            self.pass_interface("node", &dev, "leads to the pods of this node")?;
             return Step::Continue(NextStep::LocalPod);
         }
         if self.input.is_some() {
@@ -107,6 +77,67 @@ impl Tracer<'_> {
             gateway,
             nexthop,
         })))
+    }
+
+    /// Ends the trace at the route that rejects packets to `dst`, or else at the missing route.
+    fn end_without_route<T>(&mut self, dst: IpAddr) -> Step<T> {
+        if let Some(rejected) = reject_route::find(&mut self.route, "node", dst) {
+            return self.end_at(rejected);
+        }
+        let problem = self.missing_route(dst);
+        self.lose(Hop::new("node", format!("route to {dst}"), ""), problem)
+    }
+
+    /// The gateway of a route, which may use the nexthop object with the id `nexthop`.
+    fn read_gateway(
+        &mut self,
+        resolved: &ResolvedRoute,
+        nexthop: Option<u32>,
+    ) -> Step<Option<IpAddr>> {
+        let Some(id) = nexthop else {
+            return Step::Continue(resolved.gw);
+        };
+        // The gateway of an IPv4 route can be an IPv6 address. Then only the nexthop object contains it.
+        let nexthops = self.route.nexthops(PROTOCOL);
+        let nexthops = self.require("node", "nexthops", nexthops)?;
+        let object = nexthops.iter().find(|nexthop| nexthop.id == id);
+        Step::Continue(object.map(|nexthop| nexthop.gw))
+    }
+
+    /// The hop for the `route` in the main table that sends packets for `dst` to `dev`, without its effect. The packet
+    /// is lost there if it is for another node's pods, but the route is not ours.
+    fn route_hop(&self, dst: IpAddr, route: Option<&Route>, dev: &Link) -> Hop {
+        let is_ours = route.is_some_and(|route| route.protocol == Some(PROTOCOL));
+        let network = match route {
+            Some(route) => route.dst.to_string(),
+            None => format!("to {dst}"),
+        };
+        let hop = Hop::new("node", format!("route {network}"), "").with_ours(is_ours);
+        if is_ours || self.leads_to_local_pods(dev) || !self.is_in_cluster(dst) {
+            return hop;
+        }
+        let is_default = route.is_none_or(|route| route.dst.prefix() == 0);
+        if is_default {
+            let HopProblem { reason, remedy } = self.missing_route(dst);
+            hop.lost(
+                format!("{reason}, and the packet leaves the cluster"),
+                remedy,
+            )
+        } else {
+            hop.lost(
+                "another program's route diverts packets for the pods of another node",
+                format!("ip route show {network}; remove it where it is configured"),
+            )
+        }
+    }
+
+    /// Whether the link is our bridge, or has the label of a pod's host end.
+    fn leads_to_local_pods(&self, link: &Link) -> bool {
+        let has_label = link
+            .alias
+            .as_deref()
+            .is_some_and(|alias| alias.starts_with("heddle/"));
+        link.name == self.config.bridge || has_label
     }
 
     /// Ends the trace if a routing rule takes a packet for the cluster to another table.
@@ -126,27 +157,30 @@ impl Tracer<'_> {
         ))
     }
 
-    fn forwarding(&mut self, dst: IpAddr) -> Step {
+    /// The sysctl for forwarding on the input interface, and the filters for forwarded packets.
+    fn pass_forwarding(&mut self, dst: IpAddr) -> Step {
         if let Some(input) = self.input.clone() {
             self.require_forwarding(dst, &input, "packets")?;
         }
         self.pass(Hop::new("node", "forwarding", "the node forwards"))?;
-        self.forward_filters(dst)
+        self.pass_forward_filters(dst)
     }
 
-    /// Ends the trace unless the node forwards `what` arrives on the interface.
+    /// Ends the trace unless the node forwards what arrives on `interface` with the family of `dst`. `what` names these
+    /// packets in the message.
     fn require_forwarding(&mut self, dst: IpAddr, interface: &str, what: &str) -> Step {
         let Some(key) = disabled_by(&self.config.sysctl_dir, dst, interface) else {
             return Step::Continue(());
         };
-        self.pass(Hop::new("node", format!("sysctl {key}"), "").lost(
+        let hop = Hop::new("node", format!("sysctl {key}"), "");
+        self.pass(hop.lost(
             format!("the node does not forward {what} that arrive on {interface}"),
             format!("sysctl -w {}", Sysctl { key, value: "1" }),
         ))
     }
 
-    /// The guards, and the filters of other programs for forwarded packets.
-    pub fn forward_filters(&mut self, dst: IpAddr) -> Step {
+    /// Passes the guards, and the filters of other programs for forwarded packets.
+    pub fn pass_forward_filters(&mut self, dst: IpAddr) -> Step {
         self.pass_guards(dst)?;
         let nft = nft::Handle::new();
         let mut nft = self.require("node", "nftables", nft)?;
@@ -161,12 +195,11 @@ impl Tracer<'_> {
         let obstacles = packet_filter::obstacles(&mut nft, &packet);
         for obstacle in self.require("node", "firewall", obstacles)? {
             let hop = Hop::new("node", obstacle.chain, "");
-            self.pass(if obstacle.is_certain {
-                hop.lost(obstacle.cause, obstacle.remedy)
-            } else {
-                let effect = format!("may drop the packet: {}", obstacle.cause);
-                Hop { effect, ..hop }
-            })?;
+            if obstacle.is_certain {
+                return self.end_at(hop.lost(obstacle.cause, obstacle.remedy));
+            }
+            let effect = format!("may drop the packet: {}", obstacle.cause);
+            self.pass(Hop { effect, ..hop })?;
         }
         Step::Continue(())
     }
@@ -177,26 +210,34 @@ impl Tracer<'_> {
         self.owner(dst).is_some() || ranges.any(|range| range.contains(dst))
     }
 
-    fn missing_route(&self, dst: IpAddr) -> (String, String) {
-        let (reason, remedy) = match (self.owner(dst), self.status) {
-            (Some((name, _)), _) => (
+    /// Explains why the node has no route of its own to `dst`.
+    fn missing_route(&self, dst: IpAddr) -> HopProblem {
+        let problem = |reason: String, remedy: &str| HopProblem {
+            reason,
+            remedy: remedy.to_owned(),
+        };
+        if let Some((name, _peer)) = self.owner(dst) {
+            problem(
                 format!("the route to the pods of {name} is missing"),
                 REPAIRED_BY_DAEMON,
-            ),
-            (None, _) if !self.is_in_cluster(dst) => (
+            )
+        } else if !self.is_in_cluster(dst) {
+            problem(
                 format!("the node has no route to {dst}"),
                 "ip route add default via GATEWAY",
-            ),
-            (None, None) => (
+            )
+        } else if self.status.is_none() {
+            // Without the daemon, the peers are unknown.
+            problem(
                 format!("the route to {dst}, which is in the cluster CIDR, is missing"),
                 REPAIRED_BY_DAEMON,
-            ),
-            (None, Some(_)) => (
+            )
+        } else {
+            problem(
                 format!("{dst} is in the cluster CIDR, but belongs to no known node"),
                 "heddle peers shows the known nodes",
-            ),
-        };
-        (reason, remedy.to_owned())
+            )
+        }
     }
 }
 
@@ -205,10 +246,5 @@ fn best_route(routes: &[Route], dst: IpAddr) -> Option<&Route> {
     let matching = routes
         .iter()
         .filter(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst));
-    matching.min_by_key(|route| {
-        (
-            u8::MAX - route.dst.prefix(),
-            route.priority.unwrap_or_default(),
-        )
-    })
+    matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority.unwrap_or(0)))
 }

@@ -1,18 +1,31 @@
 //! The part of the path on the destination's node, as the daemon there describes it.
+//!
+//! This node sends a [`PathQuery`] to the peer's daemon. Its [`PathReply`] is turned into hops. Without a reply, the kind of
+//! failure on the overlay and on the underlay shows where the packet is lost.
 
 mod query;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::names::is_overlay_device;
-use node_api::status::{Peer, PeerState};
+use node_api::status::{Peer, PeerState, Status};
 
 use self::query::{AddressPair, QueryResult};
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
 use super::underlay::Egress;
+
+/// The results of the same query on two paths.
+#[derive(Default)]
+struct QueryResults {
+    /// On the path of the traced packet: the overlay, or the underlay for a direct path.
+    overlay: QueryResult,
+    /// Beside the tunnel. A direct path has no second query, which counts as a timeout.
+    underlay: QueryResult,
+}
 
 impl Tracer<'_> {
     /// Queries the daemon of a peer through the overlay and over the underlay, to distinguish a blocked overlay from a stopped
@@ -23,20 +36,21 @@ impl Tracer<'_> {
             dst: egress.dst,
             is_vxlan: is_overlay_device(&egress.dev.name),
         };
-        let [overlay, underlay] = self.query_peer(peer, &query);
+        let QueryResults { overlay, underlay } = self.query_peer(peer, &query);
         let is_unreachable = matches!(
             peer.state,
             PeerState::Unreachable | PeerState::Down | PeerState::Suspect
         );
-        let hop = Hop::new(name, format!("pod {}", egress.dst), "").owned(true);
+        let hop = Hop::new(name, format!("pod {}", egress.dst), "").of_heddle();
         let check_port = match peer.path.port(self.config) {
             Some(port) => format!("heddle doctor on {name}; is UDP port {port} open on the path?"),
             None => format!("heddle doctor on {name}"),
         };
         let hop = match (overlay, underlay) {
-            (QueryResult::Reply(reply), _) => return self.through_peer(name, &query, &reply),
+            (QueryResult::Reply(reply), _) => return self.pass_peer(name, &query, &reply),
+            // Only the query was lost in the overlay, since the daemon's probes pass it.
             (_, QueryResult::Reply(reply)) if !is_unreachable => {
-                return self.through_peer(name, &query, &reply);
+                return self.pass_peer(name, &query, &reply);
             }
             (_, QueryResult::Reply(_)) => hop.lost(
                 format!("{name} responds on the underlay, but not through the overlay"),
@@ -65,39 +79,26 @@ impl Tracer<'_> {
         self.pass(hop)
     }
 
-    fn query_peer(&self, peer: &Peer, query: &PathQuery) -> [QueryResult; 2] {
+    /// Sends the query to the peer on each path for which both nodes have an address.
+    fn query_peer(&self, peer: &Peer, query: &PathQuery) -> QueryResults {
         let Some(status) = self.status else {
-            return Default::default();
+            return QueryResults::default();
         };
-        let base = |cidrs: &[ipnetwork::IpNetwork]| {
-            let mut bases = cidrs.iter().map(ipnetwork::IpNetwork::network);
-            bases.find(|ip| ip.is_ipv4() == query.dst.is_ipv4())
-        };
-        let overlay = base(&status.pod_cidrs).zip(base(&peer.pod_cidrs));
-        let underlay = peer.endpoint.and_then(|other| {
-            let mut own = status.endpoints.iter().copied();
-            Some((own.find(|own| own.is_ipv4() == other.is_ipv4())?, other))
-        });
+        let in_overlay = overlay_addresses(status, peer, query.dst);
+        let in_underlay = underlay_addresses(status, peer);
         // On a direct path there is no overlay, and nodes respond from their address on the underlay.
-        let paths = match query.is_vxlan {
-            true => [overlay, underlay],
-            false => [underlay, None],
+        let paths = if query.is_vxlan {
+            [in_overlay, in_underlay]
+        } else {
+            [in_underlay, None]
         };
-        query::query(
-            paths.map(|path| {
-                path.map(|(own, other)| AddressPair {
-                    local: own,
-                    remote: other,
-                })
-            }),
-            self.config.probe_port,
-            query,
-            Duration::from_micros(peer.rtt_us.unwrap_or_default()),
-        )
+        let rtt = Duration::from_micros(peer.rtt_us.unwrap_or(0));
+        let [overlay, underlay] = query::query(paths, self.config.probe_port, query, rtt);
+        QueryResults { overlay, underlay }
     }
 
-    /// The hops on the peer, in the order of the packet, and the route of the response.
-    fn through_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
+    /// Appends the hops on the peer `name` in the order of the packet, and checks the route of the response.
+    fn pass_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let PathQuery { src, dst, .. } = *query;
         if !reply.passes_rp_filter {
             let hop = Hop::new(name, "sysctl rp_filter", "").lost(
@@ -112,7 +113,7 @@ impl Tracer<'_> {
             RouteTarget::Node => {
                 let object = format!("address {dst}");
                 self.pass(Hop::new(name, object, "belongs to the node: arrives"))?;
-                return self.response_route(name, src, reply);
+                return self.require_response_route(name, src, reply);
             }
             RouteTarget::Pods => self.pass(hop)?,
             RouteTarget::Elsewhere => self.pass(hop.lost(
@@ -127,14 +128,21 @@ impl Tracer<'_> {
                 show_route,
             ))?,
         }
+        self.pass_peer_forwarding(name, reply)?;
+        self.enter_pod_of_peer(name, query, reply)
+    }
+
+    /// The sysctls for forwarding on the peer `name`, and the firewall there.
+    fn pass_peer_forwarding(&mut self, name: &str, reply: &PathReply) -> Step {
         let hop = Hop::new(name, "forwarding", "the node forwards");
-        self.pass(match reply.forwards {
-            true => hop,
-            false => hop.lost(
-                format!("{name} does not forward: forwarding is off for the node, or for an interface of this path"),
-                format!("heddle doctor on {name} shows the sysctl, and --fix sets it"),
-            ),
-        })?;
+        if !reply.forwards {
+            let reason = format!(
+                "{name} does not forward: forwarding is off for the node, or for an interface of this path"
+            );
+            let remedy = format!("heddle doctor on {name} shows the sysctl, and --fix sets it");
+            return self.end_at(hop.lost(reason, remedy));
+        }
+        self.pass(hop)?;
         if reply.is_forward_dropped {
             let hop = Hop::new(name, "chain FORWARD", "").lost(
                 format!("another program's firewall on {name} drops or rejects forwarded packets"),
@@ -142,13 +150,19 @@ impl Tracer<'_> {
             );
             self.pass(hop)?;
         }
+        Step::Continue(())
+    }
+
+    /// From the bridge of the peer `name` into the destination pod.
+    fn enter_pod_of_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
+        let PathQuery { src, dst, .. } = *query;
         if let Some(bridge) = &reply.bridge {
-            self.peer_interface(name, &format!("bridge {}", self.config.bridge), bridge)?;
+            self.pass_peer_interface(name, &format!("bridge {}", self.config.bridge), bridge)?;
         }
-        let pod = Hop::new(name, format!("pod {dst}"), "arrives").owned(true);
+        let pod = Hop::new(name, format!("pod {dst}"), "arrives").of_heddle();
         match &reply.pod {
             PodState::Interface(port) => {
-                self.peer_interface(name, &format!("port of {dst}"), port)?
+                self.pass_peer_interface(name, &format!("port of {dst}"), port)?
             }
             PodState::NotLeased => self.pass(pod.clone().lost(
                 format!("no pod of {name} has {dst}: it is not leased"),
@@ -159,11 +173,12 @@ impl Tracer<'_> {
                 format!("heddle gc on {name}"),
             ))?,
         }
-        self.response_route(name, src, reply)?;
+        self.require_response_route(name, src, reply)?;
         self.pass(pod)
     }
 
-    fn response_route(&mut self, name: &str, src: IpAddr, reply: &PathReply) -> Step {
+    /// Ends the trace if the peer `name` has no route back to `src`.
+    fn require_response_route(&mut self, name: &str, src: IpAddr, reply: &PathReply) -> Step {
         if reply.has_return_route {
             return Step::Continue(());
         }
@@ -174,22 +189,51 @@ impl Tracer<'_> {
         self.pass(hop)
     }
 
-    fn peer_interface(&mut self, name: &str, object: &str, interface: &InterfaceState) -> Step {
+    /// Appends the hop for an interface of the peer `name`. The packet is lost if the interface passes no frames.
+    fn pass_peer_interface(
+        &mut self,
+        name: &str,
+        object: &str,
+        interface: &InterfaceState,
+    ) -> Step {
         let hop = Hop {
             mtu: Some(interface.mtu),
-            ..Hop::new(name, object, "").owned(interface.is_ours)
+            ..Hop::new(name, object, "").with_ours(interface.is_ours)
         };
-        let reason = match interface {
-            InterfaceState { is_up: false, .. } => "it is down",
-            InterfaceState {
-                has_carrier: false, ..
-            } => "it has no carrier: its other end is down",
-            InterfaceState {
-                is_forwarding: false,
-                ..
-            } => "it is not in the forwarding state as a port of the bridge",
-            _ => return self.pass(hop),
+        let reason = if !interface.is_up {
+            "it is down"
+        } else if !interface.has_carrier {
+            "it has no carrier: its other end is down"
+        } else if !interface.is_forwarding {
+            "it is not in the forwarding state as a port of the bridge"
+        } else {
+            return self.pass(hop);
         };
         self.pass(hop.lost(reason, format!("ip link show on {name}")))
     }
+}
+
+/// The addresses of both nodes in the overlay, with the family of `dst`: the network addresses of their pod CIDRs.
+fn overlay_addresses(status: &Status, peer: &Peer, dst: IpAddr) -> Option<AddressPair> {
+    let node_address = |cidrs: &[IpNetwork]| {
+        cidrs
+            .iter()
+            .map(IpNetwork::network)
+            .find(|address| address.is_ipv4() == dst.is_ipv4())
+    };
+    Some(AddressPair {
+        local: node_address(&status.pod_cidrs)?,
+        remote: node_address(&peer.pod_cidrs)?,
+    })
+}
+
+/// The peer's endpoint, and this node's endpoint of the same family.
+fn underlay_addresses(status: &Status, peer: &Peer) -> Option<AddressPair> {
+    let remote = peer.endpoint?;
+    let local = status
+        .endpoints
+        .iter()
+        .copied()
+        .find(|own| own.is_ipv4() == remote.is_ipv4())?;
+    Some(AddressPair { local, remote })
 }

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use netlink::{Handle, Link, link};
+use netlink::netns::Netns;
+use netlink::{Handle, Link, ResolvedRoute, link};
 use node_host::leases::leases;
 
-use super::lookup::Pod;
+use super::lookup::TraceEnd;
 use super::reject_route;
-use super::result::{Hop, LinkNetns};
-use super::tracer::{Step, Tracer};
+use super::result::{Hop, LinkId, LinkNetns};
+use super::tracer::{Step, Tracer, route_target};
 
 /// Where a packet leaves a pod.
 #[derive(Debug)]
@@ -21,39 +22,32 @@ pub struct PodExit {
 
 const CREATE_AGAIN: &str = "delete the pod, so that it is created again";
 
-impl Pod {
-    /// Whether its packets to an address pass the node's routing.
+impl TraceEnd {
+    /// Whether the pod's packets to an address pass the node's routing. False if its route cannot be read, so that the
+    /// caller checks the bridge instead of assuming that all is well.
     pub fn uses_gateway_for(&self, dst: IpAddr) -> bool {
-        let route = |netns| Handle::in_netns(netns).ok()?.route_to(dst).ok()?;
-        let route = self.netns.as_ref().and_then(route);
-        route.is_some_and(|route| route.gw.is_some())
+        let Some(netns) = &self.netns else {
+            return false;
+        };
+        let route = Handle::in_netns(netns).and_then(|mut inside| inside.route_to(dst));
+        matches!(route, Ok(Some(route)) if route.gw.is_some())
     }
+}
+
+/// The container end of a pod's veth pair.
+struct PodInterface {
+    link: Link,
+    counters: Option<link::Counters>,
 }
 
 impl Tracer<'_> {
     /// From the pod to the host end of its veth pair. `None` if the packet does not leave the pod.
-    pub fn leave_pod(&mut self, pod: &Pod, dst: IpAddr) -> Step<Option<PodExit>> {
+    pub fn leave_pod(&mut self, pod: &TraceEnd, dst: IpAddr) -> Step<Option<PodExit>> {
         let Some(netns) = &pod.netns else {
             return Step::Continue(None);
         };
         let mut inside = self.require("pod", &pod.name, Handle::in_netns(netns))?;
-        let hop = Hop::new("pod", format!("route to {dst}"), "");
-        let route = match inside.route_to(dst) {
-            Ok(Some(route)) => route,
-            Ok(None) => {
-                let reject = reject_route::find(&mut inside, "pod", dst);
-                let missing = || hop.lost(format!("the pod has no route to {dst}"), CREATE_AGAIN);
-                self.pass(reject.unwrap_or_else(missing))?;
-                return Step::Break(());
-            }
-            Err(error) => {
-                self.pass(hop.lost(
-                    format!("the pod cannot send to {dst}: {error}"),
-                    CREATE_AGAIN,
-                ))?;
-                return Step::Break(());
-            }
-        };
+        let route = self.require_route_in_pod(&mut inside, dst)?;
         if route.local {
             let object = format!("address {dst}");
             self.pass(Hop::new("pod", object, "belongs to the pod itself"))?;
@@ -61,31 +55,39 @@ impl Tracer<'_> {
         }
         let link = inside.link_by_index(route.dev);
         let Some(eth) = self.require("pod", "its interface", link)? else {
+            // The interface was deleted after the lookup of the route.
             return Step::Break(());
         };
-        let via = route
-            .gw
-            .map_or_else(String::new, |gateway| format!("via {gateway} "));
+        let hop = Hop::new(
+            "pod",
+            format!("route to {dst}"),
+            route_target(route.gw, &eth.name),
+        );
         self.pass(Hop {
-            effect: format!("{via}dev {}", eth.name),
             mtu: route.mtu,
-            ..hop.owned(true)
+            ..hop.of_heddle()
         })?;
-        let host_link = eth.peer_index.and_then(|index| self.link(index)).cloned();
+
+        let host_link = self.other_end(&eth);
         let eth = with_label_of(eth, host_link.as_ref());
+        // Counters are only additional information, so a hop lacks them if they cannot be read.
         let counters = inside.counters(eth.index).ok().flatten();
-        let netns = ("pod", LinkNetns::SourcePod);
-        self.pass_interface(netns, &eth, counters, "leaves the pod")?;
+        self.pass_link(
+            "pod",
+            LinkNetns::SourcePod,
+            &eth,
+            counters,
+            "leaves the pod",
+        )?;
         let Some(host_link) = host_link else {
             let reason = "the host end of this interface does not exist";
-            self.pass(Hop::link("pod", &eth, "").lost(reason, CREATE_AGAIN))?;
-            return Step::Break(());
+            return self.end_at(Hop::link("pod", &eth, "").lost(reason, CREATE_AGAIN));
         };
-        self.interface("node", &host_link, "host end of the pod's interface")?;
+        self.pass_interface("node", &host_link, "host end of the pod's interface")?;
+
         // The source that the kernel selects, unless the user has named another address of the pod.
         let selected = route.src.filter(|source| pod.addresses.contains(source));
-        let mut own = pod.addresses.iter().copied();
-        if let Some(source) = selected.or_else(|| own.find(|own| own.is_ipv4() == dst.is_ipv4())) {
+        if let Some(source) = selected.or_else(|| pod.address_for(dst)) {
             self.check_source(&eth, &host_link, source, "the packet")?;
         }
         Step::Continue(Some(PodExit {
@@ -94,91 +96,138 @@ impl Tracer<'_> {
         }))
     }
 
-    /// From the host end of the veth pair into the pod.
-    pub fn enter_pod(&mut self, pod: Option<Pod>, dst: IpAddr) -> Step {
-        let Some(netns) = pod.as_ref().and_then(|pod| pod.netns.as_ref()) else {
-            let leases = leases(&self.config.network).unwrap_or_default();
-            let reason = match leases.iter().any(|lease| lease.address == dst) {
-                true => "its lease remains from a deleted pod",
-                false => "it is not leased",
-            };
-            let hop = Hop::new("node", format!("pod {dst}"), "");
-            let reason = format!("no pod of this node has {dst}: {reason}");
-            return self.pass(hop.lost(reason, "heddle doctor"));
+    /// The route to `dst` in the pod whose handle is `inside`. The trace ends if the pod has none.
+    fn require_route_in_pod(&mut self, inside: &mut Handle, dst: IpAddr) -> Step<ResolvedRoute> {
+        let hop = Hop::new("pod", format!("route to {dst}"), "");
+        let lost = match inside.route_to(dst) {
+            Ok(Some(route)) => return Step::Continue(route),
+            Ok(None) => match reject_route::find(inside, "pod", dst) {
+                Some(rejected) => rejected,
+                None => hop.lost(format!("the pod has no route to {dst}"), CREATE_AGAIN),
+            },
+            Err(error) => hop.lost(
+                format!("the pod cannot send to {dst}: {error}"),
+                CREATE_AGAIN,
+            ),
         };
-        let read = Handle::in_netns(netns).and_then(|mut inside| {
-            let addresses = inside.addresses(None)?;
-            let mut with_address = addresses.iter().filter(|own| own.network.ip() == dst);
-            let Some(index) = with_address.next().map(|address| address.index) else {
-                return Ok(None);
-            };
-            let counters = inside.counters(index)?;
-            Ok(inside.link_by_index(index)?.map(|eth| (eth, counters)))
-        });
-        let Some((eth, counters)) = self.require("pod", "its interface", read)? else {
+        self.end_at(lost)
+    }
+
+    /// From the host end of the veth pair into the pod. `pod` is `None` if no pod of this node has the address `dst`.
+    pub fn enter_pod(&mut self, pod: Option<TraceEnd>, dst: IpAddr) -> Step {
+        let Some(netns) = pod.as_ref().and_then(|pod| pod.netns.as_ref()) else {
+            return self.end_at_missing_pod(dst);
+        };
+        let found = self.require("pod", "its interface", interface_with_address(netns, dst))?;
+        let Some(PodInterface { link, counters }) = found else {
             let hop = Hop::new("pod", format!("address {dst}"), "");
             return self.pass(hop.lost("the pod no longer has this address", CREATE_AGAIN));
         };
-        let host_link = eth.peer_index.and_then(|index| self.link(index)).cloned();
-        let eth = with_label_of(eth, host_link.as_ref());
+        let host_link = self.other_end(&link);
+        let eth = with_label_of(link, host_link.as_ref());
         if let Some(host_link) = host_link {
-            self.interface("node", &host_link, "host end of the pod's interface")?;
+            self.pass_interface("node", &host_link, "host end of the pod's interface")?;
             self.check_source(&eth, &host_link, dst, "the replies of the destination")?;
         }
-        let netns = ("pod", LinkNetns::DestinationPod);
-        self.pass_interface(netns, &eth, counters, "enters the pod")?;
-        self.pass(Hop::new("pod", format!("address {dst}"), "arrives").owned(true))
+        self.pass_link(
+            "pod",
+            LinkNetns::DestinationPod,
+            &eth,
+            counters,
+            "enters the pod",
+        )?;
+        self.pass(Hop::new("pod", format!("address {dst}"), "arrives").of_heddle())
     }
 
-    /// The host end of the veth pair of a pod on this node.
-    pub fn host_link(&self, pod: &Pod) -> Option<Link> {
+    /// Ends the trace at an address in this node's pod CIDR that no pod has.
+    fn end_at_missing_pod(&mut self, dst: IpAddr) -> Step {
+        let leases = leases(&self.config.network).unwrap_or_default();
+        let reason = if leases.iter().any(|lease| lease.address == dst) {
+            "its lease remains from a deleted pod"
+        } else {
+            "it is not leased"
+        };
+        let hop = Hop::new("node", format!("pod {dst}"), "");
+        self.end_at(hop.lost(
+            format!("no pod of this node has {dst}: {reason}"),
+            "heddle doctor",
+        ))
+    }
+
+    /// The host end of the veth pair of a destination on this node. Also `None` if the pod's interface cannot be read:
+    /// [`Self::enter_pod`] reads it again, and reports the error.
+    pub fn host_link(&self, pod: &TraceEnd) -> Option<Link> {
         let mut inside = Handle::in_netns(pod.netns.as_ref()?).ok()?;
         let addresses = inside.addresses(None).ok()?;
         let address = addresses
             .iter()
             .find(|address| pod.addresses.contains(&address.network.ip()))?;
-        let eth = inside.link_by_index(address.index).ok()??;
+        let eth = inside.link_by_index(address.index).ok().flatten()?;
+        self.other_end(&eth)
+    }
+
+    /// The host end that belongs to the container end `eth`.
+    fn other_end(&self, eth: &Link) -> Option<Link> {
         self.link(eth.peer_index?).cloned()
     }
 
-    /// An interface of the node. The packet is lost if it is down or has no carrier.
-    pub fn interface(&mut self, place: &str, link: &Link, effect: &str) -> Step {
+    /// Appends the hop for an interface of the node. The packet is lost if the interface is down or has no carrier.
+    pub fn pass_interface(&mut self, place: &str, link: &Link, effect: &str) -> Step {
+        // Counters are only additional information, so a hop lacks them if they cannot be read.
         let counters = self.route.counters(link.index).ok().flatten();
-        self.pass_interface((place, LinkNetns::Node), link, counters, effect)
+        self.pass_link(place, LinkNetns::Node, link, counters, effect)
     }
 
-    fn pass_interface(
+    /// As [`Self::pass_interface`], for an interface in any namespace.
+    fn pass_link(
         &mut self,
-        (place, netns): (&str, LinkNetns),
+        place: &str,
+        netns: LinkNetns,
         link: &Link,
         counters: Option<link::Counters>,
         effect: &str,
     ) -> Step {
         let hop = Hop {
             counters: counters.map(Into::into),
-            link: Some((netns, link.index)),
+            link: Some(LinkId {
+                netns,
+                index: link.index,
+            }),
             ..Hop::link(place, link, effect)
         };
+        let name = &link.name;
+        if !link.up {
+            return self.end_at(hop.lost(
+                format!("{name} is down"),
+                format!("ip link set dev {name} up"),
+            ));
+        }
         // A bridge without a carrier has no port that is up. The hop of the port reports that.
-        let has_carrier = link.carrier || link.bridge.is_some();
-        self.pass(match (link.up, has_carrier) {
-            (false, _) => hop.lost(
-                format!("{} is down", link.name),
-                format!("ip link set dev {} up", link.name),
-            ),
-            (true, false) => hop.lost(
-                format!(
-                    "{} has no carrier: its other end is down, or the cable is unplugged",
-                    link.name
-                ),
-                format!("ip link show dev {}", link.name),
-            ),
-            (true, true) => hop,
-        })
+        let is_bridge = link.bridge.is_some();
+        if !link.carrier && !is_bridge {
+            return self.end_at(hop.lost(
+                format!("{name} has no carrier: its other end is down, or the cable is unplugged"),
+                format!("ip link show dev {name}"),
+            ));
+        }
+        self.pass(hop)
     }
 }
 
-/// Only the host end has an alias with our label, since an alias in the pod would be visible there.
+/// The interface in a pod's namespace that has the address, if any.
+fn interface_with_address(netns: &Netns, address: IpAddr) -> netlink::Result<Option<PodInterface>> {
+    let mut inside = Handle::in_netns(netns)?;
+    let addresses = inside.addresses(None)?;
+    let Some(found) = addresses.iter().find(|own| own.network.ip() == address) else {
+        return Ok(None);
+    };
+    let counters = inside.counters(found.index)?;
+    let link = inside.link_by_index(found.index)?;
+    Ok(link.map(|link| PodInterface { link, counters }))
+}
+
+/// Gives the container end `eth` the alias of its host end, so that its hop is marked as ours. Only the host end has an
+/// alias with our label, since an alias in the pod would be visible there.
 fn with_label_of(eth: Link, host_link: Option<&Link>) -> Link {
     Link {
         alias: host_link.and_then(|link| link.alias.clone()),

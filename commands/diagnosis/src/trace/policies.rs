@@ -1,6 +1,9 @@
 //! The NetworkPolicies of both ends, which the daemons of their nodes evaluate.
+//!
+//! The local daemon answers a [`Question`] for this node, and passes it on to the destination's node. Each answer in which a
+//! policy decides becomes a hop, which is inserted into the finished trace.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use flows::{Answer, Question, Reason};
 use netlink::nft;
@@ -9,130 +12,160 @@ use node_host::tables::POLICY_TABLE;
 use serde_json::json;
 
 use super::result::{Hop, Packet, Trace};
+use super::service::Sender;
 use crate::client;
 
-/// Adds the deciding policies to the trace of a packet that arrives. It ends where they refuse the packet, or cannot be evaluated.
+/// The beginnings of the objects that a packet reaches after the policies of a node: links, and the way to the next node.
+const OBJECTS_AFTER_POLICIES: [&str; 7] = [
+    "pod ",
+    "port ",
+    "veth ",
+    "vxlan ",
+    "nexthop",
+    "neighbour",
+    "FDB",
+];
+
+/// Adds the deciding policies to the trace of a packet that arrives. The trace ends where they refuse the packet, or
+/// cannot be evaluated.
 pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) {
-    let has_rules = || {
-        config.network_policy
-            || !matches!(
-                nft::Handle::new().and_then(|mut nft| nft.has_table(POLICY_TABLE)),
-                Ok(false)
-            )
-    };
-    if !trace.arrives || trace.src == trace.dst || !has_rules() {
+    if !trace.arrives || trace.src == trace.dst || !may_have_policies(config) {
         return;
     }
-    let is_from_pod = trace.hops.first().is_some_and(|hop| hop.place == "pod");
-    let protocol = trace
-        .service
-        .as_ref()
-        .map(|service| service.protocol)
-        .or(packet.protocol)
-        .unwrap_or_default()
-        .number();
-    let is_masqueraded = trace.is_masqueraded || !is_from_pod && trace.service.is_some();
-    let question = |server: IpAddr, port| Question {
-        client: trace.src,
-        server,
-        protocol,
-        port,
-        is_masqueraded,
-    };
-    let mut hops = Vec::new();
-    if let Some(service) = &mut trace.service {
-        for (index, backend) in service
-            .backends
-            .iter_mut()
-            .filter(|backend| backend.arrives.is_some())
-            .enumerate()
-        {
-            let own = ask(
-                config,
-                question(backend.address.ip(), Some(backend.address.port())),
-                is_from_pod,
-            )
-            .await;
-            backend.arrives = Some(passes(&own));
-            if index == 0 {
-                hops = own;
-            } else if passes(&hops) && !passes(&own) {
-                // The further hops are those to the first backend.
-                let common = trace
-                    .hops
-                    .iter()
-                    .take_while(|hop| !hop.object.starts_with("backend "))
-                    .count();
-                trace.hops.truncate(common);
-                hops = own;
-            }
-        }
+    let starts_in_pod = trace.hops.first().is_some_and(|hop| hop.place == "pod");
+    let sender = if starts_in_pod {
+        Sender::Pod
     } else {
-        hops = ask(config, question(trace.dst, packet.port), is_from_pod).await;
+        Sender::Node
+    };
+    let protocol = match &trace.service {
+        Some(service) => service.protocol,
+        None => packet.protocol.unwrap_or_default(),
+    };
+    let is_from_node_to_service = sender == Sender::Node && trace.service.is_some();
+    let question = Question {
+        client: trace.src,
+        server: trace.dst,
+        protocol: protocol.number(),
+        port: packet.port,
+        is_masqueraded: trace.is_masqueraded || is_from_node_to_service,
+    };
+    let policy_hops = if trace.service.is_some() {
+        apply_to_backends(config, trace, question, sender).await
+    } else {
+        ask(config, question, sender).await
+    };
+    trace.arrives = passes(&policy_hops);
+    insert_hops(&mut trace.hops, policy_hops);
+}
+
+/// Whether the node may enforce policies. The daemon can get the setting from its environment, which a command lacks, so
+/// its table counts too.
+fn may_have_policies(config: &Config) -> bool {
+    if config.network_policy {
+        return true;
     }
-    trace.arrives = passes(&hops);
-    for hop in hops {
-        let is_before = |other: &Hop| {
-            other.place == hop.place
-                && ![
-                    "pod ",
-                    "port ",
-                    "veth ",
-                    "vxlan ",
-                    "nexthop",
-                    "neighbour",
-                    "FDB",
-                ]
-                .iter()
-                .any(|kind| other.object.starts_with(kind))
+    let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(POLICY_TABLE));
+    // If nftables cannot be read, the daemon is asked.
+    has_table.unwrap_or(true)
+}
+
+/// Asks `question` for each traced backend of the trace's Service, and records whether the packet arrives there. Returns
+/// the policies' hops for the first backend that is refused, or else for the first of all.
+async fn apply_to_backends(
+    config: &Config,
+    trace: &mut Trace,
+    question: Question,
+    sender: Sender,
+) -> Vec<Hop> {
+    let backends = trace
+        .service
+        .iter_mut()
+        .flat_map(|service| &mut service.backends);
+    let traced: Vec<_> = backends
+        .filter(|backend| backend.arrives.is_some())
+        .collect();
+    let mut kept = Vec::new();
+    for (index, backend) in traced.into_iter().enumerate() {
+        let about_backend = Question {
+            server: backend.address.ip(),
+            port: Some(backend.address.port()),
+            ..question
         };
-        let position = trace
-            .hops
-            .iter()
-            .rposition(is_before)
-            .map_or(trace.hops.len(), |last| last + 1);
-        let is_lost = hop.problem.is_some();
-        trace.hops.insert(position, hop);
+        let hops = ask(config, about_backend, sender).await;
+        backend.arrives = Some(passes(&hops));
+        if index == 0 {
+            kept = hops;
+        } else if passes(&kept) && !passes(&hops) {
+            // The hops of the trace lead to the first backend, so only those before the choice apply to this one.
+            let common = trace
+                .hops
+                .iter()
+                .take_while(|hop| !hop.object.starts_with("backend "))
+                .count();
+            trace.hops.truncate(common);
+            kept = hops;
+        }
+    }
+    kept
+}
+
+/// Inserts each policy's hop among the hops of its node, and removes all hops after one that refuses the packet.
+fn insert_hops(hops: &mut Vec<Hop>, policy_hops: Vec<Hop>) {
+    for policy_hop in policy_hops {
+        let last_before = hops.iter().rposition(|hop| {
+            let is_after = OBJECTS_AFTER_POLICIES
+                .iter()
+                .any(|kind| hop.object.starts_with(kind));
+            hop.place == policy_hop.place && !is_after
+        });
+        let position = last_before.map_or(hops.len(), |last| last + 1);
+        let is_lost = policy_hop.problem.is_some();
+        hops.insert(position, policy_hop);
         if is_lost {
-            return trace.hops.truncate(position + 1);
+            hops.truncate(position + 1);
+            return;
         }
     }
 }
 
+/// Whether the packet passes all these hops.
 fn passes(hops: &[Hop]) -> bool {
     hops.iter().all(|hop| hop.problem.is_none())
 }
 
-/// A node's policies do not apply to its own packets.
-async fn ask(config: &Config, question: Question, is_from_pod: bool) -> Vec<Hop> {
+/// The daemon's response: the answer of this node, and the name and answer of the destination's node, if that is another.
+type Answers = (Answer, Option<(String, Answer)>);
+
+/// Asks the daemon about a connection. Returns a hop for each node on which a policy decides, this node first.
+async fn ask(config: &Config, question: Question, sender: Sender) -> Vec<Hop> {
     let query = form_urlencoded::Serializer::new(String::new())
         .append_pair("question", &json!(question).to_string())
         .finish();
-    let answers = client::get_slowly::<(Answer, Option<(String, Answer)>)>(
-        &config.run_dir,
-        &format!("/cluster/answers?{query}"),
-    )
-    .await;
-    let (own, other) = answers.map_or_else(
-        |error| (Some(Answer::Unknown(error.to_string())), None),
-        |(own, other)| (is_from_pod.then_some(own), other),
-    );
-    let answers = own
-        .map(|answer| ("node".to_owned(), answer))
-        .into_iter()
-        .chain(other);
-    answers
-        .filter_map(|(place, answer)| hop(&place, answer, question))
-        .collect()
+    let path = format!("/cluster/answers?{query}");
+    let mut hops = Vec::new();
+    match client::get_slowly::<Answers>(&config.run_dir, &path).await {
+        Ok((own_answer, of_destination)) => {
+            // A node's policies do not apply to its own packets.
+            if sender == Sender::Pod {
+                hops.extend(hop("node", own_answer, question));
+            }
+            if let Some((node, answer)) = of_destination {
+                hops.extend(hop(&node, answer, question));
+            }
+        }
+        Err(error) => hops.extend(hop("node", Answer::Unknown(error.to_string()), question)),
+    }
+    hops
 }
 
-/// `None` if no policy applies.
+/// The hop for the answer of the node `place`; `None` if no policy applies.
 fn hop(place: &str, answer: Answer, Question { server, port, .. }: Question) -> Option<Hop> {
-    let hop = |effect| Hop::new(place, "policies", effect).owned(true);
+    let hop = |effect| Hop::new(place, "policies", effect).of_heddle();
     let (reason, remedy) = match (answer, port) {
-        (Answer::Allowed(by), _) => {
-            return (by != Reason::default()).then(|| hop(format!("allowed by {by}")));
-        }
+        // The default reason names no policy.
+        (Answer::Allowed(by), _) if by == Reason::default() => return None,
+        (Answer::Allowed(by), _) => return Some(hop(format!("allowed by {by}"))),
         (Answer::Refused(by), Some(port)) => (
             format!(
                 "a connection to {} is refused by {by}",

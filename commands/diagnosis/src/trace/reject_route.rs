@@ -1,5 +1,6 @@
 //! Routes that drop packets: blackhole, unreachable and prohibit.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use netlink::{Handle, RejectRoute, RejectType};
@@ -10,17 +11,20 @@ use super::result::Hop;
 /// The hop at which a packet without a usable route is lost, if a route of these types matches. Of all tables, the route with the
 /// longest prefix counts, then the one with the lowest metric.
 pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
+    // This only refines the cause. After an error, the callers still report that there is no route.
     let routes = handle.reject_routes().ok()?;
     let matching = routes
         .into_iter()
         .filter(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst));
-    let route = matching.min_by_key(|route| (u8::MAX - route.dst.prefix(), route.priority))?;
-    let hop = Hop::new(place, format!("route {}", route.dst), "").owned(route.protocol == PROTOCOL);
-    if route.protocol == PROTOCOL && route.priority == OWN_CIDR_METRIC {
+    let route = matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority))?;
+    let is_ours = route.protocol == PROTOCOL;
+    let hop = Hop::new(place, format!("route {}", route.dst), "").with_ours(is_ours);
+    // The daemon adds such routes for its own pod CIDRs and, if encryption is required, for the cluster CIDRs.
+    if is_ours && route.priority == OWN_CIDR_METRIC {
         let reason = "it is in this node's pod CIDR, but the node has no pods";
         return Some(hop.lost(reason, "heddle pods shows the addresses in use"));
     }
-    if route.protocol == PROTOCOL {
+    if is_ours {
         let reason = "there is no encrypted path to it, and \"encryption\" is \"required\"";
         let remedy = "heddle peers shows which peers lack a key";
         return Some(hop.lost(reason, remedy));
@@ -28,6 +32,7 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
     Some(hop.lost(reason(&route), remedy(&route)))
 }
 
+/// What another program's route does with the packet.
 fn reason(route: &RejectRoute) -> String {
     let (article, response) = match route.kind {
         RejectType::Blackhole => ("a", "without a response to the sender"),
@@ -41,6 +46,7 @@ fn reason(route: &RejectRoute) -> String {
     )
 }
 
+/// The command that deletes another program's route.
 fn remedy(route: &RejectRoute) -> String {
     let table = match route.table {
         netlink::route::MAIN_TABLE => String::new(),

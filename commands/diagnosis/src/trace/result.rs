@@ -66,10 +66,18 @@ pub struct Hop {
     pub seen: Option<bool>,
     /// Why the packet is lost here.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub problem: Option<Problem>,
+    pub problem: Option<HopProblem>,
     /// The interface that the packet passes here, for `--live`.
     #[serde(skip)]
-    pub(super) link: Option<(LinkNetns, u32)>,
+    pub(super) link: Option<LinkId>,
+}
+
+/// Identifies an interface on the path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkId {
+    pub netns: LinkNetns,
+    /// The interface index in that namespace.
+    pub index: u32,
 }
 
 /// The network namespace of an interface.
@@ -113,8 +121,12 @@ impl From<link::Counters> for Counters {
 
 /// Why a packet is lost at a hop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Problem {
+#[cfg_attr(
+    feature = "schemas",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Problem")
+)]
+pub struct HopProblem {
     /// The cause.
     pub reason: String,
     /// What to do about it, as a command where there is one.
@@ -198,6 +210,7 @@ pub struct Live {
 }
 
 impl Hop {
+    /// A hop at another program's object, which the packet passes. The arguments are the fields of the same names.
     pub(super) fn new(place: &str, object: impl Into<String>, effect: impl Into<String>) -> Self {
         Self {
             place: place.to_owned(),
@@ -212,6 +225,7 @@ impl Hop {
         }
     }
 
+    /// A hop at an interface, named by its kind and name. The interface is ours if it has our label or is an overlay device.
     pub(super) fn link(place: &str, link: &Link, effect: impl Into<String>) -> Self {
         let kind = link.kind.as_deref().unwrap_or("device");
         let alias = link.alias.as_deref();
@@ -223,13 +237,19 @@ impl Hop {
         }
     }
 
-    pub(super) fn owned(self, ours: bool) -> Self {
+    /// Marks the object as one that Heddle has created.
+    pub(super) fn of_heddle(self) -> Self {
+        Self { ours: true, ..self }
+    }
+
+    /// Sets whether Heddle has created the object.
+    pub(super) fn with_ours(self, ours: bool) -> Self {
         Self { ours, ..self }
     }
 
-    /// The packet is lost at this hop.
+    /// Marks this hop as the one at which the packet is lost.
     pub(super) fn lost(self, reason: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let problem = Some(Problem {
+        let problem = Some(HopProblem {
             reason: reason.into(),
             remedy: remedy.into(),
         });
@@ -237,6 +257,7 @@ impl Hop {
     }
 }
 
+/// Writes a protocol in lower case, such as `tcp`.
 fn serialize_keyword<S: serde::Serializer>(protocol: &Protocol, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(protocol.keyword())
 }

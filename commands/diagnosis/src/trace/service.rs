@@ -1,4 +1,7 @@
 //! Services: the backends that our table, or else kube-proxy's rules, select for an address.
+//!
+//! `table` reads our table. `iptables`, `nftables` and `ipvs` each read one mode of kube-proxy into the common form of
+//! `rules`. `port` has the results, which `heddle trace` and `heddle policy trace` use.
 
 mod chains;
 mod iptables;
@@ -18,11 +21,11 @@ use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::Origin;
 
 use self::chains::Chains;
-pub(super) use self::port::ProxiedService;
 pub use self::port::{Client, ClientPort};
+pub(super) use self::port::{ProxiedService, Sender};
 use self::port::{backends, count_backends};
-use self::rules::{CHAIN, Match, Port, Rules};
-use super::result::{Hop, Packet, ProxyMode, Service};
+use self::rules::{CHAIN, ProxyMatch, ProxyPort, ProxyRules};
+use super::result::{Hop, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
 use crate::packet_filter::LegacyProxyTables;
 
@@ -36,70 +39,92 @@ pub fn ports_at(
     node_addresses: &[IpAddr],
     names: &ServiceNames,
 ) -> netlink::Result<Vec<ClientPort>> {
-    let (mut ports, passes_others) = table::ports_at(address, client, names)?;
-    let rules = if passes_others { read(address)? } else { None };
-    let own: BTreeSet<_> = ports
+    let own = table::ports_at(address, client, names)?;
+    let mut ports = own.ports;
+    if own.refuses_other_ports {
+        return Ok(ports);
+    }
+    let Some(rules) = read_proxy_rules(address)? else {
+        return Ok(ports);
+    };
+    // Our table comes first, so kube-proxy's rules apply only to the other ports.
+    let taken: BTreeSet<_> = ports
         .iter()
-        .map(|it| (it.port, it.protocol.keyword()))
+        .map(|own| (own.port, own.protocol.keyword()))
         .collect();
-    let others = rules
-        .into_iter()
-        .flat_map(|rules| rules.into_ports(address, node_addresses))
-        .filter(|it| !own.contains(&(it.port, it.protocol.keyword())));
-    ports.extend(others.map(|port| ClientPort {
-        name: port.name,
-        port: port.port,
-        protocol: port.protocol,
-        endpoints: if client.origin == Origin::Outside {
+    for port in rules.into_ports(address, node_addresses) {
+        if taken.contains(&(port.port, port.protocol.keyword())) {
+            continue;
+        }
+        let endpoints = if client.origin == Origin::Outside {
             port.backends.external
         } else {
             port.backends.all
-        },
-        remark: None,
-    }));
+        };
+        ports.push(ClientPort {
+            name: port.name,
+            port: port.port,
+            protocol: port.protocol,
+            endpoints,
+            remark: None,
+        });
+    }
     Ok(ports)
 }
 
 impl Tracer<'_> {
-    /// The Service with this address, if any. The packet is lost if the rules for it are missing, or refuse it.
-    pub(super) fn service(
+    /// Finds the Service with the address `dst`, if any, and appends its hop. The packet is lost if the rules for the
+    /// Service are missing, or refuse the packet.
+    pub(super) fn find_service(
         &mut self,
         dst: IpAddr,
-        packet: Packet,
-        is_from_pod: bool,
+        sender: Sender,
     ) -> Step<Option<ProxiedService>> {
-        let own_cidrs = self.status.map(|status| &status.pod_cidrs[..]);
-        let mut own_cidrs = own_cidrs.unwrap_or_default().iter();
-        if self.is_in_cluster(dst) || own_cidrs.any(|cidr| cidr.contains(dst)) {
+        let is_in_own_cidr = self
+            .status
+            .is_some_and(|status| status.pod_cidrs.iter().any(|cidr| cidr.contains(dst)));
+        if self.is_in_cluster(dst) || is_in_own_cidr {
             return Step::Continue(None);
         }
-        if let Some(service) = self.own_service(dst)? {
+        if let Some(service) = self.find_own_service(dst)? {
             return Step::Continue(Some(service));
         }
-        let rules = match read(dst) {
+        let rules = match read_proxy_rules(dst) {
             Ok(rules) => rules,
+            // The destination may be no Service at all, so the trace shows the error and continues.
             Err(error) => {
                 self.pass(Hop::new("node", "kube-proxy", error.to_string()))?;
                 None
             }
         };
-        let found = rules
-            .as_ref()
-            .map(|rules| (rules, rules.find(dst, packet, is_from_pod)));
-        if !matches!(found, Some((_, Match::Port(_)))) {
+        let Some(rules) = rules else {
             self.require_no_service(dst)?;
-        }
-        match found {
-            None | Some((_, Match::None)) => Step::Continue(None),
-            Some((rules, Match::Port(port))) => self.proxied(rules, port, dst).map_continue(Some),
-            Some((rules, Match::Lost(problem))) => {
+            return Step::Continue(None);
+        };
+        match rules.find(dst, self.packet, sender) {
+            ProxyMatch::Port(port) => {
+                Step::Continue(Some(self.pass_proxy_port(&rules, port, dst)?))
+            }
+            ProxyMatch::None => {
+                self.require_no_service(dst)?;
+                Step::Continue(None)
+            }
+            ProxyMatch::Lost(problem) => {
+                // If our table should have the Service, its absence there is the better explanation.
+                self.require_no_service(dst)?;
                 let effect = format!("kube-proxy, {}", rules.mode.as_str());
                 self.lose(Hop::new("node", format!("Service {dst}"), effect), problem)
             }
         }
     }
 
-    fn proxied(&mut self, rules: &Rules, port: &Port, dst: IpAddr) -> Step<ProxiedService> {
+    /// Appends the hop for a port in kube-proxy's rules, and returns its Service.
+    fn pass_proxy_port(
+        &mut self,
+        rules: &ProxyRules,
+        port: &ProxyPort,
+        dst: IpAddr,
+    ) -> Step<ProxiedService> {
         let count = count_backends(&port.backends.all);
         self.pass(Hop::new(
             "node",
@@ -127,36 +152,45 @@ impl Tracer<'_> {
     }
 }
 
-/// kube-proxy's rules for the family of an address. `None` if there are none.
-fn read(dst: IpAddr) -> netlink::Result<Option<Rules>> {
+/// kube-proxy's rules for the family of an address; `None` if there are none. If several modes have left rules, the
+/// first with a port is used, in the order iptables, nftables, legacy iptables, IPVS.
+fn read_proxy_rules(dst: IpAddr) -> netlink::Result<Option<ProxyRules>> {
     let family = IpFamily::of(dst).choose(Family::Ipv4, Family::Ipv6);
     let table = |name| Table { family, name };
     let mut nft = nft::Handle::new()?;
     let mut found = Vec::new();
     if nft.chain(table("nat"), CHAIN)?.is_some() {
-        let mut chains = |name| nat_rules(&mut nft, table(name)).map(Chains::from_iter);
-        let (nat, filter) = (chains("nat")?, chains("filter")?);
+        let nat = Chains::from_iter(nat_rules(&mut nft, table("nat"))?);
+        let filter = Chains::from_iter(nat_rules(&mut nft, table("filter"))?);
         found.push(iptables::interpret(&nat, &filter, ProxyMode::Iptables));
     }
     if nft.has_table(table("kube-proxy"))? {
         found.push(nftables::read(&mut nft, table("kube-proxy"))?);
     }
-    let ipvs = fs::read_to_string("/proc/net/ip_vs").ok();
-    let ipvs = ipvs.and_then(|text| ipvs::parse(&text));
+    // Everyone may read this file, and it exists only while the module ip_vs is loaded.
+    let ipvs = fs::read_to_string("/proc/net/ip_vs")
+        .ok()
+        .and_then(|text| ipvs::parse(&text));
     if found.is_empty() {
         match LegacyProxyTables::read(IpFamily::of(dst)) {
             Ok(tables) => found.extend(tables.as_ref().and_then(legacy_rules)),
             Err(error) if ipvs.is_none() => return Err(error),
+            // kube-proxy uses IPVS, whose Services are known without these tables.
             Err(_) => {}
         }
     }
     found.extend(ipvs);
     // The mode `ipvs` also has the chain of the mode `iptables`, but without ports.
-    Ok(found.into_iter().min_by_key(|rules| rules.ports.is_empty()))
+    let first_with_ports = found.iter().position(|rules| !rules.ports.is_empty());
+    Ok(found.into_iter().nth(first_with_ports.unwrap_or(0)))
 }
 
-fn legacy_rules(tables: &LegacyProxyTables) -> Option<Rules> {
-    tables.chain_length(CHAIN)?;
+/// kube-proxy's rules in the tables of iptables-legacy; `None` if they lack its chain.
+fn legacy_rules(tables: &LegacyProxyTables) -> Option<ProxyRules> {
+    let has_chain = tables.chain_length(CHAIN).is_some();
+    if !has_chain {
+        return None;
+    }
     let nat = Chains::from_iter(tables.nat.nat_rules());
     let filter = tables
         .filter
@@ -177,11 +211,14 @@ pub(crate) fn parse_ipvs(text: &str) {
         // Each port results from a separate line.
         assert!(rules.ports.len() + rules.incomplete.len() <= text.len());
         for port in &rules.ports {
-            let packet = Packet {
+            let packet = super::result::Packet {
                 port: Some(port.port),
                 protocol: None,
             };
-            let _ = port.address.map(|dst| rules.find(dst, packet, true));
+            if let Some(dst) = port.address {
+                // Any result is right, as long as the search does not panic.
+                rules.find(dst, packet, Sender::Pod);
+            }
         }
     }
 }

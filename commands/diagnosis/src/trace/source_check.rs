@@ -9,7 +9,8 @@ use super::result::Hop;
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
-    /// Frames from the pod's interface `eth` with the address `source` enter the bridge through `port`. `frames` says which ones they are.
+    /// Ends the trace if the source check on the bridge's `port` drops frames with the address `source` from the pod's
+    /// interface `eth`. `frames` names these frames in the message.
     pub fn check_source(&mut self, eth: &Link, port: &Link, source: IpAddr, frames: &str) -> Step {
         let mac = eth.mac.unwrap_or_default();
         let accepts = nft::Handle::new()
@@ -23,6 +24,6 @@ impl Tracer<'_> {
             ),
             source_check::REMEDY,
         );
-        self.pass(hop.owned(true))
+        self.pass(hop.of_heddle())
     }
 }

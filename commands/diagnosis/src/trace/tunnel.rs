@@ -16,48 +16,61 @@ use super::underlay::Egress;
 const SESSION_TIME: Duration = Duration::from_secs(180);
 
 impl Tracer<'_> {
-    /// Returns the outer destination address.
+    /// Appends the hops for the WireGuard peer and the device of `egress`. Returns the outer destination address.
     pub(super) fn encrypt(&mut self, egress: &Egress) -> Step<IpAddr> {
         let name = &egress.dev.name;
         let device =
             wireguard::Handle::new().and_then(|mut handle| handle.device(egress.dev.index));
-        let device = self.require("node", "WireGuard device", device)?;
-        let device = device.unwrap_or_default();
-        let prefix = |networks: &std::collections::BTreeSet<IpNetwork>| {
-            let matching = networks
-                .iter()
-                .filter(|network| network.contains(egress.dst));
-            matching.map(IpNetwork::prefix).max()
-        };
-        let peers = device.peers.iter();
-        let peer = peers
-            .filter_map(|(key, peer)| Some((prefix(&peer.allowed_ips)?, key, peer)))
+        // A device that has just been deleted is treated as one without peers.
+        let device = self
+            .require("node", "WireGuard device", device)?
+            .unwrap_or_default();
+        // WireGuard selects the peer with the longest prefix that contains the destination.
+        let selected = device
+            .peers
+            .iter()
+            .filter_map(|(key, peer)| Some((longest_prefix(peer, egress.dst)?, key, peer)))
             .max_by_key(|(prefix, ..)| *prefix);
-        let hop = Hop::new("node", format!("peer of {name}"), "").owned(true);
-        let Some((_, key, peer)) = peer else {
+        let hop = Hop::new("node", format!("peer of {name}"), "").of_heddle();
+        let Some((_prefix, key, peer)) = selected else {
             let reason = format!("{name} has no peer for {}", egress.dst);
-            self.pass(hop.lost(reason, REPAIRED_BY_DAEMON))?;
-            return Step::Break(());
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };
         let Some(endpoint) = peer.endpoint else {
             let reason = format!("{name} does not know the underlay address of the peer");
-            self.pass(hop.lost(reason, REPAIRED_BY_DAEMON))?;
-            return Step::Break(());
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let age = peer
-            .last_handshake
-            .map(|time| now.unwrap_or_default().saturating_sub(time));
-        let handshake = match age {
-            None => "no handshake yet".to_owned(),
-            Some(age) if age > SESSION_TIME => "a new handshake is necessary".to_owned(),
-            Some(age) => format!("last handshake {} s ago", age.as_secs()),
-        };
+        let handshake = describe_handshake(peer);
         self.pass(Hop {
             effect: format!("key {}, {handshake}", encode_key(key)),
             ..hop
         })?;
-        self.interface("node", &egress.dev, &format!("encrypted, to {endpoint}"))?;
+        self.pass_interface("node", &egress.dev, &format!("encrypted, to {endpoint}"))?;
         Step::Continue(endpoint.ip())
+    }
+}
+
+/// The length of the longest prefix among the peer's allowed addresses that contains `dst`.
+fn longest_prefix(peer: &wireguard::Peer, dst: IpAddr) -> Option<u8> {
+    peer.allowed_ips
+        .iter()
+        .filter(|network| network.contains(dst))
+        .map(IpNetwork::prefix)
+        .max()
+}
+
+fn describe_handshake(peer: &wireguard::Peer) -> String {
+    let Some(last_handshake) = peer.last_handshake else {
+        return "no handshake yet".to_owned();
+    };
+    // With a clock before 1970, the handshake is shown as new. The text does not affect the result of the trace.
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    let age = now.saturating_sub(last_handshake);
+    if age > SESSION_TIME {
+        "a new handshake is necessary".to_owned()
+    } else {
+        format!("last handshake {} s ago", age.as_secs())
     }
 }

@@ -8,11 +8,12 @@ use node_api::status::Peer;
 
 use super::reject_route;
 use super::result::Hop;
-use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
+use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 
 /// How a packet leaves the node.
 pub struct Egress {
     pub dst: IpAddr,
+    /// The outgoing interface of the route.
     pub dev: Link,
     pub gateway: Option<IpAddr>,
     /// The id of the nexthop object.
@@ -23,32 +24,25 @@ impl<'a> Tracer<'a> {
     /// To the destination's node, or to the uplink if the destination is outside of the cluster.
     pub fn cross_underlay(&mut self, egress: &Egress, src: IpAddr) -> Step {
         if let Some(id) = egress.nexthop {
-            let gateway = egress.gateway;
-            let via = gateway.map_or_else(String::new, |gateway| format!("via {gateway} "));
-            let effect = format!("{via}dev {}", egress.dev.name);
-            self.pass(Hop::new("node", format!("nexthop {id}"), effect).owned(true))?;
+            let effect = route_target(egress.gateway, &egress.dev.name);
+            self.pass(Hop::new("node", format!("nexthop {id}"), effect).of_heddle())?;
         }
+        // The destination of the packet on the underlay.
         let outer = match &*egress.dev.name {
             name if DEVICES.contains(&name) => self.encapsulate(egress)?,
             name if TUNNELS.contains(&name) => self.encrypt(egress)?,
             _ => egress.dst,
         };
-        self.uplink(outer)?;
-        if let Some(relay) = self
-            .owner(egress.dst)
-            .and_then(|(_, peer)| peer.relay.as_ref())
-        {
+        self.pass_uplink(outer)?;
+        let Some((name, peer)) = self.owner(egress.dst) else {
+            let effect = "is outside of the cluster: the rest of the path is unknown";
+            return self.pass(Hop::new("underlay", outer.to_string(), effect));
+        };
+        if let Some(relay) = &peer.relay {
             let effect = format!("forwards it encrypted, because {}", relay.reason);
-            self.pass(Hop::new(&relay.node, "relay", effect).owned(true))?;
+            self.pass(Hop::new(&relay.node, "relay", effect).of_heddle())?;
         }
-        match self.owner(egress.dst) {
-            Some((name, peer)) => self.enter_peer(egress, src, name, peer),
-            None => self.pass(Hop::new(
-                "underlay",
-                outer.to_string(),
-                "is outside of the cluster: the rest of the path is unknown",
-            )),
-        }
+        self.enter_peer(egress, src, name, peer)
     }
 
     /// The peer that owns a pod's address, with its name.
@@ -59,7 +53,7 @@ impl<'a> Tracer<'a> {
         Some((name, peer))
     }
 
-    /// The neighbour, the FDB entry and the VXLAN device. Returns the outer destination address.
+    /// Appends the hops for the neighbour, the FDB entry and the VXLAN device. Returns the outer destination address.
     fn encapsulate(&mut self, egress: &Egress) -> Step<IpAddr> {
         let gateway = egress.gateway.unwrap_or(egress.dst);
         let neighbours = self.route.neighbours(egress.dev.index);
@@ -67,42 +61,42 @@ impl<'a> Tracer<'a> {
         let hop = Hop::new("node", format!("neighbour {gateway}"), "");
         let Some(neighbour) = neighbours.iter().find(|entry| entry.ip == gateway) else {
             let reason = format!("{} has no neighbour entry for {gateway}", egress.dev.name);
-            self.pass(hop.lost(reason, REPAIRED_BY_DAEMON))?;
-            return Step::Break(());
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };
         let mac = neighbour.mac;
         self.pass(Hop {
             effect: format!("lladdr {mac}"),
-            ..hop.owned(neighbour.protocol == Some(PROTOCOL))
+            ..hop.with_ours(neighbour.protocol == Some(PROTOCOL))
         })?;
         let fdb = self.route.fdb(egress.dev.index);
         let fdb = self.require("node", "FDB", fdb)?;
-        let hop = Hop::new("node", format!("FDB {mac}"), "").owned(true);
+        let hop = Hop::new("node", format!("FDB {mac}"), "").of_heddle();
         let Some(entry) = fdb.iter().find(|entry| entry.mac == mac) else {
             let reason = format!("{} has no FDB entry for {mac}", egress.dev.name);
-            self.pass(hop.lost(reason, REPAIRED_BY_DAEMON))?;
-            return Step::Break(());
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };
         let hop = Hop {
             effect: format!("dst {}", entry.dst),
             ..hop
         };
         let endpoint = self.owner(egress.dst).and_then(|(_, peer)| peer.endpoint);
-        self.pass(match endpoint {
-            Some(endpoint) if endpoint != entry.dst => hop.lost(
-                format!("the endpoint of the peer is {endpoint}, not {}", entry.dst),
-                REPAIRED_BY_DAEMON,
-            ),
-            _ => hop,
-        })?;
-        let (vni, port) = (self.config.vni, self.config.vxlan_port);
-        let effect = format!("VXLAN {vni}, UDP port {port}");
-        self.interface("node", &egress.dev, &effect)?;
+        if let Some(endpoint) = endpoint
+            && endpoint != entry.dst
+        {
+            let reason = format!("the endpoint of the peer is {endpoint}, not {}", entry.dst);
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
+        }
+        self.pass(hop)?;
+        let effect = format!(
+            "VXLAN {}, UDP port {}",
+            self.config.vni, self.config.vxlan_port
+        );
+        self.pass_interface("node", &egress.dev, &effect)?;
         Step::Continue(entry.dst)
     }
 
-    /// The route and interface of the outer packet.
-    fn uplink(&mut self, to: IpAddr) -> Step {
+    /// Appends the hop for the interface on which the outer packet to `to` leaves. The trace ends if there is no route.
+    fn pass_uplink(&mut self, to: IpAddr) -> Step {
         let Some(route) = self.route.route_to(to).ok().flatten() else {
             let hop = reject_route::find(&mut self.route, "underlay", to).unwrap_or_else(|| {
                 let hop = Hop::new("underlay", format!("route to {to}"), "");
@@ -111,12 +105,13 @@ impl<'a> Tracer<'a> {
             return self.pass(hop);
         };
         let Some(dev) = self.link(route.dev).cloned() else {
+            // The link was created after the start of the trace.
             return Step::Break(());
         };
         let via = match route.gw {
             Some(gateway) => format!("via {gateway}"),
             None => "on-link".to_owned(),
         };
-        self.interface("underlay", &dev, &format!("to {to}, {via}"))
+        self.pass_interface("underlay", &dev, &format!("to {to}, {via}"))
     }
 }

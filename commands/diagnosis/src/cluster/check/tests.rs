@@ -72,9 +72,10 @@ fn problems(nodes: &[Node]) -> Vec<String> {
     let problems = check(&status(), &Config::default(), nodes)
         .problems
         .into_iter();
-    let text = |problem: Problem| {
+    let text = |problem: PathProblem| {
         let families: Vec<_> = problem.families.iter().map(IpFamily::to_string).collect();
-        let [from, to] = [problem.from, problem.to].map(|names| names.join(","));
+        let from = problem.from.join(",");
+        let to = problem.to.join(",");
         format!("{from} -> {to} {}: {}", families.join(","), problem.cause)
     };
     problems.map(text).collect()
@@ -170,7 +171,8 @@ fn contradictory_and_hostile_reports_are_limited() {
         all: names.to_vec(),
         large: Vec::new(),
     };
-    (hostile.established, hostile.unreachable) = (usize::MAX, names.to_vec());
+    hostile.established = usize::MAX;
+    hostile.unreachable = names.to_vec();
     hostile.losses = Some(Losses {
         ipv4: lost.clone(),
         ipv6: lost,

@@ -35,7 +35,7 @@ fn thick(network: &str) -> Value {
 }
 
 /// The problem of a directory with these files beside a conflist with the MTU 1450.
-fn problem(files: &[(&str, Value)]) -> Option<Problem> {
+fn problem(files: &[(&str, Value)]) -> Option<NodeProblem> {
     let directory = tempfile::tempdir().unwrap();
     for (name, content) in [(OWN, conflist(1450))].iter().chain(files) {
         fs::write(directory.path().join(name), content.to_string()).unwrap();

@@ -1,6 +1,6 @@
 //! Sends a path query through the overlay and on the underlay at the same time, to find out which of them works.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -42,53 +42,78 @@ pub fn query<const N: usize>(
     query: &PathQuery,
     rtt: Duration,
 ) -> [QueryResult; N] {
+    // The id only tells replies apart, and each socket is new, so 0 also works if there are no random numbers.
     let id = SysRng.try_next_u64().unwrap_or_default();
     let bytes = query.encode(id);
-    let sockets = paths.map(|addresses| connect(addresses?, port));
-    let mut results = [QueryResult::Timeout; N];
+    let mut queries = paths.map(|addresses| QueryOnPath {
+        // The node lacks the local address or a route, so this path has the result of one that loses the query.
+        socket: addresses.and_then(|addresses| connect(addresses, port).ok()),
+        result: QueryResult::Timeout,
+    });
     for timeout in TIMEOUTS {
-        for (socket, result) in sockets.iter().zip(&results) {
-            if let (Some(socket), QueryResult::Timeout) = (socket, result) {
-                // An error has the same result as a lost packet.
-                let _ = socket.send(&bytes);
-            }
+        for socket in queries.iter().filter_map(QueryOnPath::waiting_socket) {
+            // An error has the same result as a lost packet.
+            let _ = socket.send(&bytes);
         }
-        let deadline = Instant::now() + rtt * 2 + timeout;
-        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-            let pending = sockets
-                .iter()
-                .zip(&results)
-                .filter(|(_, result)| **result == QueryResult::Timeout);
-            let mut descriptors: Vec<PollFd> = pending
-                .filter_map(|(socket, _)| socket.as_ref())
-                .map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN))
-                .collect();
-            if descriptors.is_empty() {
-                return results;
-            }
-            let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO);
-            if poll(&mut descriptors, left).is_err() {
-                break;
-            }
-            for (socket, result) in sockets.iter().zip(&mut results) {
-                if let (Some(socket), QueryResult::Timeout) = (socket, &result) {
-                    *result = receive(socket, id);
-                }
+        collect_results(&mut queries, id, Instant::now() + rtt * 2 + timeout);
+    }
+    queries.map(|query| query.result)
+}
+
+/// The state of the query on one path.
+struct QueryOnPath {
+    /// `None` if the path cannot be queried.
+    socket: Option<UdpSocket>,
+    /// [`QueryResult::Timeout`] until something arrives.
+    result: QueryResult,
+}
+
+impl QueryOnPath {
+    /// The socket, as long as the query has no result.
+    fn waiting_socket(&self) -> Option<&UdpSocket> {
+        if self.result == QueryResult::Timeout {
+            self.socket.as_ref()
+        } else {
+            None
+        }
+    }
+}
+
+/// Stores the responses to the query `id`, until each query has a result or the deadline has passed.
+fn collect_results(queries: &mut [QueryOnPath], id: u64, deadline: Instant) {
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        let mut descriptors: Vec<PollFd> = queries
+            .iter()
+            .filter_map(QueryOnPath::waiting_socket)
+            .map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN))
+            .collect();
+        if descriptors.is_empty() {
+            return;
+        }
+        // The conversion fails only for a time of several weeks.
+        let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO);
+        let polled = poll(&mut descriptors, left);
+        if polled.is_err() {
+            // An error, such as EINTR, ends this attempt as its timeout would.
+            return;
+        }
+        for query in queries.iter_mut() {
+            if let Some(socket) = query.waiting_socket() {
+                query.result = receive(socket, id);
             }
         }
     }
-    results
 }
 
-fn connect(addresses: AddressPair, port: u16) -> Option<UdpSocket> {
-    let socket = UdpSocket::bind((addresses.local, 0)).ok()?;
-    socket
-        .connect(SocketAddr::new(addresses.remote, port))
-        .ok()?;
-    socket.set_nonblocking(true).ok()?;
-    Some(socket)
+/// A non-blocking socket that is connected, so that the kernel reports ICMP errors to it.
+fn connect(addresses: AddressPair, port: u16) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((addresses.local, 0))?;
+    socket.connect(SocketAddr::new(addresses.remote, port))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
+/// Reads one datagram without waiting. Returns [`QueryResult::Timeout`] if it is no reply to the query `id`.
 fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
     let mut bytes = [0; QUERY_LENGTH];
     match socket.recv(&mut bytes) {
@@ -96,6 +121,7 @@ fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
             PathReply::decode(&bytes[..length], id).map_or(QueryResult::Timeout, QueryResult::Reply)
         }
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => QueryResult::NoDaemon,
+        // Nothing has arrived yet, or an ICMP error says that the node is unreachable, which equals a lost query.
         Err(_) => QueryResult::Timeout,
     }
 }

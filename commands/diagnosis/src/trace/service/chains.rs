@@ -26,6 +26,7 @@ impl FromIterator<NatRule> for Chains {
 }
 
 impl Chains {
+    /// The rules of a chain; none if it does not exist.
     pub fn rules(&self, chain: &str) -> &[NatRule] {
         self.0.get(chain).map_or(&[], Vec::as_slice)
     }
@@ -36,9 +37,12 @@ impl Chains {
 
     /// The endpoints that can be reached from these chains.
     pub fn backends(&self, chains: &[String]) -> Backends {
+        // In an external chain, the rules with a condition on the source send pods and the node to all endpoints.
         let is_for_cluster = |rule: &NatRule| {
-            let mut prefixes = EXTERNAL_CHAINS.iter();
-            rule.depends_on_source && prefixes.any(|prefix| rule.chain.starts_with(prefix))
+            let is_in_external_chain = EXTERNAL_CHAINS
+                .iter()
+                .any(|prefix| rule.chain.starts_with(prefix));
+            rule.depends_on_source && is_in_external_chain
         };
         Backends {
             all: self.translations(chains, |_| true),
@@ -46,19 +50,24 @@ impl Chains {
         }
     }
 
-    /// Iterative, since the number of chains is not bounded.
+    /// The sorted targets of destination NAT in the chains `start` and in all chains to which they jump, through the rules
+    /// that `applies` accepts. The search is iterative, since the number of chains is not bounded.
     fn translations(
         &self,
         start: &[String],
         applies: impl Fn(&NatRule) -> bool,
     ) -> Vec<SocketAddr> {
-        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut waiting: Vec<_> = start.iter().collect();
         while let Some(chain) = waiting.pop() {
-            if seen.insert(chain) {
-                let rules = self.rules(chain).iter().filter(|rule| applies(rule));
-                found.extend(rules.clone().flat_map(|rule| &rule.translations));
-                waiting.extend(rules.flat_map(|rule| &rule.targets));
+            let is_new = seen.insert(chain);
+            if !is_new {
+                continue;
+            }
+            for rule in self.rules(chain).iter().filter(|rule| applies(rule)) {
+                found.extend(&rule.translations);
+                waiting.extend(&rule.targets);
             }
         }
         // The kernel lists the elements of a map in any order.

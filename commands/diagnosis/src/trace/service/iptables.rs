@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use foreign_rules::NatRule;
 
 use super::chains::Chains;
-use super::rules::{Backends, CHAIN, Port, Rules};
+use super::rules::{Backends, CHAIN, ProxyPort, ProxyRules};
 use crate::trace::result::{Protocol, ProxyMode};
 
 const MASQUERADE: &str = "KUBE-MARK-MASQ";
@@ -13,12 +13,13 @@ const NODE_PORTS: &str = "KUBE-NODEPORTS";
 /// In the table `filter`: node ports and external addresses without endpoints.
 const EXTERNAL_SERVICES: &str = "KUBE-EXTERNAL-SERVICES";
 
-pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> Rules {
-    let jumps = |chain| nat.rules(chain).iter().any(|rule| calls(rule, CHAIN));
-    let mut rules = Rules {
-        apply_to_pods: jumps("PREROUTING"),
-        apply_to_node: jumps("OUTPUT"),
-        ..Rules::new(mode, Vec::new())
+/// Finds the ports of Services in the chains of the tables `nat` and `filter`.
+pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
+    let jumps_to_services = |chain| nat.rules(chain).iter().any(|rule| calls(rule, CHAIN));
+    let mut rules = ProxyRules {
+        apply_to_pods: jumps_to_services("PREROUTING"),
+        apply_to_node: jumps_to_services("OUTPUT"),
+        ..ProxyRules::new(mode, Vec::new())
     };
     for rule in nat.rules(CHAIN).iter().chain(nat.rules(NODE_PORTS)) {
         if calls(rule, NODE_PORTS) {
@@ -28,32 +29,39 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> Rules {
         }
     }
     // Packets to ports without endpoints are rejected in the table `filter`.
-    for rule in filter
+    let filter_rules = filter
         .rules(CHAIN)
         .iter()
-        .chain(filter.rules(EXTERNAL_SERVICES))
-    {
+        .chain(filter.rules(EXTERNAL_SERVICES));
+    for rule in filter_rules {
         if rule.comment.contains("has no endpoints") {
             rules.ports.extend(port(rule, Backends::default()));
         }
     }
-    let addresses = rules.ports.iter().filter_map(|port| port.address);
-    let known: BTreeSet<_> = addresses.chain(rules.node_port_addresses.clone()).collect();
-    for rule in nat.all_rules() {
-        let unknown = rule.destination.filter(|address| !known.contains(address));
-        rules.incomplete.extend(unknown);
-        rules.masquerades_all |=
-            calls(rule, MASQUERADE) && rule.destination.is_some() && !rule.depends_on_source;
-    }
+    // An address that only other rules mention has lost the rule of its port.
+    let mut known: BTreeSet<_> = rules.ports.iter().filter_map(|port| port.address).collect();
+    known.extend(rules.node_port_addresses.iter().copied());
+    rules.incomplete = nat
+        .all_rules()
+        .filter_map(|rule| rule.destination)
+        .filter(|address| !known.contains(address))
+        .collect();
+    // With `--masquerade-all`, the rule that marks the packets to a Service has no condition on their source.
+    rules.masquerades_all = nat.all_rules().any(|rule| {
+        calls(rule, MASQUERADE) && rule.destination.is_some() && !rule.depends_on_source
+    });
     rules
 }
 
+/// Whether the rule jumps to the chain.
 fn calls(rule: &NatRule, chain: &str) -> bool {
     rule.targets.iter().any(|target| target == chain)
 }
 
-fn port(rule: &NatRule, backends: Backends) -> Option<Port> {
-    Some(Port {
+/// The port of a Service that a rule matches; `None` if it matches no port. The first word of kube-proxy's comment is
+/// the name of the Service.
+fn port(rule: &NatRule, backends: Backends) -> Option<ProxyPort> {
+    Some(ProxyPort {
         name: rule.comment.split(' ').next()?.to_owned(),
         address: rule.destination,
         port: rule.port?,

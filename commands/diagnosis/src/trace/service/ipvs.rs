@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::rules::{Backends, Port, Rules};
+use super::rules::{Backends, ProxyPort, ProxyRules};
 use crate::trace::result::{Protocol, ProxyMode};
 
-/// `None` if the file contains no Service.
-pub fn parse(text: &str) -> Option<Rules> {
-    let mut ports: Vec<Port> = Vec::new();
+/// Parses the file: a line for each virtual server, followed by a line with `->` for each of its backends. Other lines,
+/// such as the headings, are skipped. `None` if the file contains no Service.
+pub fn parse(text: &str) -> Option<ProxyRules> {
+    let mut ports: Vec<ProxyPort> = Vec::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -18,33 +19,33 @@ pub fn parse(text: &str) -> Option<Rules> {
                 }
             }
             [protocol @ ("TCP" | "UDP" | "SCTP"), virtual_server, ..] => {
-                let protocol = Protocol::from_keyword(protocol);
-                ports.extend(
-                    address(virtual_server)
-                        .zip(protocol)
-                        .map(|(server, protocol)| Port {
-                            name: server.to_string(),
-                            address: Some(server.ip()),
-                            port: server.port(),
-                            protocol,
-                            backends: Backends::default(),
-                        }),
-                );
+                if let Some(server) = address(virtual_server)
+                    && let Some(protocol) = Protocol::from_keyword(protocol)
+                {
+                    ports.push(ProxyPort {
+                        name: server.to_string(),
+                        address: Some(server.ip()),
+                        port: server.port(),
+                        protocol,
+                        backends: Backends::default(),
+                    });
+                }
             }
             _ => {}
         }
     }
-    (!ports.is_empty()).then(|| Rules::new(ProxyMode::Ipvs, ports))
+    (!ports.is_empty()).then(|| ProxyRules::new(ProxyMode::Ipvs, ports))
 }
 
-/// `0A600001:01BB`, or `[fd00:0000:…:0001]:01BB`.
+/// Parses a hexadecimal address and port, `0A600001:01BB` or `[fd00:0000:…:0001]:01BB`. `None` for any other text, such
+/// as the heading of the column.
 fn address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.rsplit_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let host: IpAddr = match host
+    let in_brackets = host
         .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-    {
+        .and_then(|host| host.strip_suffix(']'));
+    let host: IpAddr = match in_brackets {
         Some(v6) => v6.parse().ok()?,
         None => Ipv4Addr::from(u32::from_str_radix(host, 16).ok()?).into(),
     };

@@ -9,9 +9,9 @@ use crate::trace::result::{Backend, Protocol, Service};
 /// The source of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// Its address.
+    /// The source address.
     pub address: IpAddr,
-    /// Where it is.
+    /// Where the client is.
     pub origin: Origin,
 }
 
@@ -26,11 +26,18 @@ pub struct ClientPort {
     pub protocol: Protocol,
     /// The endpoints that the client can get.
     pub endpoints: Vec<SocketAddr>,
-    /// Why these, or why none.
+    /// Why the client gets these endpoints, or none.
     pub remark: Option<String>,
 }
 
-/// The Service of a trace.
+/// Who on this node sends a traced packet. Rules can apply to one kind of sender only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sender {
+    Pod,
+    Node,
+}
+
+/// The Service of a trace, with the way in which its rules treat the client.
 pub struct ProxiedService {
     pub service: Service,
     /// Whether all packets of this client are masqueraded, so that responses return to the node.
@@ -39,6 +46,7 @@ pub struct ProxiedService {
     pub selection: String,
 }
 
+/// The backends with these addresses, none of them traced yet.
 pub fn backends(addresses: &[SocketAddr]) -> Vec<Backend> {
     let backend = |address: &SocketAddr| Backend {
         address: *address,
@@ -47,6 +55,7 @@ pub fn backends(addresses: &[SocketAddr]) -> Vec<Backend> {
     addresses.iter().map(backend).collect()
 }
 
+/// The number of backends, with the noun.
 pub fn count_backends(addresses: &[SocketAddr]) -> String {
     match addresses.len() {
         1 => "1 backend".to_owned(),

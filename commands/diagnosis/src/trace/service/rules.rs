@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-use crate::trace::result::{Packet, Problem, Protocol, ProxyMode};
+use super::port::Sender;
+use crate::trace::result::{HopProblem, Packet, Protocol, ProxyMode};
 
 /// The chain in iptables's tables with the rules of all Services.
 pub const CHAIN: &str = "KUBE-SERVICES";
@@ -14,11 +15,12 @@ pub const CHAIN: &str = "KUBE-SERVICES";
 /// network of this size.
 const SERVICE_PREFIX_V4: u8 = 16;
 const SERVICE_PREFIX_V6: u8 = 112;
+/// The command that shows kube-proxy's log.
 const LOG: &str = "kubectl -n kube-system logs -l k8s-app=kube-proxy";
 
 /// One port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Port {
+pub struct ProxyPort {
     /// `NAMESPACE/NAME:PORT`, as far as the rules contain it.
     pub name: String,
     /// `None` for a node port.
@@ -40,10 +42,11 @@ pub struct Backends {
     pub external: Vec<SocketAddr>,
 }
 
+/// What kube-proxy's rules of one mode do with the packets to Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub struct ProxyRules {
     pub mode: ProxyMode,
-    pub ports: Vec<Port>,
+    pub ports: Vec<ProxyPort>,
     /// The addresses that have the node ports; if empty, all of this node.
     pub node_port_addresses: Vec<IpAddr>,
     /// Addresses in rules that belong to no port: the rule for the port is missing.
@@ -57,16 +60,18 @@ pub struct Rules {
 }
 
 /// What the rules do with packets to an address.
-pub enum Match<'a> {
+pub enum ProxyMatch<'a> {
     /// The address belongs to no Service.
     None,
-    Port(&'a Port),
+    /// The packet is translated to a backend of this port.
+    Port(&'a ProxyPort),
     /// Packets are dropped or sent to the default route.
-    Lost(Problem),
+    Lost(HopProblem),
 }
 
-impl Rules {
-    pub fn new(mode: ProxyMode, ports: Vec<Port>) -> Self {
+impl ProxyRules {
+    /// Rules that consist only of these ports, and apply to all senders.
+    pub fn new(mode: ProxyMode, ports: Vec<ProxyPort>) -> Self {
         Self {
             mode,
             ports,
@@ -78,33 +83,33 @@ impl Rules {
         }
     }
 
-    pub fn find(&self, dst: IpAddr, packet: Packet, is_from_pod: bool) -> Match<'_> {
-        let lost = |reason: String, remedy: String| Match::Lost(Problem { reason, remedy });
-        let ports: Vec<&Port> = self
+    /// What the rules do with a packet to `dst`. If the packet has no port, the first port of the Service is used.
+    pub fn find(&self, dst: IpAddr, packet: Packet, sender: Sender) -> ProxyMatch<'_> {
+        let lost = |reason: String, remedy: String| ProxyMatch::Lost(HopProblem { reason, remedy });
+        let ports: Vec<&ProxyPort> = self
             .ports
             .iter()
             .filter(|port| port.address == Some(dst))
             .collect();
         let Some(first) = ports.first() else {
-            return match self.incomplete.contains(&dst) || self.is_in_service_cidr(dst) {
-                true => lost(
-                    "kube-proxy's rule is missing, so packets to the Service's address are lost"
-                        .into(),
-                    format!("{LOG}; does the Service exist: kubectl get services -A"),
-                ),
-                false => Match::None,
-            };
+            let should_be_service = self.incomplete.contains(&dst) || self.is_in_service_cidr(dst);
+            if !should_be_service {
+                return ProxyMatch::None;
+            }
+            return lost(
+                "kube-proxy's rule is missing, so packets to the Service's address are lost".into(),
+                format!("{LOG}; does the Service exist: kubectl get services -A"),
+            );
         };
         let port = ports.iter().find(|port| {
             packet.port.is_none_or(|wanted| port.port == wanted)
                 && packet.protocol.is_none_or(|wanted| port.protocol == wanted)
         });
         let Some(port) = port else {
-            let existing: Vec<String> = ports
+            let existing = ports
                 .iter()
                 .map(|port| format!("{}/{}", port.port, port.protocol.keyword()))
-                .collect();
-            let existing = existing.join(", ");
+                .join(", ");
             return lost(
                 format!(
                     "the Service {} has no such port, but {existing}",
@@ -113,10 +118,9 @@ impl Rules {
                 "use one of these ports".into(),
             );
         };
-        let applies = if is_from_pod {
-            self.apply_to_pods
-        } else {
-            self.apply_to_node
+        let applies = match sender {
+            Sender::Pod => self.apply_to_pods,
+            Sender::Node => self.apply_to_node,
         };
         if !applies {
             return lost(
@@ -133,20 +137,20 @@ impl Rules {
                 ),
             );
         }
-        Match::Port(port)
+        ProxyMatch::Port(port)
     }
 
     /// The ports of Services at an address. `node_addresses` are those of this node.
-    pub fn into_ports(self, dst: IpAddr, node_addresses: &[IpAddr]) -> Vec<Port> {
+    pub fn into_ports(self, dst: IpAddr, node_addresses: &[IpAddr]) -> Vec<ProxyPort> {
         let has_node_ports = match &self.node_port_addresses[..] {
             [] => node_addresses.contains(&dst),
             addresses => addresses.contains(&dst),
         };
-        let ports = self.ports.into_iter();
-        ports
-            .filter(|port| {
-                port.address
-                    .map_or(has_node_ports, |address| address == dst)
+        self.ports
+            .into_iter()
+            .filter(|port| match port.address {
+                Some(address) => address == dst,
+                None => has_node_ports,
             })
             .sorted_by_key(|port| (port.port, port.protocol.keyword()))
             // In the mode `iptables`, a node port has a second rule for the loopback addresses.
@@ -154,20 +158,22 @@ impl Rules {
             .collect()
     }
 
+    /// Guesses whether `dst` is in the Service CIDR, which the rules do not contain: whether it is close to the address
+    /// of the Service `default/kubernetes`.
     fn is_in_service_cidr(&self, dst: IpAddr) -> bool {
         let prefix = if dst.is_ipv4() {
             SERVICE_PREFIX_V4
         } else {
             SERVICE_PREFIX_V6
         };
-        let mut ports = self.ports.iter();
-        IpNetwork::new(dst, prefix).is_ok_and(|network| {
-            ports.any(|port| {
-                port.name.starts_with("default/kubernetes")
-                    && port
-                        .address
-                        .is_some_and(|address| network.contains(address))
-            })
-        })
+        // Each prefix length is valid for its family, so this cannot fail.
+        let Ok(network) = IpNetwork::new(dst, prefix) else {
+            return false;
+        };
+        self.ports
+            .iter()
+            .filter(|port| port.name.starts_with("default/kubernetes"))
+            .filter_map(|port| port.address)
+            .any(|address| network.contains(address))
     }
 }

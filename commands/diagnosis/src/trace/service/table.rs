@@ -8,29 +8,44 @@ use node_host::tables::SERVICES_TABLE;
 use overlay_daemon::inspect::{Choice, InstalledTable, Origin, Treatment};
 
 use super::port::{Client, ClientPort, ProxiedService, backends, count_backends};
-use crate::trace::result::{Hop, Problem, ProxyMode, Service};
+use crate::trace::result::{Hop, HopProblem, ProxyMode, Service};
 use crate::trace::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
 
 /// The number of ports that a message lists.
 const LISTED_PORTS: usize = 10;
 
-/// The ports at an address, and whether connections to others reach kube-proxy's rules or the address itself.
+/// What our table does with connections to one address.
+#[derive(Default)]
+pub struct OwnPorts {
+    pub ports: Vec<ClientPort>,
+    /// Whether the table rejects connections to other ports. If not, they reach kube-proxy's rules or the address itself.
+    pub refuses_other_ports: bool,
+}
+
+/// The ports of Services that our table has at an address, as they are for `client`; none if there is no table.
 pub fn ports_at(
     address: IpAddr,
     client: Client,
     names: &ServiceNames,
-) -> netlink::Result<(Vec<ClientPort>, bool)> {
+) -> netlink::Result<OwnPorts> {
     let Some(mut table) = InstalledTable::open()? else {
-        return Ok((Vec::new(), true));
+        return Ok(OwnPorts::default());
     };
     let mut ports = Vec::new();
     for frontend in table.frontends_at(address)? {
         let name = names.name(frontend);
         let treatment = table.treatment(frontend, client.address, client.origin)?;
-        let (endpoints, remark) = match translation(treatment, &name, client.address) {
-            Ok(it) if it.is_masqueraded => (it.endpoints, it.selection + "; masqueraded"),
-            Ok(it) => (it.endpoints, it.selection),
-            Err(problem) => (Vec::new(), problem.reason),
+        let mut endpoints = Vec::new();
+        let remark = match translation(treatment, &name, client.address) {
+            Ok(translated) => {
+                endpoints = translated.endpoints;
+                if translated.is_masqueraded {
+                    translated.selection + "; masqueraded"
+                } else {
+                    translated.selection
+                }
+            }
+            Err(problem) => problem.reason,
         };
         ports.push(ClientPort {
             name,
@@ -40,40 +55,56 @@ pub fn ports_at(
             remark: Some(remark),
         });
     }
-    Ok((ports, !table.refuses_other_ports(address)?))
+    Ok(OwnPorts {
+        ports,
+        refuses_other_ports: table.refuses_other_ports(address)?,
+    })
 }
 
 impl Tracer<'_> {
-    /// `None` if the table leaves the packet alone.
-    pub(super) fn own_service(&mut self, dst: IpAddr) -> Step<Option<ProxiedService>> {
+    /// Finds the Service with the address `dst` in our table, and appends its hop. `None` if the table leaves the packet
+    /// alone; the trace ends if the table refuses it.
+    pub(super) fn find_own_service(&mut self, dst: IpAddr) -> Step<Option<ProxiedService>> {
         // If nftables cannot be read, kube-proxy's step reports it.
         let Ok(Some(mut table)) = InstalledTable::open() else {
             return Step::Continue(None);
         };
         let frontends = self.require("node", "Services", table.frontends_at(dst))?;
-        let Some(frontend) = self.wanted_frontend(dst, frontends.iter().copied()) else {
-            let is_refused = self.require("node", "Services", table.refuses_other_ports(dst))?;
-            if let Some(first) = frontends.first().filter(|_| is_refused) {
-                let name = self.names.name(*first);
-                let service = name.split(':').next().filter(|name| name.contains('/'));
-                let existing = frontends.iter().take(LISTED_PORTS).map(|it| port_name(*it));
-                let reason = format!(
-                    "the Service {} has no such port, but {}, so the connection is rejected",
-                    service.unwrap_or("at this address"),
-                    existing.format(", ")
-                );
-                self.pass(hop(dst).lost(reason, "use one of these ports"))?;
-            }
-            return Step::Continue(None);
-        };
+        if let Some(frontend) = self.wanted_frontend(dst, frontends.iter().copied()) {
+            return Step::Continue(Some(self.pass_frontend(&mut table, frontend, dst)?));
+        }
+        let is_refused = self.require("node", "Services", table.refuses_other_ports(dst))?;
+        if is_refused && let Some(first) = frontends.first() {
+            // The name is `NAMESPACE/NAME:PORT` if the daemon knows it.
+            let name = self.names.name(*first);
+            let service = name.split(':').next().filter(|name| name.contains('/'));
+            let existing = frontends
+                .iter()
+                .copied()
+                .take(LISTED_PORTS)
+                .map(port_name)
+                .join(", ");
+            let reason = format!(
+                "the Service {} has no such port, but {existing}, so the connection is rejected",
+                service.unwrap_or("at this address"),
+            );
+            return self.end_at(hop(dst).lost(reason, "use one of these ports"));
+        }
+        Step::Continue(None)
+    }
+
+    /// Appends the hop for a port of a Service at `dst`. Returns the Service, with the backends that this client can get.
+    fn pass_frontend(
+        &mut self,
+        table: &mut InstalledTable,
+        frontend: Frontend,
+        dst: IpAddr,
+    ) -> Step<ProxiedService> {
         let name = self.names.name(frontend);
+        let address = SocketAddr::new(dst, frontend.port);
         let hop = Hop {
             effect: name.clone(),
-            ..hop(format_args!(
-                "{}/{}",
-                SocketAddr::new(dst, frontend.port),
-                frontend.protocol.keyword()
-            ))
+            ..hop(format!("{address}/{}", frontend.protocol.keyword()))
         };
         let origin = if self.input.is_some() {
             Origin::LocalPod
@@ -86,8 +117,9 @@ impl Tracer<'_> {
             Ok(translation) => translation,
             Err(problem) => return self.lose(hop, problem),
         };
+        // The kernel routes a packet of the node itself before it translates the destination.
         if origin == Origin::Cluster && self.route.route_to(dst).unwrap_or_default().is_none() {
-            let problem = Problem {
+            let problem = HopProblem {
                 reason: format!("the node has no route to {dst}, so its programs cannot connect"),
                 remedy: "ip route add default via GATEWAY, or any route for the Services' range"
                     .into(),
@@ -99,7 +131,7 @@ impl Tracer<'_> {
             effect: format!("{name}, {count}, table {}", SERVICES_TABLE.name),
             ..hop
         })?;
-        Step::Continue(Some(ProxiedService {
+        Step::Continue(ProxiedService {
             service: Service {
                 name,
                 address: dst,
@@ -110,10 +142,11 @@ impl Tracer<'_> {
             },
             masquerades_all: translation.is_masqueraded,
             selection: translation.selection,
-        }))
+        })
     }
 
-    /// Ends the trace if no rules translate an address that should be, or must be, that of a Service.
+    /// For an address that no rules translate: ends the trace if the daemon knows a Service there, or if the address is
+    /// in the range of the ClusterIPs.
     pub(super) fn require_no_service(&mut self, dst: IpAddr) -> Step {
         let known = self.names.frontends.iter().map(|(frontend, _)| *frontend);
         if let Some(frontend) = self.wanted_frontend(dst, known) {
@@ -133,30 +166,46 @@ impl Tracer<'_> {
         Step::Continue(())
     }
 
-    /// Without a port, an address of this node means the node, and any other one its first frontend.
+    /// The first of the `frontends` at `dst` that has the packet's port and protocol. Without a port, an address of this
+    /// node means the node itself, and any other address its first frontend.
     fn wanted_frontend(
         &mut self,
         dst: IpAddr,
         mut frontends: impl Iterator<Item = Frontend>,
     ) -> Option<Frontend> {
+        // After an error, `dst` counts as no address of this node. If that finds no frontend, `leave_node`
+        // repeats the lookup.
         let route = self.route.route_to(dst).unwrap_or_default();
         // IPVS makes ClusterIPs local addresses.
         let is_node = route.is_some_and(|route| route.local) && !self.names.is_in_service_cidr;
         let packet = self.packet;
         frontends.find(|frontend| {
-            packet.port.map_or(!is_node, |port| port == frontend.port)
-                && (packet.protocol).is_none_or(|wanted| wanted == frontend.protocol)
+            let has_port = match packet.port {
+                Some(port) => port == frontend.port,
+                None => !is_node,
+            };
+            has_port
+                && packet
+                    .protocol
+                    .is_none_or(|wanted| wanted == frontend.protocol)
         })
     }
 }
 
+/// How the table translates a client's connection.
 struct Translation {
     endpoints: Vec<SocketAddr>,
+    /// How one of the endpoints is chosen, in words.
     selection: String,
     is_masqueraded: bool,
 }
 
-fn translation(treatment: Treatment, name: &str, client: IpAddr) -> Result<Translation, Problem> {
+/// Puts the table's treatment of a connection to the Service `name` into words: its translation, or why it is lost.
+fn translation(
+    treatment: Treatment,
+    name: &str,
+    client: IpAddr,
+) -> Result<Translation, HopProblem> {
     let reason = match treatment {
         Treatment::Translated {
             endpoints,
@@ -185,14 +234,15 @@ fn translation(treatment: Treatment, name: &str, client: IpAddr) -> Result<Trans
             "the Service {name} has the traffic policy Local and no endpoint on this node, so the packet is dropped"
         ),
     };
-    Err(Problem {
+    Err(HopProblem {
         reason,
         remedy: "heddle services NAMESPACE/NAME shows its settings and its endpoints".into(),
     })
 }
 
-fn hop(place: impl std::fmt::Display) -> Hop {
-    Hop::new("node", format!("Service {place}"), "").owned(true)
+/// The hop for a Service in our table. `address` may include the port and the protocol.
+fn hop(address: impl std::fmt::Display) -> Hop {
+    Hop::new("node", format!("Service {address}"), "").of_heddle()
 }
 
 fn port_name(frontend: Frontend) -> String {
