@@ -181,6 +181,9 @@ fn internals(status: &Status) -> Vec<Line> {
         for obstacle in &fast_path.obstacles {
             lines.push(("slow path", obstacle.clone()));
         }
+        if let Some(obstacle) = &fast_path.shortcut_obstacle {
+            lines.push(("shortcut", format!("off, because {obstacle}")));
+        }
     }
     lines
 }

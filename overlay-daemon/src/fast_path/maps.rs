@@ -1,9 +1,10 @@
 //! The structures that the daemon shares with the programs in `bpf/fast_path/maps.h`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData, MapError};
+use base::sync::{Mutex, MutexGuard};
 use netlink::conntrack::{Connection, Tuple};
 
 use super::layout::{flow, report, way};
@@ -271,7 +272,7 @@ impl RecordedPaths {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Option<Ways>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Makes the next packet of each connection take the slow path, and so pass the source check.

@@ -24,9 +24,8 @@ mod programs;
 mod queues;
 mod shortcut;
 
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-
+use base::spawn_thread;
+use base::sync::Mutex;
 use node_api::Problem;
 use node_api::config::{Config, Encryption, FastPath};
 use node_api::status::{FastPathState, Status};
@@ -132,7 +131,7 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let (recorded, peers) = (paths.clone(), Mutex::new(peers));
     state.shared::<RouteCache>().register(move || {
         recorded.clear();
-        peers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        peers.lock().clear();
     });
     publisher.0.send_replace(Some(FastPathState::default()));
     let links = Links::new(config, state.watch(), programs, publisher.clone())
@@ -143,13 +142,8 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
             Connections::new(config, obstacles, maps.reports, permit, paths, publisher)
         })
         .map_err(|error| failed(&error))?;
-    let named = |name: &str| thread::Builder::new().name(name.into());
-    named("fast-path")
-        .spawn(move || links.run())
-        .map_err(|error| failed(&error))?;
-    named("fast-path-conns")
-        .spawn(move || connections.run())
-        .map_err(|error| failed(&error))?;
+    spawn_thread("fast-path", move || links.run()).map_err(|error| failed(&error))?;
+    spawn_thread("fast-path-conns", move || connections.run()).map_err(|error| failed(&error))?;
     Ok(Availability::On)
 }
 

@@ -196,9 +196,20 @@ impl Firewall {
         self.add_source_checks(&mut rules);
         self.add_connection_limit(&mut rules, extras);
         self.add_status_limit(&mut rules, extras);
+        self.add_redirect_filter(&mut rules);
         self.add_port_guard(&mut rules);
         self.add_masquerading(&mut rules);
         rules.into_list()
+    }
+
+    /// With NetworkPolicies or Services, the pods of a node reach each other through the gateway. An ICMP redirect would make them bypass
+    /// it, and IPv6 has no sysctl against sending one.
+    fn add_redirect_filter(&self, rules: &mut Rules) {
+        for family in IpFamily::ALL {
+            let to_pods =
+                Expr::redirect(family).then(Expr::output_interface(&self.bridge, Op::Equal));
+            rules.add(OUTPUT, to_pods, Expr::drop_packet());
+        }
     }
 
     /// The destinations to which the routes of the overlay lead.

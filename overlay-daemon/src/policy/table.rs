@@ -127,12 +127,7 @@ pub(super) fn change_known<'a>(
 
 fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     let to_pods = || Expr::output_interface(&network.bridge, Op::Equal);
-    // Pods of one node reach each other through the gateway. An ICMP redirect would make them bypass it.
-    let mut rules: Vec<_> = FIXED_SETS
-        .iter()
-        .map(|sets| Expr::redirect(sets.family))
-        .map(|redirect| (OUTPUT, to_pods().then(redirect).then(Expr::drop_packet())))
-        .collect();
+    let mut rules = Vec::new();
     for chain in [FORWARD, INPUT, OUTPUT] {
         // Each packet of the original direction is evaluated, so that a change ends existing connections, too.
         rules.extend([

@@ -36,7 +36,6 @@ const SPECIAL_MASQUERADE: &str = "special-source-nat";
 const LOCAL_POD: &str = "local-pod";
 const INPUT: &str = "input";
 const FORWARD: &str = "forward";
-const REDIRECTS: &str = "redirects";
 
 /// The first translation wins, so these precede those of kube-proxy.
 const ENTRIES: [(&str, Hook); 2] = [
@@ -44,7 +43,7 @@ const ENTRIES: [(&str, Hook); 2] = [
     ("output", Hook::DNAT_OUTPUT.shifted(-5)),
 ];
 /// The chains that [`Layout::rewrite`] fills.
-const CHAINS: [(&str, Option<Hook>); 16] = [
+const CHAINS: [(&str, Option<Hook>); 15] = [
     (SERVICES, None),
     (FRONTEND, None),
     (SPECIAL, None),
@@ -61,7 +60,6 @@ const CHAINS: [(&str, Option<Hook>); 16] = [
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
     // Before the chain FORWARD of iptables.
     (FORWARD, Some(Hook::FORWARD.shifted(-5))),
-    (REDIRECTS, Some(Hook::OUTPUT)),
 ];
 
 /// While one of these chains is empty, no Service works.
@@ -125,7 +123,6 @@ impl Layout {
         for (chain, rule) in [
             self.destination_rules(),
             self.source_rules(),
-            self.filter_rules(),
             self.forward_rules(),
         ]
         .concat()
@@ -276,20 +273,6 @@ impl Layout {
             ));
         }
         rules
-    }
-
-    fn filter_rules(&self) -> Rules {
-        // Without br_netfilter, replies are translated only if the pods of a node reach each other through the gateway.
-        let redirects = IpFamily::ALL.map(|family| {
-            (
-                REDIRECTS,
-                Expr::output_interface(&self.bridge, Op::Equal).then(Expr::redirect(family)),
-            )
-        });
-        redirects
-            .into_iter()
-            .map(|(chain, packets)| (chain, packets.then(Expr::drop_packet())))
-            .collect()
     }
 
     /// Pods and this node.

@@ -54,10 +54,9 @@ impl Firewall {
 
     fn add_receiver_rules(&self, rules: &mut Rules) {
         // The source check has accepted these.
-        let of_peers = self
-            .on_uplink()
+        let of_peers = Expr::destination_port(self.local_vxlan_port)
             .then(Expr::ct_state_untracked())
-            .then(Expr::destination_port(self.local_vxlan_port));
+            .then(self.on_uplink());
         rules.add(INPUT, of_peers, Expr::accept());
         for port in self
             .ports

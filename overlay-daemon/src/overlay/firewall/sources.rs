@@ -34,7 +34,8 @@ impl Firewall {
         rules.add(OUTPUT, self.vxlan().then(Expr::notrack()), Expr::accept());
     }
 
-    /// The base chain. Its first rule accepts nearly all VXLAN packets.
+    /// The base chain. Its first rule accepts nearly all VXLAN packets, and the second one nearly all packets of pods. Reading the name of
+    /// an interface costs more than a field of a header, so each packet does that as seldom as possible.
     fn add_dispatch(&self, rules: &mut Rules) {
         if self.is_port_replaced() {
             // These packets would bypass the rules for the port on the underlay.
@@ -44,20 +45,23 @@ impl Firewall {
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
             // Without the VNI: the datagrams of a peer itself are accepted with any.
-            let received = self
-                .on_uplink()
-                .then(Expr::udp_destination_port(self.vxlan_port))
+            let received = Expr::udp_destination_port(self.vxlan_port)
+                .then(self.on_uplink())
                 .then(from_peer(own))
                 .then(Expr::destination_address(own));
             rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
         }
+        let ordinary = Expr::other_destination_port(self.vxlan_port)
+            .then(Expr::other_destination_port(self.probe_port))
+            .then(Expr::input_interface(&self.uplink, Op::NotEqual));
+        rules.add(SOURCE_CHECK, ordinary, Expr::accept());
+        rules.add(SOURCE_CHECK, self.on_uplink(), Expr::jump(FROM_UPLINK));
         let from = |interface: &str| Expr::input_interface(interface, Op::Equal);
         rules.add(SOURCE_CHECK, from(&self.bridge), Expr::goto(FROM_PODS));
         for device in [DEVICE, TUNNEL] {
             let decapsulated = Expr::input_interface_prefix(device, Op::Equal);
             rules.add(SOURCE_CHECK, decapsulated, Expr::accept());
         }
-        rules.add(SOURCE_CHECK, self.on_uplink(), Expr::jump(FROM_UPLINK));
 
         // From other interfaces, for example those of containers that another program has connected.
         let forged = self.vxlan().then(Expr::return_route_missing());

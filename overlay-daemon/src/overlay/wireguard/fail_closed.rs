@@ -108,10 +108,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = transit_rules(config);
-    for name in [LOOPBACK, &config.bridge] {
-        rules.push((SENT, accept(Expr::output_interface(name, Op::Equal))));
-        rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
-    }
+    // The order is that of frequency.
     rules.push((
         SENT,
         accept(Expr::output_interface_prefix(TUNNEL, Op::Equal)),
@@ -120,6 +117,10 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         RECEIVED,
         accept(Expr::input_interface_prefix(TUNNEL, Op::Equal)),
     ));
+    for name in [config.bridge.as_str(), LOOPBACK] {
+        rules.push((SENT, accept(Expr::output_interface(name, Op::Equal))));
+        rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
+    }
 
     let cidrs = || config.cluster_cidrs.iter().copied();
     rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, Op::Equal)))));

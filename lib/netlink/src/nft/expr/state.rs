@@ -91,6 +91,14 @@ impl Expr {
         ])
     }
 
+    /// `th dport != PORT`.
+    pub fn other_destination_port(port: u16) -> Self {
+        Self(vec![
+            payload(TRANSPORT_HEADER, 2, 2),
+            compared(port.to_be_bytes().to_vec(), Op::NotEqual),
+        ])
+    }
+
     /// `meta mark VALUE`, or `!= VALUE`.
     pub fn mark(value: u32, op: Op) -> Self {
         Self(vec![
