@@ -108,6 +108,7 @@ nav:
       - develop/add-a-membership-source.md
       - develop/add-a-doctor-check.md
       - develop/benchmarks/README.md
+      - develop/benchmarks/details.md
       - develop/performance.md
       - develop/reliability.md
       - develop/drill.md

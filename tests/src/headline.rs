@@ -9,8 +9,8 @@ use crate::Result;
 const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
-/// The ids of rows in the results, with their descriptions in README. A direct route is missing, because its peer uses VXLAN.
-const FIGURES: [(&str, &str); 9] = [
+/// The ids of rows in the results, with their descriptions in README.
+const FIGURES: [(&str, &str); 11] = [
     (
         "pod.add.v4/reference-1.10.0",
         "attach a container (`bridge`, `host-local`)",
@@ -32,6 +32,8 @@ const FIGURES: [(&str, &str); 9] = [
         "packet.fast_path.stream",
         "one TCP stream over VXLAN, with eBPF",
     ),
+    ("packet.direct.tcp.p50", "TCP round trip on a direct route"),
+    ("encryption.tcp.p50", "TCP round trip, encrypted"),
     ("served.memory.10", "memory of the daemon with 10 peers"),
     (
         "services.100.memory",
@@ -88,6 +90,7 @@ pub fn figures(results: &str) -> Result<Vec<Figure>> {
 fn with_unit(value: f64, unit: &str) -> String {
     match unit {
         "µs" if value >= 1e3 => format!("{:.1} ms", value / 1e3),
+        "1,000 instructions" => format!("{value:.0} thousand instructions"),
         "bytes" => format!("{:.1} MB", value / 1e6),
         _ => format!("{value:.1} {unit}"),
     }
