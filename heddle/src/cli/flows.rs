@@ -102,23 +102,26 @@ async fn follow(
 
 /// Prints a hint if no pod has the names in the filter, since they may be misspelt.
 async fn warn_about_unknown_names(config: &Config, filter: &Filter) {
-    match client::get_slowly::<Vec<Pod>>(&config.run_dir, "/policy/pods").await {
-        Ok(pods) => {
-            if !pods.iter().any(|pod| filter.matches_pod(Some(pod))) {
-                print_no_match("the cluster", filter);
-            }
+    // This request fails without policies. The daemon then knows only the pods of this node.
+    let all_pods = client::get_slowly::<Vec<Pod>>(&config.run_dir, "/policy/pods").await;
+    if let Ok(pods) = all_pods {
+        if !pods.iter().any(|pod| filter.matches_pod(Some(pod))) {
+            print_no_match("the cluster", filter);
         }
-        // Without policies, the daemon knows only the pods of this node.
-        Err(_) => {
-            let ends = client::get_slowly::<Vec<End>>(&config.run_dir, "/pods/names").await;
+        return;
+    }
+    match client::get_slowly::<Vec<End>>(&config.run_dir, "/pods/names").await {
+        Ok(ends) => {
             if !ends
                 .iter()
-                .flatten()
                 .any(|end| filter.matches_pod(end.pod.as_deref()))
             {
                 print_no_match("this node", filter);
             }
         }
+        Err(error) => print_error(&format!(
+            "warning: cannot check the names of the pods: {error}"
+        )),
     }
 }
 
