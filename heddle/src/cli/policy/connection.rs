@@ -93,9 +93,12 @@ fn canonical_name(directory: &Directory, text: &str) -> Result<String> {
 async fn request_lookups(config: &Config, source: IpAddr) -> Result<Lookups> {
     let path = format!("/policy/lookups/{source}");
     let response = client::request(&config.run_dir, hyper::Method::GET, &path).await;
-    let (_, body) = response.map_err(Failure::unavailable)?;
+    let (status, body) = response.map_err(Failure::unavailable)?;
     // A daemon of an earlier release lacks the route.
-    Ok(serde_json::from_slice(&body).unwrap_or_default())
+    if status == hyper::StatusCode::NOT_FOUND {
+        return Ok(Lookups::default());
+    }
+    Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
 }
 
 /// What this node knows for the verdicts. Each method that prints verdicts returns whether all of them allow the
