@@ -1,6 +1,7 @@
 //! Opens and closes ports in ufw, which has no other interface than its command.
 
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::process::Command;
 
 use base::IpFamily;
@@ -14,10 +15,10 @@ const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
 /// Adds the missing rules if ufw is enabled, and returns them.
 pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
-    if !is_set("/etc/ufw/ufw.conf", "ENABLED") || !is_installed() {
+    if !is_set("/etc/ufw/ufw.conf", "ENABLED")? || !is_installed()? {
         return Ok(Vec::new());
     }
-    let has_ipv6 = is_set("/etc/default/ufw", "IPV6");
+    let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
     let supported = needed
         .iter()
         .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
@@ -33,7 +34,7 @@ pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
 
 /// Deletes our rules, also from a disabled ufw. Returns whether there were any.
 pub(super) fn close() -> Result<bool> {
-    if !is_installed() {
+    if !is_installed()? {
         return Ok(false);
     }
     let added = run_ufw("show added")?;
@@ -69,19 +70,30 @@ fn packets_of(rule: &str) -> Vec<&str> {
 }
 
 /// Whether a file of shell variables sets one to `yes`. A missing file does not.
-fn is_set(file: &str, variable: &str) -> bool {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    let mut values = text
+fn is_set(file: &str, variable: &str) -> Result<bool> {
+    let bytes = match fs::read(file) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) => return Err(unreadable(file, &error)),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let last_value = text
         .lines()
-        .filter_map(|line| line.trim().strip_prefix(variable)?.strip_prefix('='));
-    values
-        .next_back()
-        .is_some_and(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes"))
+        .rev()
+        .find_map(|line| line.trim().strip_prefix(variable)?.strip_prefix('='));
+    Ok(last_value.is_some_and(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes")))
 }
 
 /// Whether ufw's rules and its program exist. A package that was removed without `purge` leaves its files in /etc.
-fn is_installed() -> bool {
-    fs::exists(USER_RULES).is_ok_and(|exists| exists) && installer::find_in_path("ufw").is_some()
+fn is_installed() -> Result<bool> {
+    if installer::find_in_path("ufw").is_none() {
+        return Ok(false);
+    }
+    fs::exists(USER_RULES).map_err(|error| unreadable(USER_RULES, &error))
+}
+
+fn unreadable(file: &str, error: &io::Error) -> Failure {
+    Failure::new(format!("cannot read {file} ({error})"))
 }
 
 /// Runs ufw with arguments that are separated by spaces, and returns its output.
@@ -108,6 +120,14 @@ fn run_ufw(arguments: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreadable_configuration_does_not_count_as_disabled() {
+        let directory = env!("CARGO_MANIFEST_DIR");
+        assert!(is_set(directory, "ENABLED").is_err());
+        let missing = format!("{directory}/ufw.conf");
+        assert!(matches!(is_set(&missing, "ENABLED"), Ok(false)));
+    }
 
     #[test]
     fn rules_of_the_administrator_are_recognised_whatever_their_action() {
