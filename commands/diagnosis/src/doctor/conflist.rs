@@ -10,8 +10,8 @@
 //! | Istio otherwise, Linkerd | none: they append their plugin to the existing files | `cni/pkg/install`; `internal/cni` |
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use cni::files;
 use itertools::Itertools;
@@ -36,12 +36,21 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problem.into_iter().collect())
 }
 
-/// The files that runtimes read, in no particular order.
-pub fn network_configurations(directory: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .map(|entry| entry.path())
-        .filter(|path| has_extension(path))
+/// The files that runtimes read, in no particular order. A directory that does not exist has none.
+pub fn network_configurations(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if has_extension(&path) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
 }
 
 /// An error if a network configuration begins with a byte order mark.
@@ -61,7 +70,11 @@ pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
 
 /// Why a runtime with this directory of configurations does not use `own`, the path of our conflist; `None` if it does.
 fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
-    let Some(first) = network_configurations(directory).min() else {
+    let paths = match network_configurations(directory) {
+        Ok(paths) => paths,
+        Err(error) => return Some(NodeProblem::unknown(directory.display().to_string(), error)),
+    };
+    let Some(first) = paths.into_iter().min() else {
         return Some(NodeProblem::error(
             directory.display().to_string(),
             "no network configuration, so the runtime reports \"cni plugin not initialized\"",

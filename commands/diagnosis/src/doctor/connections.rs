@@ -12,7 +12,10 @@ use crate::inventory::owner;
 /// `None` if the node has no limit.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let limit = context.config.connection_limit()?;
-    let addresses = inspect::blocked_addresses(&mut context.nft).unwrap_or_default();
+    let addresses = match inspect::blocked_addresses(&mut context.nft) {
+        Ok(addresses) => addresses,
+        Err(error) => return Some(vec![NodeProblem::unknown("connections", error)]),
+    };
     // Without the leases, pods are named by their addresses. The check `leases` reports the failure.
     let leases = leases::leases(&context.config.network).unwrap_or_default();
     let problem = |address: IpAddr| {

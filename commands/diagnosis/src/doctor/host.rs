@@ -10,50 +10,56 @@ use super::context::Context;
 use super::problem::NodeProblem;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    let links = context.route.links().unwrap_or_default();
-    let mut problems = duplicate_addresses(context, &links);
-    problems.extend(foreign_routes(context));
-    match diversions(context) {
-        Ok(found) => problems.extend(found),
-        Err(error) => problems.push(NodeProblem::unknown("routing rules", error)),
-    }
+    let links = match context.route.links() {
+        Ok(links) => links,
+        Err(error) => return Some(vec![NodeProblem::unknown("interfaces", error)]),
+    };
+    let mut problems = or_unknown("addresses", duplicate_addresses(context, &links));
+    problems.extend(or_unknown("routes", foreign_routes(context)));
+    problems.extend(or_unknown("routing rules", diversions(context)));
     problems.extend(bridge(context, &links));
     Some(problems)
 }
 
+/// The problems that were found, or a warning that `subject` cannot be checked.
+fn or_unknown(subject: &str, found: netlink::Result<Vec<NodeProblem>>) -> Vec<NodeProblem> {
+    found.unwrap_or_else(|error| vec![NodeProblem::unknown(subject, error)])
+}
+
 /// IPv6 addresses that failed duplicate address detection (RFC 4862, 5.4). The kernel does not use them.
-fn duplicate_addresses(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
-    let addresses = context.route.addresses(None).unwrap_or_default();
-    let duplicates = addresses.iter().filter(|address| address.duplicate);
-    duplicates
-        .filter_map(|address| {
-            let link = links.iter().find(|link| link.index == address.index)?;
-            Some(NodeProblem::error(
-                address.network.ip().to_string(),
-                format!(
-                    "another host uses this address, so the kernel does not use it on {}",
-                    link.name
-                ),
-                format!(
-                    "assign another address to this node; then ip address delete {} dev {}",
-                    address.network, link.name
-                ),
-            ))
-        })
-        .collect()
+fn duplicate_addresses(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<NodeProblem>> {
+    let addresses = context.route.addresses(None)?;
+    let mut problems = Vec::new();
+    for address in addresses.iter().filter(|address| address.duplicate) {
+        let Some(link) = links.iter().find(|link| link.index == address.index) else {
+            continue;
+        };
+        problems.push(NodeProblem::error(
+            address.network.ip().to_string(),
+            format!(
+                "another host uses this address, so the kernel does not use it on {}",
+                link.name
+            ),
+            format!(
+                "assign another address to this node; then ip address delete {} dev {}",
+                address.network, link.name
+            ),
+        ));
+    }
+    Ok(problems)
 }
 
 /// Routes of other programs that take precedence over ours for a peer's pods.
-fn foreign_routes(context: &mut Context) -> Vec<NodeProblem> {
+fn foreign_routes(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
     // The check `daemon` reports a missing status.
     let Ok(status) = &context.status else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     let main = RouteFilter {
         table: Some(netlink::route::MAIN_TABLE),
         ..RouteFilter::default()
     };
-    let routes = context.route.routes(main).unwrap_or_default();
+    let routes = context.route.routes(main)?;
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
         for cidr in &peer.pod_cidrs {
@@ -74,7 +80,7 @@ fn foreign_routes(context: &mut Context) -> Vec<NodeProblem> {
             }
         }
     }
-    problems
+    Ok(problems)
 }
 
 /// Whether another program has added the route, and its destination is `cidr` or a part of it.

@@ -31,7 +31,7 @@ pub struct ProxyInventory {
 }
 
 /// Looks for the objects of each mode of kube-proxy, in both address families.
-pub fn find(context: &mut Context) -> ProxyInventory {
+pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
     let mut found = ProxyInventory::default();
     for ip_family in IpFamily::ALL {
         let family = ip_family.choose(Family::Ipv4, Family::Ipv6);
@@ -42,9 +42,9 @@ pub fn find(context: &mut Context) -> ProxyInventory {
             family,
             name: "nat",
         };
-        if let Ok(Some(_)) = context.nft.chain(nat, CHAIN) {
-            let rules = context.nft.rule_handles(nat, CHAIN);
-            let is_empty = rules.is_ok_and(|rules| rules.is_empty());
+        if context.nft.chain(nat, CHAIN)?.is_some() {
+            let rules = context.nft.rule_handles(nat, CHAIN)?;
+            let is_empty = rules.is_empty();
             found
                 .objects
                 .push(iptables_chains(family, &format!("{program}-nft"), is_empty));
@@ -55,15 +55,15 @@ pub fn find(context: &mut Context) -> ProxyInventory {
             family,
             name: "kube-proxy",
         };
-        if context.nft.has_table(own_table).unwrap_or(false) {
-            let chains = context.nft.chains(own_table);
+        if context.nft.has_table(own_table)? {
+            let chains = context.nft.chains(own_table)?;
             let nft_family = ip_family.choose("ip", "ip6");
             found.objects.push(ProxyObjects {
                 mode: "nftables",
                 family,
                 name: format!("the table {nft_family} kube-proxy"),
                 removal: format!("nft delete table {nft_family} kube-proxy"),
-                is_empty: chains.is_ok_and(|chains| chains.is_empty()),
+                is_empty: chains.is_empty(),
             });
         }
 
@@ -82,7 +82,7 @@ pub fn find(context: &mut Context) -> ProxyInventory {
             Err(_) => found.unreadable.push(legacy),
         }
     }
-    if let Ok(Some(_)) = context.route.link(IPVS_INTERFACE) {
+    if context.route.link(IPVS_INTERFACE)?.is_some() {
         found.objects.push(ProxyObjects {
             mode: "ipvs",
             family: Family::Inet,
@@ -91,7 +91,7 @@ pub fn find(context: &mut Context) -> ProxyInventory {
             is_empty: false,
         });
     }
-    found
+    Ok(found)
 }
 
 /// Describes kube-proxy's chains in the tables of `program`. The command for their removal keeps the kubelet's chains.

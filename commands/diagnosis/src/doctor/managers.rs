@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use cni::files;
+use netlink::Link;
 use node_api::names::{DEVICE, DEVICES};
 
 use super::context::Context;
@@ -23,17 +24,30 @@ const LINK_FILES: [&str; 3] = [
 const RANDOM_ADDRESS: &str = "1";
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    let problems = [network_manager(context), networkd(context), udev(context)];
+    let mut own_links = match context.route.links() {
+        Ok(links) => links,
+        Err(error) => return Some(vec![NodeProblem::unknown("interfaces", error)]),
+    };
+    let bridge = &context.config.bridge;
+    own_links.retain(|link| DEVICES.contains(&link.name.as_str()) || link.name == *bridge);
+    let problems = [
+        network_manager(&own_links, bridge),
+        networkd(&own_links),
+        udev(context),
+    ];
     Some(problems.into_iter().flatten().collect())
 }
 
 /// An error if NetworkManager manages one of our interfaces; a warning if it runs and is not told to leave them alone.
-fn network_manager(context: &mut Context) -> Option<NodeProblem> {
-    let bridge = &context.config.bridge;
+fn network_manager(own_links: &[Link], bridge: &str) -> Option<NodeProblem> {
     let remedy = format!(
         "printf '[keyfile]\\nunmanaged-devices=interface-name:{bridge};interface-name:{DEVICE}*;interface-name:veth*\\n' >/etc/NetworkManager/conf.d/heddle.conf && nmcli general reload"
     );
-    let managed = managed_interface(context, Path::new(NETWORK_MANAGER_DEVICES), "managed=true");
+    let managed = managed_interface(
+        own_links,
+        Path::new(NETWORK_MANAGER_DEVICES),
+        "managed=true",
+    );
     if let Some(name) = managed {
         let cause = "NetworkManager manages this interface and removes its addresses and routes";
         return Some(NodeProblem::error(name, cause, remedy));
@@ -56,12 +70,12 @@ fn network_manager(context: &mut Context) -> Option<NodeProblem> {
 }
 
 /// An error if systemd-networkd manages one of our interfaces; a warning if it removes the routes of other programs.
-fn networkd(context: &mut Context) -> Option<NodeProblem> {
+fn networkd(own_links: &[Link]) -> Option<NodeProblem> {
     if !Path::new(NETWORKD_LINKS).is_dir() {
         return None;
     }
     // The states of managed interfaces are `configuring` and `configured` (networkctl(1)).
-    let managed = managed_interface(context, Path::new(NETWORKD_LINKS), "ADMIN_STATE=config");
+    let managed = managed_interface(own_links, Path::new(NETWORKD_LINKS), "ADMIN_STATE=config");
     if let Some(name) = managed {
         let remedy = format!(
             "printf '[Match]\\nName={name}\\n[Link]\\nUnmanaged=yes\\n' >/etc/systemd/network/05-heddle.network && networkctl reload"
@@ -130,18 +144,18 @@ fn has_persistent_mac_policy(link_file: &Path) -> bool {
         .any(|line| line.starts_with("MACAddressPolicy=persistent"))
 }
 
-/// The first of our interfaces whose file in `directory` has a line with this prefix.
-fn managed_interface(context: &mut Context, directory: &Path, prefix: &str) -> Option<String> {
-    let links = context.route.links().unwrap_or_default();
-    let mut ours = links
-        .into_iter()
-        .filter(|link| DEVICES.contains(&&*link.name) || link.name == context.config.bridge);
-    let managed = ours.find(|link| {
+/// The name of the first link whose file in a manager's `directory` has a line with this prefix.
+fn managed_interface(links: &[Link], directory: &Path, prefix: &str) -> Option<String> {
+    for link in links {
         // The file is missing if the manager does not run, or has not seen the link.
-        let state = fs::read_to_string(directory.join(link.index.to_string())).unwrap_or_default();
-        state.lines().any(|line| line.starts_with(prefix))
-    });
-    managed.map(|link| link.name)
+        let Ok(state) = fs::read_to_string(directory.join(link.index.to_string())) else {
+            continue;
+        };
+        if state.lines().any(|line| line.starts_with(prefix)) {
+            return Some(link.name.clone());
+        }
+    }
+    None
 }
 
 /// Whether a line of the configuration file `main`, or of a file in its drop-in directories, matches.

@@ -52,11 +52,18 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     };
     // Nomad has a directory of its own.
     let directories = BTreeSet::from([&conf_dir, &context.config.cni_conf_dir]);
-    let malformed = directories
-        .into_iter()
-        .flat_map(|conf_dir| network_configurations(conf_dir))
-        .filter_map(|path| byte_order_mark(&path).or_else(|| syntax_error(&path)));
-    problems.extend(malformed);
+    for directory in directories {
+        match network_configurations(directory) {
+            Ok(paths) => {
+                for path in paths {
+                    problems.extend(byte_order_mark(&path).or_else(|| syntax_error(&path)));
+                }
+            }
+            Err(error) => {
+                problems.push(NodeProblem::unknown(directory.display().to_string(), error))
+            }
+        }
+    }
     Some(problems)
 }
 

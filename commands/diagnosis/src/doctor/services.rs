@@ -19,15 +19,17 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership != MembershipKind::Kubernetes {
         return None;
     }
-    let found = kube_proxy::find(context);
     let mut problems = Vec::new();
-    if context.implements_services() {
+    let implements_services = context.implements_services();
+    if implements_services {
         problems.push(own_table(context));
         problems.extend(invalid_parts(context));
         problems.extend(bridged_replies(context));
-        problems.extend(leftovers(&found));
-    } else {
-        problems.extend(missing_rules(context, &found));
+    }
+    match kube_proxy::find(context) {
+        Ok(found) if implements_services => problems.extend(leftovers(&found)),
+        Ok(found) => problems.extend(missing_rules(context, &found)),
+        Err(error) => problems.push(NodeProblem::unknown("kube-proxy", error)),
     }
     problems.extend(heartbeats::problems(context));
     if let Some(warnings) = daemon::warnings(context, "Services", daemon::SERVICES) {

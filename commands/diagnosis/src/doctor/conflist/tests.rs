@@ -102,3 +102,18 @@ fn only_a_file_without_a_neighbour_is_to_be_moved_away() {
         assert_eq!(remedy.starts_with("mv "), is_moved, "{remedy}");
     }
 }
+
+#[test]
+fn unreadable_directory_is_not_taken_for_an_empty_one() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("net.d");
+    let cause = || problem_in(&directory, &directory.join(OWN)).unwrap().cause;
+    assert!(
+        cause().starts_with("no network configuration"),
+        "{}",
+        cause()
+    );
+    // Not even root can list a regular file.
+    fs::write(&directory, "").unwrap();
+    assert!(cause().starts_with("cannot be checked"), "{}", cause());
+}
