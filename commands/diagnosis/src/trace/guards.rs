@@ -26,7 +26,7 @@ impl Tracer<'_> {
     /// Ends the trace if the source has too many connections.
     fn pass_connection_limit(&mut self, nft: &mut nft::Handle) -> Step {
         let src = self.src;
-        let blocked = inspect::blocked_addresses(nft).unwrap_or_default();
+        let blocked = self.require("node", "nftables", inspect::blocked_addresses(nft))?;
         if !blocked.contains(&src) {
             return Step::Continue(());
         }
@@ -52,9 +52,8 @@ impl Tracer<'_> {
         let Some((key, port)) = guarded else {
             return Step::Continue(());
         };
-        let rules = nft
-            .rule_handles(TABLE, Guard::OverlayPorts.chain())
-            .unwrap_or_default();
+        let rules = nft.rule_handles(TABLE, Guard::OverlayPorts.chain());
+        let rules = self.require("node", "nftables", rules)?;
         let is_enabled = !rules.is_empty();
         // The guard lets the probes of `heddle check` reach the VXLAN device of a peer, whose daemon echoes them.
         let is_vtep = self
@@ -64,7 +63,8 @@ impl Tracer<'_> {
         if !is_enabled || is_echoed {
             return Step::Continue(());
         }
-        if !self.is_node(nft, dst) {
+        let is_to_node = self.is_node(nft, dst)?;
+        if !is_to_node {
             return Step::Continue(());
         }
         let reason =
@@ -76,8 +76,8 @@ impl Tracer<'_> {
     }
 
     /// Whether the address belongs to this node, or to a peer in the overlay or the underlay.
-    fn is_node(&mut self, nft: &mut nft::Handle, address: IpAddr) -> bool {
-        let route = self.route.route_to(address).unwrap_or_default();
+    fn is_node(&mut self, nft: &mut nft::Handle, address: IpAddr) -> Step<bool> {
+        let route = self.read_route(address)?;
         let is_own = route.is_some_and(|route| route.local);
         let is_peer_in_overlay = self
             .status
@@ -86,9 +86,10 @@ impl Tracer<'_> {
             .flat_map(|peer| &peer.pod_cidrs)
             .any(|cidr| node_addresses(*cidr).contains(&address));
         if is_own || is_peer_in_overlay {
-            return true;
+            return Step::Continue(true);
         }
-        inspect::accepted_peers(nft).is_ok_and(|peers| peers.contains(&address))
+        let peers_in_underlay = self.require("node", "nftables", inspect::accepted_peers(nft))?;
+        Step::Continue(peers_in_underlay.contains(&address))
     }
 }
 

@@ -29,7 +29,7 @@ pub enum NextStep {
 impl Tracer<'_> {
     /// The node's routing decision for a packet, and the forwarding unless the node itself is the source `src`.
     pub fn leave_node(&mut self, src: IpAddr, dst: IpAddr) -> Step<NextStep> {
-        let Some(resolved) = self.route.route_to(dst).unwrap_or_default() else {
+        let Some(resolved) = self.read_route(dst)? else {
             return self.end_without_route(dst);
         };
         if resolved.local {

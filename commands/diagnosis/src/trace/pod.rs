@@ -141,11 +141,12 @@ impl Tracer<'_> {
 
     /// Ends the trace at an address in this node's pod CIDR that no pod has.
     fn end_at_missing_pod(&mut self, dst: IpAddr) -> Step {
-        let leases = leases(&self.config.network).unwrap_or_default();
-        let reason = if leases.iter().any(|lease| lease.address == dst) {
-            "its lease remains from a deleted pod"
-        } else {
-            "it is not leased"
+        let reason = match leases(&self.config.network) {
+            Ok(leases) if leases.iter().any(|lease| lease.address == dst) => {
+                "its lease remains from a deleted pod".to_owned()
+            }
+            Ok(_) => "it is not leased".to_owned(),
+            Err(error) => error.to_string(),
         };
         let hop = Hop::new("node", format!("pod {dst}"), "");
         self.end_at(hop.lost(

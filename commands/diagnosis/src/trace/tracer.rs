@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 
-use netlink::{Handle, Link};
+use netlink::{Handle, Link, ResolvedRoute};
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
@@ -71,6 +71,12 @@ impl Tracer<'_> {
     pub fn end_at<T>(&mut self, lost: Hop) -> Step<T> {
         self.hops.push(lost);
         Step::Break(())
+    }
+
+    /// The node's route to an address; `None` if there is none. The trace ends if the kernel cannot be asked.
+    pub fn read_route(&mut self, dst: IpAddr) -> Step<Option<ResolvedRoute>> {
+        let route = self.route.route_to(dst);
+        self.require("node", "routes", route)
     }
 
     /// Unwraps what was read from the kernel. If the read failed, the trace ends with the error, at a hop for `object`.

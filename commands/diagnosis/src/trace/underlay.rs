@@ -97,7 +97,7 @@ impl<'a> Tracer<'a> {
 
     /// Appends the hop for the interface on which the outer packet to `to` leaves. The trace ends if there is no route.
     fn pass_uplink(&mut self, to: IpAddr) -> Step {
-        let Some(route) = self.route.route_to(to).ok().flatten() else {
+        let Some(route) = self.read_route(to)? else {
             let hop = reject_route::find(&mut self.route, "underlay", to).unwrap_or_else(|| {
                 let hop = Hop::new("underlay", format!("route to {to}"), "");
                 hop.lost(format!("the node has no route to {to}"), "ip route show")

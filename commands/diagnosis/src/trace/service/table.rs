@@ -118,7 +118,7 @@ impl Tracer<'_> {
             Err(problem) => return self.lose(hop, problem),
         };
         // The kernel routes a packet of the node itself before it translates the destination.
-        if origin == Origin::Cluster && self.route.route_to(dst).unwrap_or_default().is_none() {
+        if origin == Origin::Cluster && self.read_route(dst)?.is_none() {
             let problem = HopProblem {
                 reason: format!("the node has no route to {dst}, so its programs cannot connect"),
                 remedy: "ip route add default via GATEWAY, or any route for the Services' range"
