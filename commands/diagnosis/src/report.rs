@@ -127,9 +127,9 @@ fn write(
     to: &mut dyn Write,
     stamp: Stamp,
 ) -> io::Result<()> {
-    let rotated = keys_in_force(config).unwrap_or_default();
+    let rotated = keys_in_force(config);
     let configured_secrets = config.keys.iter().map(|key| key.reveal());
-    let rotated_secrets = rotated.iter().map(|key| key.reveal());
+    let rotated_secrets = rotated.iter().flatten().map(|key| key.reveal());
     let mut archive = Archive {
         builder: Builder::new(to),
         stamp,
@@ -138,6 +138,12 @@ fn write(
             .map(str::to_owned)
             .collect(),
     };
+    // A report is needed most when the daemon's state is damaged, so it is written nonetheless.
+    // The error itself is left out, because it could quote a key from the damaged file.
+    if rotated.is_err() {
+        let warning = "the state of gossip cannot be read, so only the keys of the configuration were removed from these files";
+        archive.add("redaction.txt", warning)?;
+    }
     add_diagnosis(&mut archive, config, responses)?;
     add_configuration(&mut archive, config)?;
     add_host_state(&mut archive)?;
@@ -178,7 +184,10 @@ fn add_configuration(archive: &mut Archive, config: &Config) -> io::Result<()> {
     archive.add("config.toml", &text_or_error(toml::to_string(config)))?;
     let conflist = files::read_text(&config.conflist_path());
     archive.add("conflist.json", &text_or_error(conflist))?;
-    archive.add("conf-dir.txt", &listing(&config.cni_conf_dir))
+    archive.add(
+        "conf-dir.txt",
+        &text_or_error(listing(&config.cni_conf_dir)),
+    )
 }
 
 /// Adds the output of the [`COMMANDS`], and the [`FILES`].
@@ -213,13 +222,13 @@ fn text_or_error(result: Result<String, impl Display>) -> String {
 }
 
 /// The sorted paths of the files in a directory, one on each line.
-fn listing(directory: &Path) -> String {
-    let entries = std::fs::read_dir(directory).into_iter().flatten();
-    let mut names: Vec<String> = entries
-        .filter_map(|entry| Some(entry.ok()?.path().display().to_string()))
-        .collect();
-    names.sort();
-    names.join("\n")
+fn listing(directory: &Path) -> io::Result<String> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        paths.push(entry?.path().display().to_string());
+    }
+    paths.sort();
+    Ok(paths.join("\n"))
 }
 
 /// Runs a command whose words are separated by spaces. Returns its stdout and stderr, or why it cannot run.
