@@ -27,7 +27,7 @@
 //! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
 //! | [`guide`], [`tutorial`], [`headline`] | the commands in the documentation, their output, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
-//! | [`overlay`], [`shipped`], [`drill`] | nodes with a daemon, its capabilities, diagnosis of injected faults |
+//! | [`overlay`], `busy`, [`shipped`], [`drill`] | nodes with a daemon, their load, its capabilities, diagnosis of injected faults |
 //! | [`probe`], [`failure`] | packets between namespaces, and why they do not arrive |
 //! | [`inspect`], [`snapshot`] | the state of a namespace, read by `ip`, `tc` and `nft` |
 //! | [`podman`], [`kubernetes`], [`ipvs`], [`oci`] | container runtimes, a Kubernetes cluster, its Services, images |
@@ -45,6 +45,7 @@
 mod authority;
 mod background;
 mod browser;
+mod busy;
 mod cgroups;
 pub mod chain;
 pub mod changes;

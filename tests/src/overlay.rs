@@ -14,6 +14,7 @@ pub use cluster::{Cluster, GOSSIP_KEY, NODES, gossip_config};
 pub use hosts::{Internet, wait_for_route};
 pub use machine::{Machine, Place};
 
+use crate::busy::BusyConnection;
 use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
 
 /// The requirements of every case with a daemon.
@@ -35,6 +36,8 @@ pub struct Member {
     /// Heddle's plugins on the node.
     pub plugins: Plugins,
     daemon: Option<Daemon>,
+    /// Only with `HEDDLE_BUSY`, from the first start of the daemon.
+    busy: Option<BusyConnection>,
 }
 
 /// A pod and its addresses.
@@ -63,6 +66,7 @@ impl Member {
             node,
             plugins,
             daemon: None,
+            busy: None,
         })
     }
 
@@ -87,6 +91,9 @@ impl Member {
             Daemon::start(self.node.space(), &[before, words].concat())
         })?;
         self.daemon = Some(daemon);
+        if self.busy.is_none() {
+            self.busy = BusyConnection::start_if_requested(&self.node)?;
+        }
         Ok(())
     }
 
@@ -217,7 +224,23 @@ impl Member {
         })?;
         let pod = self.node.pod(name)?;
         let addresses = self.attach(&pod, args)?;
+        self.wait_until_busy()?;
         Ok(Placed { pod, addresses })
+    }
+
+    /// With `HEDDLE_BUSY`, waits once until the daemon has admitted the busy connection, which needs the bridge of the first pod.
+    fn wait_until_busy(&self) -> Result {
+        let (Some(busy), Some(_)) = (&self.busy, &self.daemon) else {
+            return Ok(());
+        };
+        let is_first_call = busy.take_confirmation();
+        if is_first_call {
+            self.wait_for("admission of the busy connection", |status| {
+                let fast_path = &status["fast_path"];
+                fast_path["connections"].as_u64() > Some(0) || fast_path["problem"].is_string()
+            })?;
+        }
+        Ok(())
     }
 
     /// Calls the plugins for a pod, with this value of `CNI_ARGS`. Returns its addresses.

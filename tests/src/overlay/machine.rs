@@ -111,6 +111,7 @@ impl Machine {
             plugins: Plugins::heddle(&node)?,
             node,
             daemon: None,
+            busy: None,
         });
         Ok(())
     }
