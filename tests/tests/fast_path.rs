@@ -5,12 +5,15 @@ mod collisions;
 mod differential;
 mod entries;
 mod forwarding;
+mod gate;
 mod history;
 mod host_rules;
+mod icmp_errors;
 mod loading;
 mod new_connections;
 mod observers;
 mod order;
+mod random_hosts;
 mod tracking;
 pub mod traffic;
 mod translation;
@@ -32,6 +35,8 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(tools).chain([Need::Qdisc("clsact")]);
         differential::histories_end_as_on_the_slow_path,
+        random_hosts::few_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
+        random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
@@ -50,6 +55,9 @@ pub fn cases() -> Vec<Case> {
         host_rules::usual_firewalls_leave_it_on: IPTABLES,
         host_rules::marks_and_priorities_are_those_of_the_slow_path,
         host_rules::accounting_helpers_and_queues_see_each_packet,
+        host_rules::ipsec_policies_keep_all_connections_slow,
+        host_rules::packet_steering_on_the_bridge_keeps_all_connections_slow,
+        host_rules::obstacles_of_the_vxlan_device_only_end_its_shortcut: [Need::Tcx, Need::Program("ethtool")],
         tunnel::packets_over_ipv4_equal_those_of_the_device: TSHARK,
         tunnel::packets_over_ipv6_equal_those_of_the_device: TSHARK,
         tunnel::rules_for_outer_packets_keep_their_effect,
@@ -57,13 +65,14 @@ pub fn cases() -> Vec<Case> {
         tunnel::pods_receive_packets_as_through_their_link,
         tunnel::packets_of_strangers_are_not_decapsulated,
         order::bursts_keep_their_order_behind_a_slow_packet,
-        order::shortcuts_of_new_connections_keep_it,
+        order::fragments_keep_their_place_in_a_burst,
         new_connections::live_traces_find_no_loss,
-        new_connections::ip_rules_and_the_source_check_see_each_one,
-        new_connections::translated_ones_reach_pods_of_the_same_node: [Need::Tcx, Need::BridgeNetfilter],
+        new_connections::links_rules_and_the_source_check_see_each_one,
+        new_connections::translated_ones_reach_pods_of_the_same_node: [Need::BridgeNetfilter],
         new_connections::packets_of_all_sizes_and_their_errors_arrive: ETHTOOL,
         new_connections::changed_routes_and_hardware_addresses_apply,
-        new_connections::rules_for_frames_and_ports_bring_the_bridge_back: [Need::Tcx, Need::BridgeNetfilter, Need::Program("iptables-legacy")],
+        icmp_errors::neighbours_with_policies_use_up_none,
+        icmp_errors::services_on_the_same_node_use_up_none: [Need::BridgeNetfilter],
         translation::translated_connections_use_the_fast_path: ETHTOOL,
         translation::unusual_datagrams_are_translated: ETHTOOL,
         translation::deleted_entries_move_flows_to_the_new_endpoint: [Need::Program("conntrack")],

@@ -7,13 +7,12 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{Cluster, NODES, Placed};
-use lab::probe::{LossMeter, UdpEcho};
 use lab::{Random, Result, wait};
 use serde_json::{Value, json};
 
 use crate::fast_path::entries::{entries, name_timeouts};
 use crate::fast_path::history::{End, History, Outcome, Parties};
-use crate::fast_path::traffic::{DROP_INVALID, NewFlows, RoundTrips, TIMEOUT, wait_for_links};
+use crate::fast_path::traffic::{DROP_INVALID, TIMEOUT, wait_for_links};
 
 /// Each connection has its own server port, from this one.
 const FIRST_PORT: u16 = 20_000;
@@ -78,8 +77,7 @@ fn compare(connections: &[Connection]) -> Result {
         wait_for_links(member, links)?;
     }
     let outcomes = [
-        fast.with_shortcuts(|| fast.play(connections))
-            .context("fast path")?,
+        fast.play(connections).context("fast path")?,
         slow.play(connections).context("slow path")?,
     ];
     for (connection, ((fast, _), (slow, _))) in
@@ -209,28 +207,6 @@ impl Side {
             }
         }
         Ok(())
-    }
-
-    /// Keeps all nodes busy meanwhile, so that the packets of new and of calm connections bypass the bridge and the VXLAN device.
-    fn with_shortcuts<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let client = &self.pods[0].pod;
-        let [direct, far] = [3, 4]
-            .map(|number| &self.pods[number])
-            .map(|server| UdpEcho::start(server.pod.space(), (server.addresses[0], 7000).into()));
-        let (direct, far) = (direct?, far?);
-        let meters = [
-            LossMeter::start(client.space(), direct.address())?,
-            LossMeter::start(client.space(), far.address())?,
-        ];
-        for number in [0, 2] {
-            NewFlows(client, far.address())
-                .wait_for_shortcuts(&self.cluster.members[number].node)?;
-        }
-        let outcome = work();
-        meters
-            .into_iter()
-            .try_for_each(|meter| meter.stop().map(drop))?;
-        outcome
     }
 
     fn play(&self, connections: &[Connection]) -> Result<Vec<Outcome>> {

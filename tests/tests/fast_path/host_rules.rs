@@ -3,13 +3,15 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, ensure};
-use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::UdpEcho;
+use lab::{Result, wait};
 
 use self::Expected::{Fast, Slow};
-use crate::fast_path::traffic::{Flow, ROUND_TRIPS, RoundTrips, Streams, with_pods};
+use crate::fast_path::traffic::{
+    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_obstacle, with_pods,
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {
@@ -341,6 +343,71 @@ pub fn accounting_helpers_and_queues_see_each_packet() -> Result {
         &format!("tc qdisc delete {queue}"),
     )?;
     testbed.expect("", Fast, "")
+}
+
+/// The policies do not match the connection. One that is already admitted returns to the slow path.
+pub fn ipsec_policies_keep_all_connections_slow() -> Result {
+    let testbed = Testbed::new()?;
+    let member = testbed.member();
+    let streams = testbed.open(testbed.next_address())?;
+    for selector in [
+        "dst 198.51.100.1 dir out",
+        "dst 2001:db8::1 dir in",
+        "dst 198.51.100.1 dir fwd",
+    ] {
+        streams.wait_until_fast(&member.node)?;
+        sh(
+            member.node.space(),
+            &format!("ip xfrm policy add {selector} action block"),
+        )?;
+        streams
+            .wait_for_obstacle(member, "IPsec")
+            .context(selector)?;
+        testbed.expect("", Slow("IPsec"), "ip xfrm policy flush")?;
+    }
+    streams.wait_until_fast(&member.node)
+}
+
+pub fn packet_steering_on_the_bridge_keeps_all_connections_slow() -> Result {
+    const PROCESSORS: &str = "/sys/class/net/cbr0/queues/rx-0/rps_cpus";
+    const REASON: &str = "receive packet steering";
+    let testbed = Testbed::new()?;
+    let member = testbed.member();
+    let streams = testbed.open(testbed.next_address())?;
+    streams.wait_until_fast(&member.node)?;
+    sh(member.node.space(), &format!("echo 1 >{PROCESSORS}"))?;
+    streams.wait_for_obstacle(member, REASON)?;
+    testbed.expect("", Slow(REASON), &format!("echo 0 >{PROCESSORS}"))?;
+    streams.wait_until_fast(&member.node)
+}
+
+/// Each obstacle gets a new cluster, because the status still names an earlier one for a minute.
+pub fn obstacles_of_the_vxlan_device_only_end_its_shortcut() -> Result {
+    let obstacles = [
+        format!("echo 1 >/sys/class/net/{DEVICE}/queues/rx-0/rps_cpus"),
+        format!("tc qdisc add dev {DEVICE} root tbf rate 1gbit burst 1mb limit 10mb"),
+        format!("ethtool -K {DEVICE} tx-checksum-ip-generic off"),
+        "nft 'table inet t { chain c { type filter hook input priority 0; udp dport 8472 counter; }; }'".to_owned(),
+    ];
+    for script in obstacles {
+        let testbed = Testbed::new()?;
+        let member = testbed.member();
+        let streams = testbed.open(testbed.next_address())?;
+        streams.wait_until_seen(&member.node, DEVICE, [false; 2])?;
+        ensure!(
+            !has_obstacle(&member.status()?, DEVICE),
+            "an obstacle before {script}"
+        );
+        sh(member.node.space(), &script)?;
+        wait::until(TIMEOUT, &format!("effect of {script}"), || {
+            streams.wait_until_seen(&member.node, DEVICE, [true; 2])?;
+            let status = member.status()?;
+            ensure!(has_obstacle(&status, DEVICE), "{}", status["fast_path"]);
+            Ok(())
+        })?;
+        streams.wait_until_fast(&member.node).context(script)?;
+    }
+    Ok(())
 }
 
 /// Connections through VXLAN from the pod of the first node, which has the rules.

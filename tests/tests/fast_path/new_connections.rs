@@ -1,16 +1,17 @@
-//! The shortcuts for each pod and each peer, which serve a connection from its first packet.
+//! Connections that are not admitted, on a node that has an admitted one.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::{conntrack, sh};
-use lab::overlay::Placed;
-use lab::probe::{LossMeter, TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
+use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
 use lab::{Node, Result, wait};
 
 use crate::fast_path::traffic::{
-    Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, first_port, start_cluster, wait_for_links,
+    BusyFlow, DEVICE, Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, start_cluster,
+    wait_for_links,
 };
 
 /// For each family, its name in nftables and the address of a Service.
@@ -25,15 +26,9 @@ fn translate(node: &Node, endpoint: SocketAddr) -> Result<SocketAddr> {
     Ok(service.parse()?)
 }
 
-/// An admitted connection between n1 and n3. On a loaded machine, new flows alone can be too few for the shortcuts.
-fn keep_busy(pods: &[Placed]) -> Result<(LossMeter, UdpEcho)> {
-    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7001).into())?;
-    Ok((LossMeter::start(pods[0].pod.space(), echo.address())?, echo))
-}
-
-pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
+pub fn links_rules_and_the_source_check_see_each_one() -> Result {
     let (cluster, pods) = start_cluster()?;
-    let _load = keep_busy(&pods)?;
+    let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (client, server) = (&pods[0].pod, &pods[2].pod);
     for (address, forged) in pods[2]
         .addresses
@@ -43,7 +38,14 @@ pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
         let echo = UdpEcho::start(server.space(), (*address, 7000).into())?;
         let flows = NewFlows(client, echo.address());
         for node in [0, 2].map(|number| &cluster.members[number].node) {
-            flows.wait_for_shortcuts(node)?;
+            let [from_pods, to_pods] = flows.counted_frames(node, "cbr0")?;
+            let [from_peers, _] = flows.counted_frames(node, DEVICE)?;
+            let counts = [from_pods, to_pods, from_peers];
+            ensure!(
+                counts.iter().all(|count| *count >= ROUND_TRIPS),
+                "{counts:?} of {ROUND_TRIPS} frames on {}",
+                node.name()
+            );
             let flow = Flow::new(client, echo.address())?;
             flow.round_trip(&[7; 64])?;
             let ports = format!("sport={} dport=7000", flow.0.local_addr()?.port());
@@ -68,7 +70,6 @@ pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
         let forger = client.run(|| UdpSocket::bind((forged, 0)))?;
         let victim = server.run(|| UdpSocket::bind((*address, 0)))?;
         victim.set_read_timeout(Some(TIMEOUT))?;
-        flows.wait_for_shortcuts(&cluster.members[0].node)?;
         for _ in 0..5 {
             forger.send_to(b"forged", victim.local_addr()?)?;
             Flow::new(client, victim.local_addr()?)?.0.send(&[])?;
@@ -84,11 +85,9 @@ pub fn ip_rules_and_the_source_check_see_each_one() -> Result {
 /// The port is open but silent, so no reply passes the VXLAN device.
 pub fn live_traces_find_no_loss() -> Result {
     let (cluster, pods) = start_cluster()?;
-    let _load = keep_busy(&pods)?;
+    let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (member, address) = (&cluster.members[0], pods[2].addresses[0]);
-    let echo = UdpEcho::start(pods[2].pod.space(), (address, 7000).into())?;
     let _silent = pods[2].pod.run(|| UdpSocket::bind((address, 33_434)))?;
-    NewFlows(&pods[0].pod, echo.address()).wait_for_shortcuts(&member.node)?;
     let trace = member
         .heddle(&format!(
             "trace {} {address} --live --json",
@@ -103,67 +102,30 @@ pub fn live_traces_find_no_loss() -> Result {
     Ok(())
 }
 
-pub fn rules_for_frames_and_ports_bring_the_bridge_back() -> Result {
-    let (cluster, pods) = start_cluster()?;
-    let _load = keep_busy(&pods)?;
-    let node = &cluster.members[0].node;
-    let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7000).into())?;
-    let (flows, port) = (NewFlows(&pods[0].pod, echo.address()), first_port(node)?);
-    let nft = |family: &str, hook: &str| {
-        [
-            format!(
-                "nft 'table {family} t {{ chain c {{ type filter hook {hook} priority 0; udp dport 53 drop; }}; }}'"
-            ),
-            format!("nft delete table {family} t"),
-        ]
-    };
-    let physdev = |program: &str| {
-        ["-A", "-D"].map(|verb| {
-            format!("{program} -t nat {verb} PREROUTING -m physdev --physdev-in {port} -j ACCEPT")
-        })
-    };
-    for [add, delete] in [
-        nft("bridge", "input"),
-        nft("netdev", &format!("ingress device {port}")),
-        physdev("iptables-nft"),
-        physdev("iptables-legacy"),
-    ] {
-        flows.wait_for_shortcuts(node)?;
-        sh(node.space(), &add)?;
-        flows
-            .wait_until_seen(node, "cbr0", [true; 2])
-            .context(add)?;
-        sh(node.space(), &delete)?;
-    }
-    Ok(())
-}
-
-/// The requests are routed, and the replies are bridged. The second client is the endpoint itself.
+/// br_netfilter bridges the requests, so they keep their hop limit. The second client is the endpoint itself.
 pub fn translated_ones_reach_pods_of_the_same_node() -> Result {
     let (cluster, pods) = start_cluster()?;
-    let _load = keep_busy(&pods)?;
     let member = &cluster.members[0];
+    let load = BusyFlow::start(member, &pods[0], &pods[2])?;
     let server = member.add_pod("server")?;
     wait_for_links(member, 2)?;
     sh(
         member.node.space(),
         "sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1",
     )?;
-    for (address, far) in server.addresses.iter().zip(&pods[2].addresses) {
-        let far = UdpEcho::start(pods[2].pod.space(), (*far, 7000).into())?;
+    sh(
+        server.pod.space(),
+        "nft 'table inet t { chain c { type filter hook input priority 0; th dport 7000 ip ttl 63 drop; th dport 7000 ip6 hoplimit 63 drop; }; }'",
+    )?;
+    for address in &server.addresses {
         let echo = UdpEcho::start(server.pod.space(), (*address, 7000).into())?;
         let _listener = TcpEcho::start(server.pod.space(), echo.address())?;
         let service = translate(&member.node, echo.address())?;
         for client in [&pods[0].pod, &server.pod] {
             let flows = NewFlows(client, service);
-            wait::until(TIMEOUT, "routed requests", || {
-                // A pod has the shortcut for a second after the bridge has passed one of its frames to the node.
-                NewFlows(client, far.address()).round_trip(&[7; 64])?;
-                match flows.counted_frames(&member.node, "cbr0") {
-                    Ok([_, sent]) if sent < ROUND_TRIPS / 2 => bail!("{sent} frames"),
-                    outcome => Ok(outcome),
-                }
-            })??;
+            // The client's frames for its gateway must not change the way of those for the Service.
+            NewFlows(client, load.server.address()).round_trip(&[7; 64])?;
+            flows.round_trip(&[7; 64])?;
             flows.round_trip(&[7; 4000])?;
             exchange(client.space(), service, &[7; 4000])?;
         }
@@ -179,13 +141,11 @@ pub fn packets_of_all_sizes_and_their_errors_arrive() -> Result {
     for space in [near.space(), far.space(), client, server] {
         sh(space, "ethtool -K eth0 tx off rx off gro on")?;
     }
-    let _load = keep_busy(&pods)?;
+    let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     for (own, address) in pods[0].addresses.iter().zip(&pods[2].addresses) {
         let echo = UdpEcho::start(server, (*address, 7000).into())?;
         let _listener = TcpEcho::start(server, echo.address())?;
         let flows = NewFlows(&pods[0].pod, translate(near, echo.address())?);
-        flows.wait_for_shortcuts(near)?;
-        flows.wait_for_shortcuts(far)?;
         for length in (1340..1500).step_by(7).chain([1, 4000]) {
             let bytes = vec![7; length];
             flows.round_trip(&bytes).context(length)?;
@@ -206,13 +166,18 @@ pub fn packets_of_all_sizes_and_their_errors_arrive() -> Result {
     Ok(())
 }
 
+/// A changed hardware address also reaches an admitted connection, whose packets have the recorded one.
 pub fn changed_routes_and_hardware_addresses_apply() -> Result {
     let (cluster, pods) = start_cluster()?;
-    let _load = keep_busy(&pods)?;
+    let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (node, client) = (&cluster.members[0].node, pods[0].pod.space());
     let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], 7000).into())?;
     let flows = NewFlows(&pods[0].pod, echo.address());
-    flows.wait_for_shortcuts(node)?;
+    let admitted = Flow::new(&pods[0].pod, echo.address())?;
+    admitted.wait_until_fast(node)?;
+    admitted
+        .0
+        .set_read_timeout(Some(Duration::from_millis(500)))?;
     sh(node.space(), "ip rule add priority 1 dport 7000 prohibit")?;
     ensure_fails(flows.round_trip(&[7; 64]), Failure::Unreachable)?;
     sh(node.space(), "ip rule delete priority 1")?;
@@ -226,7 +191,8 @@ pub fn changed_routes_and_hardware_addresses_apply() -> Result {
         wait::until(TIMEOUT, link, || {
             exchange_datagram(client, echo.address(), &[7; 64])
         })?;
-        flows.wait_for_shortcuts(node).context(link)?;
+        // Packets are lost until the records of the old address have expired.
+        wait::until(TIMEOUT, link, || admitted.wait_until_fast(node))?;
     }
     Ok(())
 }

@@ -1,16 +1,17 @@
-//! The shortcuts bypass queues, but no packet overtakes an earlier one of its connection.
+//! The fast path bypasses queues, but no packet overtakes an earlier one of its connection.
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, ensure};
-use lab::inspect::sh;
+use lab::inspect::{has_tcx, sh};
 use lab::overlay::NODES;
 use lab::probe::uninterrupted;
-use lab::{Pod, Result, Space};
+use lab::{Pod, Result};
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 
+use crate::fast_path::gate::Gate;
 use crate::fast_path::traffic::{
-    Flow, RoundTrips, TIMEOUT, first_port, skips_ports, start_cluster,
+    DEVICE, Flow, RoundTrips, TIMEOUT, first_port, skips_ports, start_cluster,
 };
 
 const BURST: u8 = 20;
@@ -22,7 +23,7 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
     for receiver in [1, 2] {
         let (node, (_, underlay, _)) = (&cluster.members[receiver].node, NODES[receiver]);
         let gate = Gate {
-            router: cluster.fabric.space(),
+            space: cluster.fabric.space(),
             link: node.name(),
             behind: SocketAddr::new(underlay[0].parse()?, 9),
         };
@@ -37,18 +38,12 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
     Ok(())
 }
 
-/// A counter keeps the connection from the fast path. The long datagram in the middle of a burst is fragmented, by the pod or as a VXLAN
-/// packet by the router, so it needs the bridge or the device.
-pub fn shortcuts_of_new_connections_keep_it() -> Result {
+/// The long datagram in the middle of a burst is fragmented, by the pod or as a VXLAN packet by the router, so it needs the bridge or the
+/// VXLAN device.
+pub fn fragments_keep_their_place_in_a_burst() -> Result {
     let (cluster, pods) = start_cluster()?;
     let [sender, receiver] = [0, 2].map(|number| &cluster.members[number].node);
     let (client, router, (_, underlay, _)) = (&pods[0].pod, cluster.fabric.space(), NODES[2]);
-    for node in [sender, receiver] {
-        sh(
-            node.space(),
-            "nft 'table inet t { chain c { type filter hook forward priority 0; counter; }; }'",
-        )?;
-    }
     sh(
         router,
         &format!("ip route add {} dev sw2 mtu 1400", underlay[0]),
@@ -58,7 +53,7 @@ pub fn shortcuts_of_new_connections_keep_it() -> Result {
         (
             sender,
             Gate {
-                router: client.space(),
+                space: client.space(),
                 link: "eth0",
                 behind,
             },
@@ -66,7 +61,7 @@ pub fn shortcuts_of_new_connections_keep_it() -> Result {
         (
             receiver,
             Gate {
-                router,
+                space: router,
                 link: receiver.name(),
                 behind,
             },
@@ -76,48 +71,13 @@ pub fn shortcuts_of_new_connections_keep_it() -> Result {
         let pair = Pair::new(client, &pods[2].pod, *address)?;
         for (node, gate) in &gates {
             for longest in [1350, 2000] {
-                pair.wait_for_shortcuts(node)?;
+                pair.wait_until_fast(node)?;
+                pair.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])?;
                 pair.check_burst(client, gate, BURST / 2, longest)?;
             }
         }
     }
     Ok(())
-}
-
-/// Collects the packets for a node, which then gets all of them in one poll, as from a network card.
-struct Gate<'a> {
-    router: &'a Space,
-    link: &'a str,
-    behind: SocketAddr,
-}
-
-impl Gate<'_> {
-    /// The first datagram takes the tokens, and the second one waits at the head of the queue.
-    fn close(&self) -> Result {
-        self.limit("rate 1kbit burst 1600")?;
-        self.send()?;
-        self.send()
-    }
-
-    /// The kernel looks at the queue again for the next packet.
-    fn open(&self) -> Result {
-        self.limit("rate 10gbit burst 1mb")?;
-        self.send()
-    }
-
-    fn limit(&self, rate: &str) -> Result {
-        let script = format!(
-            "tc qdisc replace dev {} root handle 1: tbf {rate} limit 1mb",
-            self.link
-        );
-        sh(self.router, &script).map(drop)
-    }
-
-    fn send(&self) -> Result {
-        let socket = self.router.run(|| UdpSocket::bind("0.0.0.0:0"))?;
-        socket.send_to(&[0; 1300], self.behind)?;
-        Ok(())
-    }
 }
 
 /// A client and its server.

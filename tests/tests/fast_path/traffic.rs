@@ -5,12 +5,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use lab::inspect::{has_tcx, ip, ip_one, sh};
+use lab::inspect::{ip, sh};
 use lab::overlay::{Cluster, Member, PROGRAM, Placed};
-use lab::probe::uninterrupted;
+use lab::probe::{LossMeter, UdpEcho, uninterrupted};
 use lab::{Node, Pod, Result, Space, wait};
 use nix::libc::linger;
 use nix::sys::socket::{setsockopt, sockopt};
+use serde_json::Value;
 
 pub const DEVICE: &str = "vxlan.heddle";
 pub const TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,18 +43,38 @@ pub fn wait_for_links(member: &Member, count: u64) -> Result {
         .map(drop)
 }
 
+/// An admitted connection in the background, as each node with real workloads has one. It ends when dropped.
+pub struct BusyFlow {
+    _client: LossMeter,
+    pub server: UdpEcho,
+}
+
+impl BusyFlow {
+    /// Waits until `member`, the node of the client, has admitted the connection. That node must have no other busy one.
+    pub fn start(member: &Member, client: &Placed, server: &Placed) -> Result<Self> {
+        const PORT: u16 = 7001;
+        const INTERVAL: Duration = Duration::from_millis(4);
+        let server = UdpEcho::start(server.pod.space(), (server.addresses[0], PORT).into())?;
+        let client = LossMeter::start_at(INTERVAL, client.pod.space(), server.address())?;
+        member.wait_for("an admitted connection", |status| {
+            status["fast_path"]["connections"].as_u64() > Some(0)
+        })?;
+        Ok(Self {
+            _client: client,
+            server,
+        })
+    }
+}
+
 /// A connection whose client is a pod.
 pub trait RoundTrips {
     /// Sends the bytes and receives their echo.
     fn round_trip(&self, bytes: &[u8]) -> Result;
 
-    /// How many of [`ROUND_TRIPS`] round trips take the slow path on `node`. Their packets can reach the IP stack past the bridge.
+    /// How many of [`ROUND_TRIPS`] round trips pass the bridge of `node`, in the direction that has more of them.
     fn bridged_frames(&self, node: &Node) -> Result<u64> {
-        let before = routed_packets(node)?;
         let [received, sent] = self.counted_frames(node, "cbr0")?;
-        Ok(((routed_packets(node)? - before) / 2)
-            .max(received)
-            .max(sent))
+        Ok(received.max(sent))
     }
 
     /// The numbers of frames that a link of `node` receives and sends during [`ROUND_TRIPS`] round trips.
@@ -103,12 +124,6 @@ pub trait RoundTrips {
                 node.command(PROGRAM).args(["status", "--verbose"]).output()
             )
         })?
-    }
-
-    /// Uses the connection until its packets pass the IP stack of `node`, but bypass the bridge and the VXLAN device if the kernel allows it.
-    fn wait_for_shortcuts(&self, node: &Node) -> Result {
-        self.wait_until_seen(node, "cbr0", [!has_tcx()?, true])?;
-        self.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])
     }
 
     /// Waits until the packets are bridged, and the latest obstacle is `reason`.
@@ -248,29 +263,56 @@ impl RoundTrips for Streams {
     }
 }
 
-fn routed_packets(node: &Node) -> Result<u64> {
-    let read =
-        |name: &str| node.run(|| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")));
-    let (ipv4, ipv6) = (read("snmp")?, read("snmp6")?);
-    // `ForwDatagrams`.
-    let ipv4 = ipv4.lines().nth(1).and_then(|line| line.split(' ').nth(6));
-    let ipv6 = ipv6
+/// The numbers of frames that a link has received and sent.
+fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
+    /// The columns of `/proc/net/dev`, after the name.
+    const RECEIVED: usize = 1;
+    const SENT: usize = 9;
+    let table = network_statistics(node, "dev")?;
+    let prefix = format!("{link}:");
+    let row = table
         .lines()
-        .find_map(|line| line.strip_prefix("Ip6OutForwDatagrams"));
-    [ipv4, ipv6]
-        .into_iter()
-        .map(|count| Ok(count.context("no counter")?.trim().parse::<u64>()?))
-        .sum()
+        .find_map(|line| line.trim_start().strip_prefix(&prefix))
+        .with_context(|| format!("{} has no link {link}", node.name()))?;
+    let columns: Vec<&str> = row.split_whitespace().collect();
+    Ok([columns[RECEIVED].parse()?, columns[SENT].parse()?])
 }
 
-fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
-    let link = ip_one(node.space(), &format!("-s link show dev {link}"))?;
-    let [received, sent] =
-        ["rx", "tx"].map(|direction| link["stats64"][direction]["packets"].as_u64());
-    received
-        .zip(sent)
-        .map(Into::into)
-        .with_context(|| format!("{link:#}"))
+/// Fails if the node has sent an ICMP redirect. In IPv4 the counter includes those that a rule has dropped, which also use up the
+/// ICMP errors for their receiver.
+pub fn ensure_no_redirects(node: &Node) -> Result {
+    let ipv4_table = network_statistics(node, "snmp")?;
+    let mut rows = ipv4_table.lines().filter(|line| line.starts_with("Icmp:"));
+    let names = rows.next().context("no counters of ICMP")?.split(' ');
+    let values = rows.next().context("no counters of ICMP")?.split(' ');
+    let ipv4 = names
+        .zip(values)
+        .find(|(name, _)| *name == "OutRedirects")
+        .map(|(_, value)| value);
+    let ipv6_table = network_statistics(node, "snmp6")?;
+    let ipv6 = ipv6_table
+        .lines()
+        .find_map(|line| line.strip_prefix("Icmp6OutRedirects"))
+        .map(str::trim);
+    ensure!(
+        ipv4 == Some("0") && ipv6 == Some("0"),
+        "{} has sent redirects: {ipv4:?} in IPv4, {ipv6:?} in IPv6",
+        node.name()
+    );
+    Ok(())
+}
+
+/// The content of a file in the node's `/proc/net`.
+fn network_statistics(node: &Node, name: &str) -> Result<String> {
+    let path = format!("/proc/thread-self/net/{name}");
+    node.run(|| std::fs::read_to_string(&path)).context(path)
+}
+
+/// Whether the status of a node names an obstacle that contains `text`.
+pub fn has_obstacle(status: &Value, text: &str) -> bool {
+    let obstacles = status["fast_path"]["obstacles"].as_array();
+    let mut sentences = obstacles.into_iter().flatten().filter_map(Value::as_str);
+    sentences.any(|sentence| sentence.contains(text))
 }
 
 /// Packets bypass the host end of a pod's link since Linux 6.7.

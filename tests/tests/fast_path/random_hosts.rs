@@ -1,0 +1,199 @@
+//! Sends random flows through random hosts, once without the fast path and once with it, and compares what arrives.
+//!
+//! A seed draws the `flows` and the `shape` of the first node, which includes its `rules`. Each of two `testbed`s gets the shape, and `play`
+//! sends the flows through it and writes a log of what the pods see. The logs must be equal. The shape is undone afterwards, so that seeds
+//! share the testbeds.
+//!
+//! No result depends on timing: `processors` makes the kernel handle packets in a fixed order, and tells when none is on its way. `frames`
+//! builds the packets that no socket would send, and describes the received ones without their random fields.
+mod flows;
+mod frames;
+mod play;
+mod processors;
+mod rules;
+mod shape;
+mod testbed;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use anyhow::{Context, bail, ensure};
+use lab::inspect::has_tcx;
+use lab::{Need, Random, Result, wait};
+
+use self::flows::{Focus, PlannedFlow};
+use self::play::Player;
+use self::processors::Processors;
+use self::shape::{Admission, DevicePath, KernelFeatures, Shape, Uplink};
+use self::testbed::Testbed;
+use crate::fast_path::traffic::{DEVICE, RoundTrips, TIMEOUT, ensure_no_redirects, has_obstacle};
+
+pub const NEEDS: [Need; 3] = [
+    Need::BridgeNetfilter,
+    Need::Link("macvlan"),
+    Need::Program("ethtool"),
+];
+
+const FEW_SEEDS: u64 = 8;
+const MANY_SEEDS: u64 = 200;
+/// The programs use a record of the slow path for one second (`LIFETIME` in overlay-daemon/bpf/fast_path/maps.h), by a coarse clock. No
+/// interface shows when the records from before a change have expired.
+const RECORD_LIFETIME: Duration = Duration::from_millis(1050);
+/// The lines of each log that a failure prints, from the first difference.
+const SHOWN_LINES: usize = 5;
+
+pub fn few_seeds_behave_as_on_the_slow_path() -> Result {
+    compare_seeds(FEW_SEEDS)
+}
+
+pub fn many_seeds_behave_as_on_the_slow_path() -> Result {
+    compare_seeds(number_in_environment("HEDDLE_SEEDS", MANY_SEEDS)?)
+}
+
+fn number_in_environment(name: &str, default: u64) -> Result<u64> {
+    let Some(text) = env::var_os(name) else {
+        return Ok(default);
+    };
+    let number = text.to_string_lossy().parse();
+    number.with_context(|| format!("{name} must be a number"))
+}
+
+/// What a seed draws.
+struct Trial {
+    seed: u64,
+    flows: Vec<PlannedFlow>,
+    shape: Shape,
+}
+
+impl Trial {
+    fn draw(seed: u64, kernel: &KernelFeatures) -> Self {
+        let mut random = Random::new(seed);
+        let focus = Focus::of_seed(seed);
+        let flows = flows::draw(&mut random, seed, focus);
+        let shape = Shape::draw(&mut random, &flows, focus, kernel);
+        Self { seed, flows, shape }
+    }
+}
+
+/// A running daemon would need an unknown time to follow a new uplink, so the seeds with the same kind of uplink share their testbeds.
+#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+fn compare_seeds(count: u64) -> Result {
+    let first = number_in_environment("HEDDLE_SEED", 1)?;
+    let kernel = KernelFeatures::probe()?;
+    let processors = Processors::bind_thread()?;
+    let mut by_uplink: BTreeMap<Uplink, Vec<Trial>> = BTreeMap::new();
+    for seed in first..first + count {
+        let trial = Trial::draw(seed, &kernel);
+        by_uplink.entry(trial.shape.uplink).or_default().push(trial);
+    }
+    for (uplink, trials) in by_uplink {
+        let slow = Testbed::start(uplink, "fast_path = false", &processors)?;
+        let mut fast = Testbed::start(uplink, "", &processors)?;
+        fast.keep_busy()?;
+        slow.wait_for_final_addresses()?;
+        fast.wait_for_final_addresses()?;
+        for trial in trials {
+            let start = Instant::now();
+            compare(&trial, &slow, &fast)
+                .with_context(|| format!("HEDDLE_SEED={} with {}", trial.seed, trial.shape))?;
+            println!("seed {}: equal after {:.1?}", trial.seed, start.elapsed());
+        }
+    }
+    Ok(())
+}
+
+fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>) -> Result {
+    let shape = &trial.shape;
+    fast.apply(shape)?;
+    let records_expire = Instant::now() + RECORD_LIFETIME;
+    let expected_logs = play_without_fast_path(trial, slow)?;
+    thread::sleep(records_expire.saturating_duration_since(Instant::now()));
+
+    // A difference in the packets says more than a wrong state, so it is reported first.
+    let confirmation = confirm_state(shape, fast);
+    for (flow, expected) in trial.flows.iter().zip(&expected_logs) {
+        let admission = if confirmation.is_ok() {
+            shape.admission(flow)
+        } else {
+            Admission::Prevented
+        };
+        let log = Player::new(fast, shape, flow, admission).play();
+        log.and_then(|log| ensure_equal(&log, expected))
+            .with_context(|| format!("with the fast path, {flow:?}"))?;
+    }
+    confirmation?;
+    ensure_no_redirects(&slow.member().node).context("without the fast path")?;
+    ensure_no_redirects(&fast.member().node).context("with the fast path")?;
+    fast.undo(shape)
+}
+
+/// Returns the log of each flow.
+fn play_without_fast_path(trial: &Trial, slow: &Testbed<'_>) -> Result<Vec<Vec<String>>> {
+    slow.apply(&trial.shape)?;
+    let mut logs = Vec::new();
+    for flow in &trial.flows {
+        let log = Player::new(slow, &trial.shape, flow, Admission::Disabled).play();
+        logs.push(log.with_context(|| format!("without the fast path, {flow:?}"))?);
+    }
+    slow.undo(&trial.shape)?;
+    Ok(logs)
+}
+
+/// Waits until a connection that no rule of the shape matches takes the path that the shape predicts, and the status gives the reason.
+fn confirm_state(shape: &Shape, testbed: &Testbed<'_>) -> Result {
+    let member = testbed.member();
+    let control = testbed.control_flow()?;
+    if !shape.obstacles.is_empty() {
+        return wait::until(
+            TIMEOUT,
+            &format!("obstacle among {:?}", shape.obstacles),
+            || {
+                control.ensure_slow(&member.node)?;
+                let status = member.status()?;
+                let is_named = shape
+                    .obstacles
+                    .iter()
+                    .any(|text| has_obstacle(&status, text));
+                // The status still names the obstacles of earlier seeds, but only a present one removes the busy connection.
+                ensure!(
+                    is_named && status["fast_path"]["connections"] == 0,
+                    "{}",
+                    status["fast_path"]
+                );
+                Ok(())
+            },
+        );
+    }
+    control.wait_until_fast(&member.node)?;
+    if !has_tcx()? {
+        return Ok(());
+    }
+    match shape.device_path() {
+        DevicePath::Skipped => control.wait_until_seen(&member.node, DEVICE, [false; 2]),
+        DevicePath::Used => wait::until(TIMEOUT, "obstacle of the VXLAN device", || {
+            control.wait_until_seen(&member.node, DEVICE, [true; 2])?;
+            let status = member.status()?;
+            ensure!(has_obstacle(&status, DEVICE), "{}", status["fast_path"]);
+            Ok(())
+        }),
+        DevicePath::Either => Ok(()),
+    }
+}
+
+fn ensure_equal(log: &[String], expected: &[String]) -> Result {
+    if log == expected {
+        return Ok(());
+    }
+    let pairs = log.iter().zip(expected);
+    let equal_lines = pairs.take_while(|(line, other)| line == other).count();
+    let excerpt = |lines: &[String]| {
+        let end = lines.len().min(equal_lines + SHOWN_LINES);
+        lines[equal_lines..end].join("\n    ")
+    };
+    bail!(
+        "the logs differ after {equal_lines} lines\n  without the fast path:\n    {}\n  with the fast path:\n    {}",
+        excerpt(expected),
+        excerpt(log)
+    )
+}
