@@ -76,6 +76,12 @@ static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch
 	last->ticket = issue_ticket(skb, scratch);
 }
 
+// The bridge or the IP stack would drop the packet.
+static __always_inline int has_damaged_header(struct packet *packet)
+{
+	return packet->flow.is_ipv4 && negated(sum_of(&packet->frame.headers.v4.ip, sizeof(struct iphdr)));
+}
+
 // `link` is that on which the packet arrives.
 static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u32 link)
 {
@@ -84,7 +90,7 @@ static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratc
 	return scratch->now < way->expires && !packet->unusual_flags && packet->length <= way->longest && link == arrival->link &&
 	       packet->dscp == arrival->dscp && packet->hop_limit == arrival->hop_limit && skb->mark == arrival->mark &&
 	       skb->priority == arrival->priority && ethernet_word(packet, 0) == arrival->ethernet[0] &&
-	       ethernet_word(packet, 1) == arrival->ethernet[1];
+	       ethernet_word(packet, 1) == arrival->ethernet[1] && !has_damaged_header(packet);
 }
 
 // The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue does not fill the send buffer. No helper
