@@ -2,6 +2,7 @@
 
 use std::sync::Once;
 
+use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::IpFamily;
 use netlink::sysctl::Tree;
@@ -39,10 +40,19 @@ pub fn configure(config: &Config) -> Vec<Problem> {
 /// all ICMP errors for a pod (`ip_rt_send_redirect` in net/ipv4/route.c), so it is not enough to drop them.
 ///
 /// The kernel sends them if `all` or the interface says so. Other interfaces thus keep their own setting.
-pub fn stop_redirects(config: &Config) {
+pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
     static WARNING: Once = Once::new();
-    for interface in ["all", &config.bridge] {
-        let key = format!("net/ipv4/conf/{interface}/send_redirects");
+    let mut keys = vec![
+        "net/ipv4/conf/all/send_redirects".to_owned(),
+        format!("net/ipv4/conf/{}/send_redirects", config.bridge),
+    ];
+    // IPv6 has no such switch. Where all traffic between local pods is routed, only the limit for the whole host remains.
+    let has_ipv6_pods = ranges.iter().any(IpNetwork::is_ipv6);
+    let routes_local_pods = config.network_policy || config.services;
+    if routes_local_pods && has_ipv6_pods {
+        keys.push("net/ipv6/icmp/ratelimit".to_owned());
+    }
+    for key in keys {
         if let Err(problem) = ensure(config, &key, "0") {
             WARNING.call_once(|| warn!("pods can miss ICMP errors: {problem}"));
         }

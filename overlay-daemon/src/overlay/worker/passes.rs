@@ -196,8 +196,8 @@ impl KernelHost {
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
         let count = self.forward.write(firewall);
         self.reporter.count_writes(NFTABLES, count);
-        sysctls::stop_redirects(&self.config);
         let ranges = firewall.routed_ranges();
+        sysctls::stop_redirects(&self.config, &ranges);
         if let Some(uplink) = &self.reporter.draft.underlay {
             let count =
                 self.forwarding
