@@ -149,7 +149,7 @@ impl Connections {
         let Some(outcome) = self.obstacles.examine_shortcut() else {
             return;
         };
-        let obstacle = outcome.as_ref().err().cloned();
+        let obstacle = outcome.as_ref().err().map(ToString::to_string);
         // With an obstacle, the default withdraws the last permit.
         if let Err(error) = self.permit.write(&outcome.unwrap_or_default()) {
             debug!(%error, "cannot permit the shortcut of the fast path");

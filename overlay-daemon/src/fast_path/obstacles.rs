@@ -14,7 +14,7 @@ use super::maps::{End, Ends, Transmission};
 use super::pace::Pace;
 use super::permit::Permit;
 use super::queues::{self, Qdiscs};
-use super::shortcut;
+use super::shortcut::{self, ShortcutObstacle};
 use crate::system::ebpf::{TcxHook, tcx_programs};
 
 /// The minimum time between two reads of what the kernel reports no changes of.
@@ -170,17 +170,19 @@ impl Obstacles {
         if has_steering {
             return Err(Obstacle::BridgeSteering(name.clone()));
         }
-        if tcx_programs(*index, TcxHook::Ingress) + tcx_programs(*index, TcxHook::Egress) > 0 {
-            return Err(Obstacle::Program(name.clone()));
+        for hook in [TcxHook::Ingress, TcxHook::Egress] {
+            if count_programs(&self.bridge, hook)? > 0 {
+                return Err(Obstacle::Program(name.clone()));
+            }
         }
         Ok(())
     }
 
-    /// Examines the shortcut past the VXLAN devices; `None` if it is too early for another examination. An error is the obstacle's text.
-    pub fn examine_shortcut(&mut self) -> Option<Result<Permit, String>> {
+    /// Examines the shortcut past the VXLAN devices; `None` if it is too early for another examination.
+    pub fn examine_shortcut(&mut self) -> Option<Result<Permit, ShortcutObstacle>> {
         let start = self.permits.start()?;
         if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
-            return Some(Err(obstacle.to_string()));
+            return Some(Err(ShortcutObstacle::OfNode(obstacle.to_string())));
         }
         let permit = shortcut::examine(
             &mut self.route,
@@ -189,7 +191,7 @@ impl Obstacles {
             self.vxlan_port,
         );
         self.permits.finish(start);
-        Some(permit.map_err(|obstacle| obstacle.to_string()))
+        Some(permit)
     }
 
     fn transmission(&self, from: &Interface) -> Transmission {
@@ -246,13 +248,12 @@ impl Obstacles {
         if let Some(obstacle) = self.of_entry(entry) {
             return Err(obstacle);
         }
-        let links = ends.map(|ends| (interface(ends.from), interface(ends.to)));
+        let links = [self.interfaces(ends[0])?, self.interfaces(ends[1])?];
         // A program that follows ours would miss the packets. On the links of pods, ours is a filter, which runs after all of them.
-        if let Some((link, _)) = links
-            .iter()
-            .find(|(from, _)| !from.is_port && tcx_programs(from.index, TcxHook::Ingress) > 1)
-        {
-            return Err(Obstacle::Program(link.name.clone()));
+        for (from, _) in &links {
+            if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
+                return Err(Obstacle::Program(from.name.clone()));
+            }
         }
         let clearance = Clearance {
             revision: self.revision,
@@ -297,14 +298,33 @@ impl Obstacles {
         }
         Ok(clearance)
     }
+
+    fn interfaces(&mut self, ends: Ends) -> netlink::Result<(Interface, Interface)> {
+        Ok((self.interface(ends.from)?, self.interface(ends.to)?))
+    }
+
+    /// The link at one end of a way, as rules see it. A link that has been deleted has an empty name.
+    fn interface(&mut self, end: End) -> netlink::Result<Interface> {
+        let name = match if_indextoname(end.index) {
+            Ok(name) if !name.is_empty() => name.to_string_lossy().into_owned(),
+            // nix 0.31 returns an empty name after any failure. Netlink is slower, but tells a deleted link from an error.
+            _ => {
+                let link = self.route.link_by_index(end.index)?;
+                link.map_or_else(String::new, |link| link.name)
+            }
+        };
+        Ok(Interface {
+            index: end.index,
+            name,
+            is_port: end.is_pod,
+        })
+    }
 }
 
-/// A link that has been deleted has no name.
-fn interface(end: End) -> Interface {
-    let name = if_indextoname(end.index).unwrap_or_default();
-    Interface {
-        index: end.index,
-        name: name.to_string_lossy().into_owned(),
-        is_port: end.is_pod,
-    }
+/// The number of tcx programs at a hook of a link. A failed query is an obstacle.
+fn count_programs(link: &Interface, hook: TcxHook) -> Result<u32, Obstacle> {
+    tcx_programs(link.index, hook).map_err(|error| {
+        let name = &link.name;
+        Obstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
+    })
 }

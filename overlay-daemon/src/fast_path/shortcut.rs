@@ -45,6 +45,9 @@ pub enum ShortcutObstacle {
     Checksums(String),
     #[error("{0}")]
     Rule(PacketRule),
+    /// The text of an obstacle that keeps all connections of the node on the slow path.
+    #[error("{0}")]
+    OfNode(String),
     #[error("{0}")]
     Unreadable(String),
 }
@@ -93,17 +96,23 @@ fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
         let name = uplink.name;
         return Err(ShortcutObstacle::UnknownUplink { name, kind });
     }
-    if tcx_programs(index, TcxHook::Ingress) != 1 {
-        return Err(ShortcutObstacle::Programs(uplink.name));
+    check_only_program(index, &uplink.name, TcxHook::Ingress)
+}
+
+/// Fails unless the hook of a link has exactly one tcx program, which is taken to be ours.
+fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), ShortcutObstacle> {
+    let count = tcx_programs(index, hook).map_err(|error| {
+        ShortcutObstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
+    })?;
+    if count != 1 {
+        return Err(ShortcutObstacle::Programs(name.to_owned()));
     }
     Ok(())
 }
 
 fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> {
     let name = device.name.clone();
-    if tcx_programs(device.index, TcxHook::Egress) != 1 {
-        return Err(ShortcutObstacle::Programs(name));
-    }
+    check_only_program(device.index, &name, TcxHook::Egress)?;
     if qdiscs.are_on(device.index) {
         return Err(ShortcutObstacle::Qdisc(name));
     }

@@ -54,18 +54,42 @@ pub(crate) enum TcxHook {
 }
 
 /// The number of programs that are attached to a link by tcx; 0 if the kernel has no tcx, or if the link is gone.
+///
+/// # Errors
+/// If the query fails for another reason. The link may then have any number of programs.
+pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> nix::Result<u32> {
+    zero_without_hook(query_tcx(link, hook))
+}
+
+/// Turns the two errors that prove the absence of programs into the count 0.
+fn zero_without_hook(count: nix::Result<u32>) -> nix::Result<u32> {
+    match count {
+        // The kernel does not know the attach type (`bpf_prog_query` in kernel/bpf/syscall.c).
+        Err(Errno::EINVAL) => Ok(0),
+        // No link has the index (`tcx_prog_query` in kernel/bpf/tcx.c).
+        Err(Errno::ENODEV) => Ok(0),
+        other => other,
+    }
+}
+
+/// Asks the kernel for the number of programs at a hook.
 #[allow(
     unsafe_code,
     reason = "aya's query opens each program, which requires CAP_SYS_ADMIN"
 )]
-pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> u32 {
-    /// `BPF_PROG_QUERY`, and the position of `query.count` in `union bpf_attr`.
+fn query_tcx(link: u32, hook: TcxHook) -> nix::Result<u32> {
+    /// `BPF_PROG_QUERY`.
     const QUERY: libc::c_long = 16;
+    // The size of `query` in `union bpf_attr`, and the positions of its fields, in 32-bit words.
+    const WORDS: usize = 16;
+    const TARGET_IFINDEX: usize = 0;
+    const ATTACH_TYPE: usize = 1;
     const COUNT: usize = 6;
-    let mut attributes = [0_u32; 16];
-    (attributes[0], attributes[1]) = (link, hook as u32);
+    let mut attributes = [0_u32; WORDS];
+    attributes[TARGET_IFINDEX] = link;
+    attributes[ATTACH_TYPE] = hook as u32;
     // SAFETY: the array has the size of `query`, and all its pointers are null. So the kernel writes only to the array.
-    unsafe {
+    let status = unsafe {
         libc::syscall(
             libc::SYS_bpf,
             QUERY,
@@ -73,7 +97,8 @@ pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> u32 {
             size_of_val(&attributes),
         )
     };
-    attributes[COUNT]
+    Errno::result(status)?;
+    Ok(attributes[COUNT])
 }
 
 /// Both settings apply only to the calling thread (seccomp(2)).
@@ -114,6 +139,17 @@ mod tests {
     use nix::sys::resource::{Resource, getrlimit};
 
     use super::*;
+
+    #[test]
+    fn only_a_missing_hook_or_link_counts_as_no_program() {
+        assert_eq!(zero_without_hook(Ok(2)), Ok(2));
+        for errno in [Errno::EINVAL, Errno::ENODEV] {
+            assert_eq!(zero_without_hook(Err(errno)), Ok(0));
+        }
+        for errno in [Errno::EPERM, Errno::ENOMEM, Errno::ENOSYS] {
+            assert_eq!(zero_without_hook(Err(errno)), Err(errno));
+        }
+    }
 
     #[test]
     fn only_the_thread_of_the_loader_cannot_open_files() {
