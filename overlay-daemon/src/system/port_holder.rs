@@ -4,28 +4,35 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use base::Protocol;
-use procfs::ProcResult;
 use procfs::net::{TcpState, tcp, tcp6, udp, udp6};
-use procfs::process::{FDTarget, Process, all_processes};
+use procfs::process::{FDTarget, Process, Stat, all_processes};
+use procfs::{ProcError, ProcResult};
+use tracing::debug;
+
+/// A socket in the tables below `/proc/net`.
+#[derive(Clone, Copy, Debug)]
+struct ListedSocket {
+    inode: u64,
+    /// The user who has created the socket.
+    uid: u32,
+}
 
 /// What holds a port in this network namespace, for example `python3 (PID 4711)`. Of several processes with the same socket, it is
 /// the oldest, which opened it. Only the user is known of a process in another PID namespace, or with capabilities that this one
 /// lacks (ptrace(2), "Ptrace access mode checking").
 pub fn port_holder(protocol: Protocol, port: u16) -> String {
-    // The sockets of the kernel, such as those of VXLAN devices, are not in the tables.
-    let Some((inode, uid)) = socket(protocol, port) else {
-        return "the kernel".to_owned();
-    };
-    let processes = all_processes().into_iter().flatten();
-    let holders = processes
-        .filter_map(Result::ok)
-        .filter(|process| has_socket(process, inode))
-        .filter_map(|process| process.stat().ok());
-    match holders.min_by_key(|stat| stat.starttime) {
-        Some(stat) => format!("{} (PID {})", stat.comm, stat.pid),
-        None => {
-            let protocol = protocol.keyword();
-            format!("a process of user {uid} (see `ss -lnp --{protocol} sport {port}`)")
+    let keyword = protocol.keyword();
+    let hint = format!("see `ss -lnp --{keyword} sport {port}`");
+    match find_socket(protocol, port) {
+        Ok(Some(socket)) => match oldest_holder(socket.inode) {
+            Some(process) => format!("{} (PID {})", process.comm, process.pid),
+            None => format!("a process of user {} ({hint})", socket.uid),
+        },
+        // The sockets of the kernel, such as those of VXLAN devices, are not in the tables.
+        Ok(None) => "the kernel".to_owned(),
+        Err(error) => {
+            debug!(%error, "cannot read the sockets of this host");
+            format!("an unknown process ({hint})")
         }
     }
 }
@@ -63,22 +70,53 @@ fn bind_udp(port: u16) -> io::Result<UdpSocket> {
     }
 }
 
-/// The inode and the user id of the socket.
-fn socket(protocol: Protocol, port: u16) -> Option<(u64, u32)> {
-    fn all<T>(v4: ProcResult<Vec<T>>, v6: ProcResult<Vec<T>>) -> impl Iterator<Item = T> {
-        v4.into_iter().chain(v6).flatten()
-    }
-    match protocol {
-        Protocol::Tcp => all(tcp(), tcp6())
+/// The socket of either address family that listens at a port.
+fn find_socket(protocol: Protocol, port: u16) -> ProcResult<Option<ListedSocket>> {
+    let found = match protocol {
+        Protocol::Tcp => both_families(tcp(), tcp6())?
+            .into_iter()
             .find(|socket| socket.state == TcpState::Listen && socket.local_address.port() == port)
-            .map(|socket| (socket.inode, socket.uid)),
-        Protocol::Udp => all(udp(), udp6())
+            .map(|socket| ListedSocket {
+                inode: socket.inode,
+                uid: socket.uid,
+            }),
+        Protocol::Udp => both_families(udp(), udp6())?
+            .into_iter()
             .find(|socket| socket.local_address.port() == port)
-            .map(|socket| (socket.inode, socket.uid)),
+            .map(|socket| ListedSocket {
+                inode: socket.inode,
+                uid: socket.uid,
+            }),
         Protocol::Sctp => None,
-    }
+    };
+    Ok(found)
 }
 
+/// Joins the tables of sockets of IPv4 and IPv6.
+fn both_families<T>(v4: ProcResult<Vec<T>>, v6: ProcResult<Vec<T>>) -> ProcResult<Vec<T>> {
+    let mut sockets = v4?;
+    match v6 {
+        Ok(v6) => sockets.extend(v6),
+        // The kernel has no IPv6.
+        Err(ProcError::NotFound(_)) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(sockets)
+}
+
+/// The oldest process that has the socket open. Errors are skipped, because processes end during the search and
+/// others may not be inspected. Without a result, the caller names the socket's user.
+fn oldest_holder(inode: u64) -> Option<Stat> {
+    all_processes()
+        .ok()?
+        .filter_map(Result::ok)
+        .filter(|process| has_socket(process, inode))
+        .filter_map(|process| process.stat().ok())
+        .min_by_key(|stat| stat.starttime)
+}
+
+/// Whether a process is seen to have the socket open. A process that has ended or may not be inspected is not, and
+/// a file that is closed during the search is skipped.
 fn has_socket(process: &Process, inode: u64) -> bool {
     let Ok(files) = process.fd() else {
         return false;
@@ -86,4 +124,19 @@ fn has_socket(process: &Process, inode: u64) -> bool {
     files
         .filter_map(Result::ok)
         .any(|file| file.target == FDTarget::Socket(inode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_table_of_ipv6_may_be_missing() {
+        let missing = || Err(ProcError::NotFound(None));
+        let denied = Err(ProcError::PermissionDenied(None));
+        assert_eq!(both_families(Ok(vec![4]), Ok(vec![6])).unwrap(), [4, 6]);
+        assert_eq!(both_families(Ok(vec![4]), missing()).unwrap(), [4]);
+        assert!(both_families(missing(), Ok(vec![6])).is_err());
+        assert!(both_families(Ok(vec![4]), denied).is_err());
+    }
 }
