@@ -10,6 +10,6 @@ pub(super) struct Announced {
     pub prefixes: Vec<IpNetwork>,
     /// This node's underlay addresses.
     pub endpoints: Vec<IpAddr>,
-    /// The name of their interface.
+    /// The name of the interface that has the `endpoints`.
     pub uplink: Option<String>,
 }

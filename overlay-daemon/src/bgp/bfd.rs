@@ -1,4 +1,8 @@
-//! The sockets of BFD (RFC 5881), which detects a lost path to a BGP peer within a second: one task for each address family.
+//! The sockets of BFD (RFC 5881), which detects a lost path to a BGP peer within a second: one task for each address
+//! family.
+//!
+//! A [`Detector`] receives the packets of all peers on one socket and passes each to the peer's [`BfdPath`]. A path
+//! sends from a socket of its own, and publishes its state to the task of the BGP session.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as BlockingSocket};
@@ -35,8 +39,8 @@ const MAX_BIND_ATTEMPTS: u32 = 16;
 /// How often the last packet of a process is sent, because no later one makes up for its loss.
 const LAST_PACKET_COPIES: usize = 3;
 
-/// The path to a peer.
-pub(super) struct Path {
+/// The BFD session with one peer, and the socket that sends its packets.
+pub(super) struct BfdPath {
     peer: BgpPeer,
     session: BfdSession,
     /// This node's end of the BGP connection, whose address the peer expects.
@@ -47,14 +51,14 @@ pub(super) struct Path {
 
 /// The paths to the peers of one address family.
 pub(super) struct Detector {
-    pub paths: Vec<Path>,
+    pub paths: Vec<BfdPath>,
     pub family: IpFamily,
     pub shutdown: Shutdown,
 }
 
 /// The addresses of a packet that no router has forwarded (RFC 5881, section 5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ends {
+struct PacketEnds {
     source: IpAddr,
     /// The interface of a link-local source.
     scope: u32,
@@ -67,28 +71,16 @@ impl Detector {
         if self.paths.is_empty() {
             return;
         }
-        let port = Binding {
-            family: Some(self.family),
-            ..Binding::new(
-                node_api::ports::BFD,
-                PORT,
-                "a lost connection to a BGP peer is detected after the hold time only",
-            )
-        };
-        let family = self.family;
-        let is_configured = |path: &Path| path.peer.bfd_milliseconds.is_some();
-        let socket = if self.paths.iter().any(is_configured) {
-            ports.bind(port, async || listen(family, PORT).await).await
-        } else if let Ok(socket) = listen(family, PORT).await {
-            socket
-        } else {
-            // Another process has taken over the sessions.
+        let Some(socket) = self.open_port(&ports).await else {
             return;
         };
         while !self.paths.is_empty() {
-            let timers = self.paths.iter();
-            let timer = timers.filter_map(|path| path.session.next_timer()).min();
-            let timer = timer.map_or_else(|| Instant::now() + RETRY_INTERVAL, Instant::from);
+            let next_timer = self
+                .paths
+                .iter()
+                .filter_map(|path| path.session.next_timer())
+                .min();
+            let timer = next_timer.map_or_else(|| Instant::now() + RETRY_INTERVAL, Instant::from);
             tokio::select! {
                 received = receive(&socket) => match received {
                     Ok((packet, Some(ends))) => self.receive(&packet, ends),
@@ -100,14 +92,41 @@ impl Detector {
                 },
                 () = sleep_until(timer) => {}
             }
-            self.paths.iter_mut().for_each(Path::advance);
+            self.paths.iter_mut().for_each(BfdPath::advance);
             self.paths.retain(|path| !path.session.has_ended());
         }
     }
 
-    fn receive(&mut self, packet: &[u8], ends: Ends) {
+    /// Binds the port of BFD, and waits for it if a peer is configured with BFD. If all sessions are only retained, a
+    /// failure returns `None`: another process has taken them over.
+    async fn open_port(&self, ports: &UnavailablePorts) -> Option<UdpSocket> {
+        let family = self.family;
+        let is_configured = |path: &BfdPath| path.peer.bfd_milliseconds.is_some();
+        if !self.paths.iter().any(is_configured) {
+            return listen(family, PORT)
+                .await
+                .inspect_err(|error| debug!(%error, "cannot retain the BFD sessions"))
+                .ok();
+        }
+        let port = Binding {
+            family: Some(family),
+            ..Binding::new(
+                node_api::ports::BFD,
+                PORT,
+                "a lost connection to a BGP peer is detected after the hold time only",
+            )
+        };
+        Some(ports.bind(port, async || listen(family, PORT).await).await)
+    }
+
+    /// Passes a packet to the sessions to which its addresses belong, and sends their replies.
+    fn receive(&mut self, packet: &[u8], ends: PacketEnds) {
         for path in &mut self.paths {
-            if path.peer.address.ip == ends.source && path.expected_ends() == Some(ends) {
+            if path.peer.address.ip != ends.source {
+                continue;
+            }
+            path.refresh_socket();
+            if path.expected_ends() == Some(ends) {
                 let reply = path.session.receive(packet, now());
                 path.send(reply);
                 path.publish();
@@ -116,7 +135,8 @@ impl Detector {
     }
 }
 
-/// When the daemon ends, the kernel continues to forward packets, so the peer must not consider the path lost while it keeps the routes.
+/// When the daemon ends, the kernel continues to forward packets, so the peer must not consider the path lost while it
+/// keeps the routes.
 impl Drop for Detector {
     fn drop(&mut self) {
         for path in &mut self.paths {
@@ -133,7 +153,7 @@ impl Drop for Detector {
     }
 }
 
-impl Path {
+impl BfdPath {
     /// If the peer has no `bfd_milliseconds`, the session of an earlier daemon is retained.
     pub fn new(
         peer: &BgpPeer,
@@ -141,6 +161,7 @@ impl Path {
         local: watch::Receiver<Option<SocketAddr>>,
         state: watch::Sender<Option<BfdState>>,
     ) -> Self {
+        // Without `/proc`, the discriminator is the same after each boot. The protocol allows that.
         let boot_id = crate::system::clocks::boot_id().unwrap_or_default();
         let discriminator = bfd_discriminator(&boot_id, node_name, &peer.address.to_string());
         let discriminator = NonZeroU32::new(discriminator).unwrap_or(NonZeroU32::MIN);
@@ -171,51 +192,69 @@ impl Path {
         self.publish();
     }
 
-    /// Lost packets are replaced by later ones.
+    /// Sends a packet, if there is one. A failure counts as a lost packet, which a later one makes up for.
     fn send(&mut self, packet: Option<[u8; bfd::LENGTH]>) {
         let Some(packet) = packet else {
             return;
         };
-        // The route to the peer, and with it the source address, may have changed.
-        if self
-            .socket()
-            .is_some_and(|socket| socket.send(&packet).is_err())
-        {
+        self.refresh_socket();
+        let Some(socket) = &self.socket else {
+            return;
+        };
+        if let Err(error) = socket.send(&packet) {
+            debug!(%error, peer = %self.peer.address, "cannot send a BFD packet");
+            // The route to the peer, and with it the source address, may have changed.
             self.socket = None;
         }
     }
 
-    /// Those of the peer's packets. It can have further sessions, with other addresses of this node.
-    fn expected_ends(&mut self) -> Option<Ends> {
-        let socket = self.socket()?;
-        let (local, peer) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
-        Some(Ends {
+    /// The addresses that the peer's packets of this session have; `None` without a connected socket. The peer can have
+    /// further sessions, with other addresses of this node.
+    fn expected_ends(&self) -> Option<PacketEnds> {
+        let socket = self.socket.as_ref()?;
+        // Reading the addresses of a connected socket does not fail.
+        let local = socket.local_addr().ok()?;
+        let peer = socket.peer_addr().ok()?;
+        Some(PacketEnds {
             source: peer.ip(),
             scope: scope(peer),
             destination: local.ip(),
         })
     }
 
-    fn socket(&mut self) -> Option<&BlockingSocket> {
-        if self.socket.is_none() || self.local.borrow().has_changed() {
-            let local = *self.local.borrow_and_update();
-            let source = local.or_else(|| socket::source(&self.peer, None).ok());
-            self.socket = source.and_then(|source| connect(&self.peer, source).ok());
+    /// Opens the socket if there is none, or if the BGP connection has another local address. After a failure there is
+    /// no socket, and the next packet tries again.
+    fn refresh_socket(&mut self) {
+        if self.socket.is_some() && !self.local.borrow().has_changed() {
+            return;
         }
-        self.socket.as_ref()
+        let local = *self.local.borrow_and_update();
+        let source = match local {
+            Some(local) => Ok(local),
+            None => socket::source(&self.peer, None),
+        };
+        self.socket = source
+            .and_then(|source| connect(&self.peer, source))
+            .inspect_err(
+                |error| debug!(%error, peer = %self.peer.address, "cannot open a BFD socket"),
+            )
+            .ok();
     }
 
+    /// Publishes the state of the session, or `None` if it has ended.
     fn publish(&self) {
         let state = (!self.session.has_ended()).then(|| self.session.state());
         crate::core::publish(&self.state, state);
     }
 }
 
-/// A socket for packets to the peer.
+/// Opens a socket for packets to the peer, with a random source port.
 fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket> {
     let mut result = Err(ErrorKind::AddrInUse.into());
     for _ in 0..MAX_BIND_ATTEMPTS {
-        source.set_port(MIN_SOURCE_PORT | SysRng.try_next_u32().unwrap_or_default() as u16);
+        // Without random numbers, the lowest port is tried, which is as valid as any other.
+        let random = SysRng.try_next_u32().unwrap_or_default() as u16;
+        source.set_port(MIN_SOURCE_PORT | random);
         result = BlockingSocket::bind(source);
         if result.is_ok() {
             break;
@@ -228,6 +267,7 @@ fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket>
     Ok(socket)
 }
 
+/// Binds a socket that reports the TTL and the destination of each packet.
 async fn listen(family: IpFamily, port: u16) -> io::Result<UdpSocket> {
     if family == IpFamily::Ipv6 {
         let socket = sockets::bind_udp_v6(port)?;
@@ -242,7 +282,7 @@ async fn listen(family: IpFamily, port: u16) -> io::Result<UdpSocket> {
 }
 
 /// The next packet, and its addresses unless a router has forwarded it.
-async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<Ends>)> {
+async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<PacketEnds>)> {
     let receive = || {
         let mut packet = [0; bfd::LENGTH];
         let mut control = nix::cmsg_space!(c_int, in6_pktinfo);
@@ -250,7 +290,8 @@ async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<En
         let flags = MsgFlags::empty();
         let message =
             recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
-        let (mut is_direct, mut destination) = (false, None);
+        let mut is_direct = false;
+        let mut destination = None;
         for control in message.cmsgs()? {
             match control {
                 ControlMessageOwned::Ipv4Ttl(ttl) | ControlMessageOwned::Ipv6HopLimit(ttl) => {
@@ -265,23 +306,27 @@ async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<En
                 _ => {}
             }
         }
-        let source = message.address.filter(|_| is_direct).and_then(|from| {
-            let v4 = from.as_sockaddr_in().map(|from| (from.ip().into(), 0));
-            v4.or_else(|| {
-                from.as_sockaddr_in6()
-                    .map(|from| (from.ip().into(), from.scope_id()))
-            })
-        });
-        let ends = source
-            .zip(destination)
-            .map(|((source, scope), destination)| Ends {
-                source,
-                scope,
+        let source = message.address.and_then(ip_socket_address);
+        let ends = match (source, destination) {
+            (Some(source), Some(destination)) if is_direct => Some(PacketEnds {
+                source: source.ip(),
+                scope: scope(source),
                 destination,
-            });
+            }),
+            _ => None,
+        };
         Ok((packet, ends))
     };
     socket.async_io(Interest::READABLE, receive).await
+}
+
+/// Converts an IPv4 or IPv6 socket address; `None` for other families.
+fn ip_socket_address(address: SockaddrStorage) -> Option<SocketAddr> {
+    if let Some(address) = address.as_sockaddr_in() {
+        return Some(SocketAddr::V4((*address).into()));
+    }
+    let address = address.as_sockaddr_in6()?;
+    Some(SocketAddr::V6((*address).into()))
 }
 
 #[cfg(test)]
@@ -308,7 +353,7 @@ mod tests {
             set_max_ttl(&sender, family).unwrap();
             sender.send_to(&[2; bfd::LENGTH], to).unwrap();
             let direct = receive(&receiver).await.unwrap();
-            let ends = Ends {
+            let ends = PacketEnds {
                 source: loopback,
                 scope: 0,
                 destination: loopback,

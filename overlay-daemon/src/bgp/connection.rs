@@ -8,6 +8,7 @@ use bgp::{Failure, Session};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::debug;
 
 /// How long the connection remains open until the peer has received the reason for the end of the session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,6 +19,8 @@ const BUFFER_SIZE: usize = 4096;
 pub(super) async fn step(session: &mut Session, stream: &TcpStream) {
     // A peer that does not receive must not cause further output.
     let has_output = !session.output().is_empty();
+    // An error of `writable` or `readable` only means that the runtime is shutting down. Errors of the socket are
+    // returned by `send` and `receive`.
     let result = tokio::select! {
         _ = stream.writable(), if has_output => send(session, stream),
         _ = stream.readable(), if !has_output => receive(session, stream),
@@ -38,14 +41,17 @@ pub(super) async fn settle(session: &mut Session, stream: &TcpStream) {
     }
 }
 
-/// Sends the reason for the end of the session, if there is one, and waits until the peer closes the connection. If this side closed it
-/// first, the peer could take that for a restart and keep the routes.
+/// Sends the reason for the end of the session, if there is one, and waits until the peer closes the connection. If
+/// this side closed it first, the peer could take that for a restart and keep the routes.
 pub(super) async fn close(session: &mut Session, stream: TcpStream) {
     if session.output().is_empty() {
         return;
     }
-    // Otherwise the kernel would deliver the reason when a lost path works again, and the peer would remove the routes then.
-    let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(CLOSE_TIMEOUT));
+    // Without a timeout, the kernel would deliver the reason when a lost path works again, and the peer would remove
+    // the routes then.
+    if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(CLOSE_TIMEOUT)) {
+        debug!(%error, "cannot set the timeout of a BGP connection");
+    }
     let closed = async {
         while !session.output().is_empty() {
             stream.writable().await?;
@@ -59,9 +65,14 @@ pub(super) async fn close(session: &mut Session, stream: TcpStream) {
             }
         }
     };
-    let _ = timeout(CLOSE_TIMEOUT, closed).await;
+    match timeout(CLOSE_TIMEOUT, closed).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => debug!(%error, "cannot tell a BGP peer why the session ends"),
+        Err(_elapsed) => debug!("a BGP peer has not closed the connection in time"),
+    }
 }
 
+/// Returns when the session's next timer is due; never if it has none.
 pub(super) async fn wait_for_timer(session: &Session) {
     match session.next_timer() {
         Some(timer) => sleep_until(timer.into()).await,
@@ -69,6 +80,7 @@ pub(super) async fn wait_for_timer(session: &Session) {
     }
 }
 
+/// The time on tokio's clock, which tests can pause.
 pub(super) fn now() -> std::time::Instant {
     Instant::now().into_std()
 }

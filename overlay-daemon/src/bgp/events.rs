@@ -8,42 +8,51 @@ use crate::core::events::{EventDetails, EventKind};
 
 /// Sessions that were established or have ended, and new errors of those that cannot start.
 pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
-    let before = |session: &BgpSession| {
-        let mut sessions = old.bgp.iter();
-        sessions.find(|before| before.peer() == session.peer())
-    };
-    let events = new.bgp.iter().filter_map(|session| {
-        let before = before(session);
-        let was_established = before.is_some_and(BgpSession::is_established);
-        let error = session.last_error.as_ref();
-        let (severity, text) = match (was_established, session.is_established()) {
-            (false, true) => {
-                let prefixes = if session.prefixes.is_empty() {
-                    "nothing yet".to_owned()
-                } else {
-                    session.prefixes.iter().join(", ")
-                };
-                (
-                    Severity::Ok,
-                    format!("BGP session established: announced {prefixes}"),
-                )
-            }
-            (true, false) => {
-                let reason = error.map_or("restarting", String::as_str);
-                (Severity::Error, format!("BGP session lost: {reason}"))
-            }
-            (false, false) if before.and_then(|before| before.last_error.as_ref()) != error => {
-                (Severity::Error, format!("no BGP session: {}", error?))
-            }
-            _ => return None,
-        };
-        Some(EventDetails {
-            kind: EventKind::BgpSession,
-            severity,
-            object: session.peer().to_string(),
-            text,
-            remedy: session.remedy.clone().filter(|_| severity != Severity::Ok),
+    new.bgp
+        .iter()
+        .filter_map(|session| {
+            let before = old
+                .bgp
+                .iter()
+                .find(|before| before.peer() == session.peer());
+            event(before, session)
         })
-    });
-    events.collect()
+        .collect()
+}
+
+/// The event for the change of one session, if the operator should see it.
+fn event(before: Option<&BgpSession>, session: &BgpSession) -> Option<EventDetails> {
+    let details = |severity: Severity, text: String| EventDetails {
+        kind: EventKind::BgpSession,
+        severity,
+        object: session.peer().to_string(),
+        text,
+        remedy: session.remedy.clone().filter(|_| severity != Severity::Ok),
+    };
+    let was_established = before.is_some_and(BgpSession::is_established);
+    if session.is_established() {
+        if was_established {
+            return None;
+        }
+        let prefixes = if session.prefixes.is_empty() {
+            "nothing yet".to_owned()
+        } else {
+            session.prefixes.iter().join(", ")
+        };
+        let text = format!("BGP session established: announced {prefixes}");
+        return Some(details(Severity::Ok, text));
+    }
+    if was_established {
+        let reason = session.last_error.as_deref().unwrap_or("restarting");
+        return Some(details(
+            Severity::Error,
+            format!("BGP session lost: {reason}"),
+        ));
+    }
+    let error = session.last_error.as_ref()?;
+    let previous_error = before.and_then(|before| before.last_error.as_ref());
+    if previous_error == Some(error) {
+        return None;
+    }
+    Some(details(Severity::Error, format!("no BGP session: {error}")))
 }

@@ -1,7 +1,7 @@
 //! Makes peers that were removed from the configuration remove the routes.
 //!
-//! The previous daemon cannot know the next configuration, so it ends each session as for a restart. This one connects once more, announces
-//! nothing, and ends the session with a NOTIFICATION.
+//! The previous daemon cannot know the next configuration, so it ends each session as for a restart. This daemon
+//! connects once more, announces nothing, and ends the session with a NOTIFICATION.
 
 use std::sync::Arc;
 use std::thread;
@@ -11,16 +11,16 @@ use bgp::{Notification, Session};
 use node_api::config::Config;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::connection::{self, now};
-use super::records::{Record, RecordStore};
+use super::records::{RecordStore, SessionRecord};
 use super::session::settings;
 use super::socket::{self, RETRY_INTERVAL};
 use super::state::BgpState;
 use crate::core::State;
 
-/// How long former sessions stay for those with new peers, which may replace them.
+/// How long the end of former sessions waits for the sessions with new peers, which may replace them.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `heddle cleanup` tries to reach the peers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,14 +31,19 @@ pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
     let has_new_peers = store.watch().borrow().current.contains(&None);
     let mut tasks = JoinSet::new();
     for record in former {
-        let (store, daemon) = (Arc::clone(&store), daemon.clone());
+        let store = Arc::clone(&store);
+        let daemon = daemon.clone();
         tasks.spawn(async move {
             let period = Duration::from_secs(record.peer.restart_seconds.into());
             let ended = timeout(period, async {
                 if has_new_peers {
                     wait_for_new_sessions(&store, &daemon).await;
                 }
-                while !store.is_replaced(&record) && !end_session(&record).await {
+                while !store.is_replaced(&record) {
+                    let has_ended = end_session(&record).await;
+                    if has_ended {
+                        break;
+                    }
                     sleep(RETRY_INTERVAL).await;
                 }
             });
@@ -54,46 +59,60 @@ pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
     tasks.join_all().await;
 }
 
-/// Ends the sessions of a daemon that has exited. Returns the peers that were reached.
+/// Ends the sessions of a daemon that has exited. Returns a line for each peer that has removed the routes. The other
+/// peers remove them after `restart_seconds`.
 pub(super) fn cleanup(config: &Config) -> Vec<String> {
     let store = RecordStore::load(config, &State::new(config, &[]), &[]);
     let records = store.watch().borrow().former.clone();
-    let end = |record: Record| async move {
-        let has_ended = timeout(CLEANUP_TIMEOUT, end_session(&record)).await == Ok(true);
-        has_ended.then(|| format!("routes on the BGP peer {}", record.peer.address))
+    let run = || match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
+        Ok(runtime) => runtime.block_on(end_sessions_once(records)),
+        Err(error) => {
+            warn!(%error, "cannot end the BGP sessions");
+            Vec::new()
+        }
     };
-    let end_all = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        Some(runtime.ok()?.block_on(async {
-            records
-                .into_iter()
-                .map(end)
-                .collect::<JoinSet<_>>()
-                .join_all()
-                .await
-        }))
-    };
-    // The caller's thread can have a runtime already.
-    let ended = thread::scope(|scope| scope.spawn(end_all).join().unwrap_or_default());
-    ended.into_iter().flatten().flatten().collect()
+    // The caller's thread can have a runtime already. `join` fails only after a panic, which has been printed.
+    thread::scope(|scope| scope.spawn(run).join().unwrap_or_default())
 }
 
+/// Makes one attempt for each session, all at the same time. Returns the lines of [`cleanup`].
+async fn end_sessions_once(records: Vec<SessionRecord>) -> Vec<String> {
+    let mut attempts = JoinSet::new();
+    for record in records {
+        attempts.spawn(async move {
+            let has_ended = timeout(CLEANUP_TIMEOUT, end_session(&record)).await == Ok(true);
+            has_ended.then(|| format!("routes on the BGP peer {}", record.peer.address))
+        });
+    }
+    attempts.join_all().await.into_iter().flatten().collect()
+}
+
+/// Waits until the sessions have started, and then up to [`REPLACEMENT_TIMEOUT`] until all have announced routes.
 async fn wait_for_new_sessions(store: &RecordStore, daemon: &State) {
-    let (mut state, mut records) = (daemon.watch::<BgpState>(), store.watch());
+    let mut state = daemon.watch::<BgpState>();
+    let mut records = store.watch();
+    // The channels cannot close: `daemon` and `store` hold their senders.
     let _ = state.wait_for(|state| state.has_started).await;
     let announced = records.wait_for(|records| records.current.iter().all(Option::is_some));
+    // A new peer that stays unreachable replaces no session, so the caller continues after the timeout too.
     let _ = timeout(REPLACEMENT_TIMEOUT, announced).await;
 }
 
-/// Returns whether the peer has removed the routes.
-async fn end_session(record: &Record) -> bool {
-    let Ok(stream) = socket::connect_from(&record.peer, record.local).await else {
-        return false;
+/// Connects to a former peer, announces nothing, and ends the session. Returns whether the peer has removed the routes.
+async fn end_session(record: &SessionRecord) -> bool {
+    let stream = match socket::connect_from(&record.peer, record.local).await {
+        Ok(stream) => stream,
+        Err(error) => {
+            debug!(%error, peer = %record.peer.address, "cannot connect to a former BGP peer");
+            return false;
+        }
     };
     let settings = settings(record.asn, record.router_id, &record.peer, Some(record));
-    let mut session = Session::new(settings, true, now());
+    let has_restarted = true;
+    let mut session = Session::new(settings, has_restarted, now());
     session.connected(now());
     connection::settle(&mut session, &stream).await;
     let has_ended = session.has_announced();

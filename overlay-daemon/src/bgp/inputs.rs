@@ -5,6 +5,7 @@ use std::future::pending;
 use ipnetwork::IpNetwork;
 use node_api::config::{Bgp, Config};
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::announced::Announced;
 use super::services::ServiceAddresses;
@@ -16,27 +17,25 @@ use crate::overlay::Report;
 
 /// The state of the daemon on which the announcements depend.
 #[derive(Debug)]
-pub(super) struct Inputs {
-    /// Whether this node carries pod traffic. Otherwise, its routes are withdrawn.
+pub(super) struct AnnouncementInputs {
+    /// Whether this node carries pod traffic. If it does not, its routes are withdrawn.
     health: watch::Receiver<Health>,
     /// The programmed pod CIDRs and the underlay addresses.
     report: watch::Receiver<Report>,
     /// Whether the Node may receive the traffic of Services.
     membership: watch::Receiver<Membership>,
-    /// Whether pods can have addresses of this node's CIDRs: the bridge existed at the start, or the claim has been valid since. Until
-    /// then, the CIDRs may belong to another node.
+    /// Whether pods can have addresses of this node's CIDRs: the bridge existed at the start, or the claim has been
+    /// valid since. Until then, the CIDRs may belong to another node.
     may_have_pods: bool,
 }
 
-impl Inputs {
+impl AnnouncementInputs {
     pub fn new(config: &Config, state: &State) -> Self {
         Self {
             health: state.watch(),
             report: state.watch(),
             membership: state.watch(),
-            may_have_pods: netlink::Handle::new()
-                .and_then(|mut handle| handle.link(&config.bridge))
-                .is_ok_and(|bridge| bridge.is_some()),
+            may_have_pods: has_bridge(config),
         }
     }
 
@@ -52,6 +51,8 @@ impl Inputs {
         }
     }
 
+    /// Computes what to announce from the current inputs, and sends it to `out`. Also copies the problem of the
+    /// Services to `state`. Leaves `out` as it is until the health of the node is known.
     pub fn publish(
         &mut self,
         speaker: &Bgp,
@@ -69,29 +70,51 @@ impl Inputs {
         let report = self.report.borrow_and_update();
         let membership = self.membership.borrow_and_update();
         self.may_have_pods |= membership.may_assign_addresses;
-        let has_services = !(membership.is_shutting_down
-            || (membership.is_cordoned && speaker.withdraw_if_cordoned)
-            || (membership.is_excluded_from_load_balancers && !speaker.announce_if_excluded));
-        let previous = out.borrow().clone();
-        let underlay = report.underlay.as_ref();
         let pod_cidrs = report.programmed_cidrs.as_deref().unwrap_or_default();
-        let new = Announced {
-            prefixes: match traffic {
-                Verdict::Unknown => return,
-                Verdict::Ok if self.may_have_pods && !pod_cidrs.is_empty() => {
-                    let addresses = services.addresses.iter().flatten().filter(|_| has_services);
-                    let addresses = addresses.map(|ip| IpNetwork::from(*ip));
-                    pod_cidrs.iter().copied().chain(addresses).collect()
+        let mut prefixes = Vec::new();
+        match traffic {
+            Verdict::Unknown => return,
+            Verdict::Ok if self.may_have_pods && !pod_cidrs.is_empty() => {
+                prefixes.extend_from_slice(pod_cidrs);
+                if may_announce_services(&membership, speaker) {
+                    let addresses = services.addresses.iter().flatten();
+                    prefixes.extend(addresses.map(|ip| IpNetwork::from(*ip)));
                 }
-                Verdict::Ok | Verdict::Failing(_) => Vec::new(),
+            }
+            Verdict::Ok | Verdict::Failing(_) => {}
+        }
+        let new = match &report.underlay {
+            Some(underlay) => Announced {
+                prefixes,
+                endpoints: underlay.endpoints.clone(),
+                uplink: Some(underlay.name.clone()),
             },
-            endpoints: underlay.map_or(previous.endpoints, |underlay| underlay.endpoints.clone()),
-            uplink: underlay
-                .map(|underlay| underlay.name.clone())
-                .or(previous.uplink),
+            None => Announced {
+                prefixes,
+                ..out.borrow().clone()
+            },
         };
         crate::core::publish(out, new);
     }
+}
+
+/// Whether the pods' bridge exists. A failed lookup counts as no bridge, which only delays the announcement until the
+/// claim is confirmed.
+fn has_bridge(config: &Config) -> bool {
+    match netlink::Handle::new().and_then(|mut handle| handle.link(&config.bridge)) {
+        Ok(bridge) => bridge.is_some(),
+        Err(error) => {
+            warn!(%error, "cannot look up the bridge: BGP waits until the pod CIDR is confirmed");
+            false
+        }
+    }
+}
+
+/// Whether the state of the Node allows it to attract the traffic of Services.
+fn may_announce_services(membership: &Membership, speaker: &Bgp) -> bool {
+    let is_withdrawn = membership.is_cordoned && speaker.withdraw_if_cordoned;
+    let is_excluded = membership.is_excluded_from_load_balancers && !speaker.announce_if_excluded;
+    !(membership.is_shutting_down || is_withdrawn || is_excluded)
 }
 
 #[cfg(test)]
@@ -112,7 +135,7 @@ mod tests {
         state
             .output::<Report>()
             .send_modify(|report| report.programmed_cidrs = Some(cidrs.clone()));
-        let mut inputs = Inputs::new(&config, &state);
+        let mut inputs = AnnouncementInputs::new(&config, &state);
         let mut announced = |is_confirmed| {
             let membership = state.output::<Membership>();
             membership.send_modify(|membership| membership.may_assign_addresses = is_confirmed);

@@ -13,7 +13,7 @@ use tracing::debug;
 use super::socket;
 use crate::core::ports::{Binding, UnavailablePorts};
 
-/// A peer with the task of its session.
+/// A peer, and the channel that passes its connections to the task of its session.
 type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
 
 /// The socket of one address family.
@@ -72,6 +72,7 @@ impl Listener {
         socket::listen(self.family, self.peers.iter().map(|(peer, _)| peer))
     }
 
+    /// Passes a connection to the session of its peer, or closes it.
     fn pass(&self, stream: TcpStream, from: SocketAddr) {
         let Some((peer, session)) = self
             .peers
@@ -81,9 +82,11 @@ impl Listener {
             debug!(%from, "rejected a connection: this is not a passive BGP peer");
             return;
         };
-        if socket::restrict(&stream, peer).is_ok() {
-            // If the session has not accepted the previous connection yet, the peer connects again.
-            let _ = session.try_send(stream);
+        if let Err(error) = socket::apply_ttl_security(&stream, peer) {
+            debug!(%error, %from, "rejected a connection: cannot apply \"ttl_security\"");
+            return;
         }
+        // If the session has not accepted the previous connection yet, this one is closed, and the peer connects again.
+        let _ = session.try_send(stream);
     }
 }

@@ -1,9 +1,10 @@
 //! Announces the node's pod CIDRs and the addresses of Services to routers by BGP.
 //!
-//! The crate `bgp` contains the protocol, this module the sockets: one task for each peer, and one for each address family in which peers
-//! connect to this node. With BFD, another task for each address family detects lost paths. They share a thread that does nothing
-//! else, so that no other feature can delay a BFD packet. Sessions start when the pod CIDRs are programmed,
-//! because a peer removes the routes that a restarted speaker does not repeat before its End-of-RIB marker (RFC 4724, section 4.2).
+//! The crate `bgp` contains the protocol, this module the sockets: one task for each peer, and one for each address
+//! family in which peers connect to this node. With BFD, another task for each address family detects lost paths. These
+//! tasks share a thread that does nothing else, so that no other feature can delay a BFD packet. Sessions start when
+//! the pod CIDRs are programmed, because a peer removes the routes that a restarted speaker does not repeat before its
+//! End-of-RIB marker (RFC 4724, section 4.2).
 
 mod announced;
 mod bfd;
@@ -28,7 +29,7 @@ use node_api::status::About;
 use node_api::status::Status;
 
 use self::announced::Announced;
-use self::inputs::Inputs;
+use self::inputs::AnnouncementInputs;
 use self::records::RecordStore;
 use self::shutdown::Shutdown;
 use self::speaker::Speaker;
@@ -49,35 +50,40 @@ pub struct BgpFeature;
 
 impl Feature for BgpFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
-        let peers = config
-            .bgp
-            .as_ref()
-            .map(|bgp| bgp.peers_of(&config.node_name));
-        let peers = peers.unwrap_or_default();
+        let config = context.config.clone();
+        let state = context.state.clone();
+        let peers = match &config.bgp {
+            Some(bgp) => bgp.peers_of(&config.node_name),
+            None => Vec::new(),
+        };
         let records = Arc::new(RecordStore::load(&config, &state, &peers));
         let former_peers = former_peers::run(Arc::clone(&records), state.clone());
         context.spawn(async {
             former_peers.await;
             Ok(())
         });
-        let Some(speaker) = config.bgp_with_pools().filter(|_| !peers.is_empty()) else {
+        if peers.is_empty() {
+            return Ok(());
+        }
+        let Some(bgp) = config.bgp_with_pools() else {
             return Ok(());
         };
         context.track::<BgpState>();
-        if speaker.has_services() {
-            let (state, config, speaker) = (state.clone(), config.clone(), speaker.clone());
+        if bgp.has_services() {
+            let state = state.clone();
+            let config = config.clone();
+            let bgp = bgp.clone();
             context.spawn_endless(async move {
-                services::run(&state, &config, &speaker, state.output()).await
+                services::run(&state, &config, &bgp, state.output()).await
             });
         }
         let speaker = Speaker {
-            inputs: Inputs::new(&config, &state),
+            inputs: AnnouncementInputs::new(&config, &state),
             shutdown: Shutdown::new(&config, &state),
             has_restarted: crate::cni::has_restarted(&config),
             records,
             config,
-            bgp: speaker,
+            bgp,
             daemon: state,
         };
         Ok(context.spawn_thread("bgp", speaker.run())?)

@@ -11,7 +11,7 @@ use super::announced::Announced;
 use super::socket::scope;
 
 /// What the next hops depend on.
-pub(super) struct Link<'a> {
+pub(super) struct PeerLink<'a> {
     /// This node's end of the connection.
     pub local: SocketAddr,
     pub peer: IpAddr,
@@ -19,32 +19,40 @@ pub(super) struct Link<'a> {
     pub is_external: bool,
     /// Whether IPv4 routes can have an IPv6 next hop (RFC 8950).
     pub has_extended_next_hop: bool,
-    /// Those of all interfaces.
+    /// The addresses of all interfaces of this host.
     pub addresses: &'a [Address],
 }
 
-impl Link<'_> {
-    /// The prefixes for which there is a next hop.
+impl PeerLink<'_> {
+    /// The announced prefixes with their next hops. A prefix for which there is no next hop is left out.
     pub fn routes(&self, announced: &Announced) -> Routes {
         let other = self.other_family(&announced.endpoints);
         let route = |prefix: &IpNetwork| {
             let uses_session_address = prefix.is_ipv4() == self.local.is_ipv4()
                 || (IpFamily::of(prefix.ip()) == IpFamily::Ipv4 && self.has_extended_next_hop);
-            let next_hop = uses_session_address.then(|| self.local.ip()).or(other)?;
+            let next_hop = if uses_session_address {
+                self.local.ip()
+            } else {
+                other?
+            };
             Some((*prefix, next_hop))
         };
         announced.prefixes.iter().filter_map(route).collect()
     }
 
-    /// The entry of the connection's address.
+    /// The host's address from which the connection comes; `None` if the host does not have it.
     pub fn own_address(&self) -> Option<&Address> {
         let scope = scope(self.local);
         self.addresses.iter().find(|address| {
-            address.network.ip() == self.local.ip() && [0, address.index].contains(&scope)
+            // Only a link-local address has a scope, and several interfaces can have the same such address.
+            let is_in_scope = scope == 0 || scope == address.index;
+            address.network.ip() == self.local.ip() && is_in_scope
         })
     }
 
-    /// The next hop for the address family that the connection does not have.
+    /// The next hop for the address family that the connection does not have. For a peer on the same subnet, this is
+    /// the best address of the connection's interface. For a peer behind a router, it is the node's endpoint, to which
+    /// an internal peer also falls back.
     fn other_family(&self, endpoints: &[IpAddr]) -> Option<IpAddr> {
         let is_other = |ip: &IpAddr| ip.is_ipv4() != self.local.is_ipv4();
         let endpoint = endpoints.iter().copied().find(is_other);
@@ -52,23 +60,29 @@ impl Link<'_> {
         let Some(own) = own.filter(|own| own.network.contains(self.peer)) else {
             return endpoint;
         };
-        self.addresses
+        // `false` sorts first, so the address with the least important drawbacks is the minimum.
+        let drawbacks = |address: &&Address| {
+            let is_endpoint = Some(address.network.ip()) == endpoint;
+            // A single address, such as a virtual one of keepalived, is in no subnet of the peer.
+            let is_single = address.network == IpNetwork::from(address.network.ip());
+            [
+                !is_endpoint,
+                is_single,
+                address.deprecated,
+                address.secondary,
+            ]
+        };
+        let best = self
+            .addresses
             .iter()
             .filter(|address| address.index == own.index && is_usable(address))
             .filter(|address| is_other(&address.network.ip()))
-            .min_by_key(|address| {
-                let is_endpoint = Some(address.network.ip()) == endpoint;
-                // A single address, such as a virtual one of keepalived, is in no subnet of the peer.
-                let is_single = address.network == IpNetwork::from(address.network.ip());
-                (
-                    !is_endpoint,
-                    is_single,
-                    address.deprecated,
-                    address.secondary,
-                )
-            })
-            .map(|address| address.network.ip())
-            .or(endpoint.filter(|_| !self.is_external))
+            .min_by_key(drawbacks);
+        match best {
+            Some(address) => Some(address.network.ip()),
+            None if self.is_external => None,
+            None => endpoint,
+        }
     }
 }
 
@@ -144,7 +158,7 @@ mod tests {
             ("[fe80::11%5]", "fe80::1", "", "fe80::11"),
             ("[fe80::11%5]", "fe80::1", "extended", "fe80::11 fe80::11"),
         ] {
-            let link = Link {
+            let link = PeerLink {
                 local: format!("{local}:179").parse().unwrap(),
                 peer: peer.parse().unwrap(),
                 is_external: options != "internal",

@@ -1,4 +1,5 @@
-//! The sessions whose routes the peers have, for the next daemon. It continues them, or ends those that its configuration no longer has.
+//! The sessions whose routes the peers have, stored for the next daemon. That daemon continues them, or ends those that
+//! its configuration no longer has.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -16,7 +17,7 @@ const CONSEQUENCE: &str =
 
 /// A session that has announced routes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct SessionRecord {
     pub peer: BgpPeer,
     /// The AS number of this node.
     pub asn: u32,
@@ -30,7 +31,7 @@ pub(super) struct Record {
     pub has_bfd: bool,
 }
 
-impl Record {
+impl SessionRecord {
     /// Whether the session with this peer of the configuration is the same one.
     fn is_continued_by(&self, peer: &BgpPeer) -> bool {
         self.peer.address == peer.address && self.peer.source_address == peer.source_address
@@ -40,10 +41,10 @@ impl Record {
 /// The records of all sessions.
 #[derive(Debug)]
 pub(super) struct Records {
-    /// For each peer of the configuration.
-    pub current: Vec<Option<Record>>,
+    /// One element for each peer of the configuration; `None` if the peer has no routes of this node.
+    pub current: Vec<Option<SessionRecord>>,
     /// Sessions that have yet to be ended.
-    pub former: Vec<Record>,
+    pub former: Vec<SessionRecord>,
 }
 
 impl Records {
@@ -53,24 +54,26 @@ impl Records {
             .any(|record| record.has_bfd && record.peer.address.ip == peer.address.ip)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Record> {
+    fn all(&self) -> impl Iterator<Item = &SessionRecord> {
         self.current.iter().flatten().chain(&self.former)
     }
 }
 
 /// An entry of the files.
 #[derive(Debug, Serialize, Deserialize)]
-struct Entry {
-    /// Its password is redacted.
-    record: Record,
+struct StoredRecord {
+    /// Serializing redacts the password of the record's peer.
+    record: SessionRecord,
+    /// The password in clear text. Only the file in `run_dir` has it.
     password: Option<String>,
 }
 
-/// The records with their two files: one in `run_dir`, and one without passwords in `state_dir`, which survives a reboot.
+/// The records with their two files: one in `run_dir`, and one without passwords in `state_dir`, which survives a
+/// reboot.
 pub(super) struct RecordStore {
     records: watch::Sender<Records>,
-    volatile: Cache<Vec<Entry>>,
-    persistent: Cache<Vec<Entry>>,
+    volatile: Cache<Vec<StoredRecord>>,
+    persistent: Cache<Vec<StoredRecord>>,
 }
 
 impl RecordStore {
@@ -78,20 +81,24 @@ impl RecordStore {
     pub fn load(config: &Config, daemon: &State, peers: &[&BgpPeer]) -> Self {
         let volatile = Cache::new(daemon, config.run_dir.join(FILE.name), CONSEQUENCE);
         let persistent = Cache::new(daemon, FILE.path(&config.state_dir), CONSEQUENCE);
-        let entries: Option<Vec<Entry>> = volatile.load().or_else(|| persistent.load());
-        let record = |mut entry: Entry| {
-            entry.record.peer.password =
-                serde_json::from_value(entry.password.into()).unwrap_or_default();
-            entry.record
-        };
-        let mut former: Vec<Record> = entries.into_iter().flatten().map(record).collect();
-        let take = |peer: &&BgpPeer| {
+        let entries: Option<Vec<StoredRecord>> = volatile.load().or_else(|| persistent.load());
+        let mut former = Vec::new();
+        for StoredRecord {
+            mut record,
+            password,
+        } in entries.unwrap_or_default()
+        {
+            // Deserializing is the only way to make a `Secret`. It cannot fail for a string or null.
+            record.peer.password = serde_json::from_value(password.into()).unwrap_or_default();
+            former.push(record);
+        }
+        let mut current = Vec::new();
+        for peer in peers {
             let position = former
                 .iter()
                 .position(|record| record.is_continued_by(peer));
-            position.map(|position| former.remove(position))
-        };
-        let current = peers.iter().map(take).collect();
+            current.push(position.map(|position| former.remove(position)));
+        }
         Self {
             records: watch::Sender::new(Records { current, former }),
             volatile,
@@ -104,19 +111,20 @@ impl RecordStore {
     }
 
     /// The record of the peer with this position in the configuration.
-    pub fn get(&self, index: usize) -> Option<Record> {
+    pub fn get(&self, index: usize) -> Option<SessionRecord> {
         self.records.borrow().current[index].clone()
     }
 
-    pub fn set(&self, index: usize, record: Option<Record>) {
+    pub fn set(&self, index: usize, record: Option<SessionRecord>) {
         if self.records.borrow().current[index] != record {
             self.change(|records| records.current[index] = record);
         }
     }
 
-    /// Whether a current session has the same router and the same address of this node. The router then has one session for both.
-    pub fn is_replaced(&self, former: &Record) -> bool {
-        let ends = |record: &Record| (record.local, record.peer_router_id);
+    /// Whether a current session has the same router and the same address of this node. The router then has one session
+    /// for both.
+    pub fn is_replaced(&self, former: &SessionRecord) -> bool {
+        let ends = |record: &SessionRecord| (record.local, record.peer_router_id);
         let records = self.records.borrow();
         records
             .current
@@ -125,23 +133,29 @@ impl RecordStore {
             .any(|current| ends(current) == ends(former))
     }
 
-    /// A former session has ended.
-    pub fn forget(&self, ended: &Record) {
+    /// Removes the record of a former session that has ended.
+    pub fn forget(&self, ended: &SessionRecord) {
         self.change(|records| records.former.retain(|record| record != ended));
     }
 
+    /// Changes the records, and has both files written.
     fn change(&self, change: impl FnOnce(&mut Records)) {
         self.records.send_modify(change);
+        let mut with_passwords = Vec::new();
+        let mut without_passwords = Vec::new();
         let records = self.records.borrow();
-        let entries = |password: fn(&Secret) -> Option<String>| {
-            let entry = |record: &Record| Entry {
-                password: record.peer.password.as_ref().and_then(password),
+        for record in records.all() {
+            let password = record.peer.password.as_ref().map(Secret::reveal);
+            with_passwords.push(StoredRecord {
                 record: record.clone(),
-            };
-            records.all().map(entry).collect()
-        };
-        self.volatile
-            .store(entries(|secret| Some(secret.reveal().to_owned())));
-        self.persistent.store(entries(|_| None));
+                password: password.map(str::to_owned),
+            });
+            without_passwords.push(StoredRecord {
+                record: record.clone(),
+                password: None,
+            });
+        }
+        self.volatile.store(with_passwords);
+        self.persistent.store(without_passwords);
     }
 }

@@ -23,9 +23,10 @@ use crate::membership::NodeFacts;
 /// What the API server has reported.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ServiceAddresses {
-    /// The addresses to announce. `None` before all Services and endpoints are known, unless an earlier daemon has stored them.
+    /// The addresses to announce. `None` before all Services and endpoints are known, unless an earlier daemon has
+    /// stored them.
     pub addresses: Option<BTreeSet<IpAddr>>,
-    /// Why they are not known, or not updated.
+    /// Why the addresses are not known, or not updated.
     pub problem: Option<Problem>,
 }
 
@@ -57,6 +58,8 @@ pub(super) async fn run(
     }
 }
 
+/// Publishes and stores the addresses after each change of Services or Nodes. Until both are known, it publishes the
+/// addresses that an earlier daemon has stored.
 async fn follow(
     reader: Reader,
     mut nodes: watch::Receiver<NodeFacts>,
@@ -78,18 +81,21 @@ async fn follow(
             Ok(()) = nodes.changed() => {}
         }
         let nodes = nodes.borrow_and_update();
-        if let Some(external) = watch.current().filter(|_| nodes.origin >= Origin::Disk) {
-            let current: BTreeSet<IpAddr> = external
-                .filter(|it| it.served == Served::Here && nodes.may_announce(config, it.address))
-                .map(|it| it.address)
+        let are_nodes_known = nodes.origin >= Origin::Disk;
+        let is_loading = watch.progress().origin.min(nodes.origin) <= Origin::Pending;
+        if let Some(externals) = watch.current().filter(|_| are_nodes_known) {
+            let current: BTreeSet<IpAddr> = externals
+                .filter(|external| {
+                    external.served == Served::Here && nodes.may_announce(config, external.address)
+                })
+                .map(|external| external.address)
                 .collect();
             if stored.as_ref() != Some(&current) {
                 stored = Some(current.clone());
                 cache.store(StoredAddresses { addresses: current });
             }
             addresses.clone_from(&stored);
-        } else if addresses.is_none() && watch.progress().origin.min(nodes.origin) > Origin::Pending
-        {
+        } else if addresses.is_none() && !is_loading {
             // The ranges may have been changed since the addresses were stored.
             addresses = stored.as_ref().map(|stored| {
                 stored

@@ -1,4 +1,8 @@
 //! The task that maintains the session with one peer.
+//!
+//! The task opens or accepts a connection, and then feeds the protocol's [`Session`] with the bytes from the socket,
+//! the routes to announce, the host's addresses and the state of BFD. After each step it publishes the session's
+//! status, and its record for the next daemon.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
@@ -11,10 +15,11 @@ use node_api::config::BgpPeer;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
+use tracing::debug;
 
 use super::connection::{self, now};
-use super::next_hops::Link;
-use super::records::{Record, RecordStore};
+use super::next_hops::PeerLink;
+use super::records::{RecordStore, SessionRecord};
 use super::shutdown::Shutdown;
 use super::state::{missing_routes, update_status};
 use super::{Announced, BgpState, socket};
@@ -37,9 +42,9 @@ pub(super) struct SessionTask {
     pub addresses: watch::Receiver<Vec<Address>>,
     /// Connections that the peer has opened.
     pub incoming: mpsc::Receiver<TcpStream>,
-    /// Whether peers can connect to this node, by IPv4 and IPv6.
+    /// The address families in which peers can connect to this node.
     pub listening: watch::Receiver<Vec<base::IpFamily>>,
-    /// The path to the peer; `None` without BFD.
+    /// The state of the BFD session with the peer; `None` without BFD.
     pub path: watch::Receiver<Option<BfdState>>,
     /// This node's end of the last connection, without the port.
     pub local: watch::Sender<Option<SocketAddr>>,
@@ -47,12 +52,12 @@ pub(super) struct SessionTask {
     pub records: Arc<RecordStore>,
 }
 
-/// `record` is that of the previous session with the peer.
+/// The protocol's settings for a session with `peer`. `record` describes the previous session with that peer.
 pub(super) fn settings(
     asn: u32,
     router_id: Ipv4Addr,
     peer: &BgpPeer,
-    record: Option<&Record>,
+    record: Option<&SessionRecord>,
 ) -> Settings {
     Settings {
         asn: peer.local_asn.unwrap_or(asn),
@@ -70,7 +75,8 @@ pub(super) fn settings(
 }
 
 impl SessionTask {
-    /// Returns when the daemon can exit.
+    /// Maintains the session until the daemon is to exit. Ends it if the node is shutting down, and leaves the routes
+    /// with the peer if only the daemon restarts.
     pub async fn run(mut self, mut exit: ExitGuard, shutdown: Shutdown) {
         let mut stream = None;
         tokio::select! {
@@ -79,6 +85,7 @@ impl SessionTask {
         }
         let Some(stream) = stream else { return };
         let settled = connection::settle(&mut self.session, &stream);
+        // After the timeout the daemon exits anyway, whatever the peer has processed.
         let _ = timeout(SETTLING_TIMEOUT, settled).await;
         self.publish();
         // Without a NOTIFICATION, the peer keeps the routes.
@@ -89,7 +96,8 @@ impl SessionTask {
         }
     }
 
-    /// Does not return. `current` keeps the connection open when this is cancelled.
+    /// Connects, communicates, and connects again, without end. `current` keeps the connection open when this is
+    /// cancelled.
     async fn maintain(&mut self, current: &mut Option<TcpStream>) {
         loop {
             if let Some(stream) = self.next_connection().await {
@@ -114,7 +122,8 @@ impl SessionTask {
             State::Active => !is_listening,
             _ => false,
         };
-        let (peer, uplink) = (self.peer.clone(), self.announced.borrow().uplink.clone());
+        let peer = self.peer.clone();
+        let uplink = self.announced.borrow().uplink.clone();
         let mut connecting = pin!(socket::connect(&peer, uplink.as_deref()));
         loop {
             tokio::select! {
@@ -161,6 +170,7 @@ impl SessionTask {
                 }
                 Some(new) = self.incoming.recv() => {
                     // If both sides have connected at the same time, the connection of this node stays.
+                    // A connection whose address cannot be read is broken, and is replaced.
                     let is_own = stream.local_addr().is_ok_and(|local| local.port() != socket::PORT);
                     if !(is_own && self.session.is_settling()) {
                         *stream = new;
@@ -173,25 +183,36 @@ impl SessionTask {
 
     /// Starts the session on a new connection. Returns whether its address is in the list of addresses, which can lag.
     fn start(&mut self, stream: &TcpStream) -> bool {
-        let local = stream.local_addr().ok().map(|mut local| {
-            local.set_port(0);
-            local
-        });
+        let local = match stream.local_addr() {
+            Ok(mut local) => {
+                local.set_port(0);
+                Some(local)
+            }
+            Err(error) => {
+                debug!(%error, "cannot read the address of a BGP connection");
+                None
+            }
+        };
         publish(&self.local, local);
         // A NOTIFICATION must not wait for the acknowledgement of an earlier message: none reaches a lost address.
-        let _ = stream.set_nodelay(true);
+        if let Err(error) = stream.set_nodelay(true) {
+            debug!(%error, "cannot set TCP_NODELAY on a BGP connection");
+        }
         self.session.connected(now());
-        self.follow_addresses(stream, false)
+        let had_address = false;
+        self.follow_addresses(stream, had_address)
     }
 
     /// Updates the next hops, or ends the session if its address is gone. Returns whether the address is in the list.
     fn follow_addresses(&mut self, stream: &TcpStream, had_address: bool) -> bool {
-        let has_address = self.on_link(|link| link.own_address().is_some()) == Some(true);
+        let has_address = self.evaluate_link(|link| link.own_address().is_some()) == Some(true);
         let local = *self.local.borrow();
         match local {
             Some(local) if had_address && !has_address => {
                 // Unless the NOTIFICATION arrives, the peer keeps the routes to the old address for the hold time.
-                let _ = socket::allow_foreign_source(stream);
+                if let Err(error) = socket::allow_foreign_source(stream) {
+                    debug!(%error, "cannot send from the removed address of a BGP session");
+                }
                 self.session.lose_address(local.ip(), now());
             }
             _ => self.set_routes(),
@@ -199,14 +220,16 @@ impl SessionTask {
         has_address
     }
 
+    /// Gives the session the current prefixes, with the next hops of its connection.
     fn set_routes(&mut self) {
         let announced = self.announced.borrow_and_update().clone();
-        let routes = self.on_link(|link| link.routes(&announced));
+        let routes = self.evaluate_link(|link| link.routes(&announced));
         self.session.set_routes(routes.unwrap_or_default());
     }
 
-    fn on_link<T>(&self, evaluate: impl FnOnce(Link) -> T) -> Option<T> {
-        Some(evaluate(Link {
+    /// Calls `evaluate` with the link to the peer. `None` if the local address of the connection is unknown.
+    fn evaluate_link<T>(&self, evaluate: impl FnOnce(PeerLink) -> T) -> Option<T> {
+        Some(evaluate(PeerLink {
             local: (*self.local.borrow())?,
             peer: self.peer.address.ip,
             is_external: self.peer.local_asn.unwrap_or(self.asn) != self.peer.asn,
@@ -215,6 +238,7 @@ impl SessionTask {
         }))
     }
 
+    /// Publishes the status of the session, and stores its record.
     fn publish(&self) {
         let path = *self.path.borrow();
         // A retained BFD session detects nothing.
@@ -234,11 +258,14 @@ impl SessionTask {
         }
     }
 
-    fn record(&self, path: Option<BfdState>) -> Option<Record> {
-        let peer_router_id = self.session.peer_router_id();
+    /// What the next daemon needs to continue the session; `None` until routes have been announced.
+    fn record(&self, path: Option<BfdState>) -> Option<SessionRecord> {
+        if !self.session.has_announced() {
+            return None;
+        }
         let had_bfd = || self.records.watch().borrow().has_bfd(&self.peer);
-        Some(Record {
-            peer_router_id: peer_router_id.filter(|_| self.session.has_announced())?,
+        Some(SessionRecord {
+            peer_router_id: self.session.peer_router_id()?,
             peer: self.peer.clone(),
             asn: self.asn,
             router_id: self.router_id,

@@ -1,10 +1,13 @@
-//! Distinguishes a shutdown of the node, after which the peers must remove its routes, from a restart of the daemon. Both are a SIGTERM.
+//! Distinguishes a shutdown of the node, after which the peers must remove its routes, from a restart of the daemon.
+//! Both are a SIGTERM.
 
 use std::env;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use node_api::config::Config;
+use tracing::warn;
 
 use crate::core::State;
 use crate::membership::Membership;
@@ -22,10 +25,19 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Removes the marker of an earlier shutdown: `/run` survives `systemctl soft-reboot`.
     pub fn new(config: &Config, daemon: &State) -> Self {
-        let of_unit = env::var_os("RUNTIME_DIRECTORY");
-        let of_unit = of_unit.and_then(|list| env::split_paths(&list).next());
-        let marker = of_unit.as_ref().unwrap_or(&config.run_dir).join(MARKER);
-        let _ = fs::remove_file(&marker);
+        let unit_directory =
+            env::var_os("RUNTIME_DIRECTORY").and_then(|list| env::split_paths(&list).next());
+        let marker = unit_directory
+            .as_ref()
+            .unwrap_or(&config.run_dir)
+            .join(MARKER);
+        match fs::remove_file(&marker) {
+            Err(error) if error.kind() != ErrorKind::NotFound && marker.exists() => {
+                let marker = marker.display();
+                warn!(%error, "cannot remove {marker}: a restart withdraws the BGP routes");
+            }
+            _ => {}
+        }
         Self {
             marker,
             daemon: daemon.clone(),

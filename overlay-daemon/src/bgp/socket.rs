@@ -16,11 +16,12 @@ use tokio::time::timeout;
 
 /// The port of BGP.
 pub(super) const PORT: u16 = node_api::ports::BGP.fixed_number();
-/// The delay after a connection could not be accepted.
+/// The delay before a failed operation on a socket is tried again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Only few connections can wait, because there are few peers.
 const BACKLOG: u32 = 16;
+/// A packet that arrives with this TTL cannot have passed a router.
 pub(super) const MAX_TTL: i32 = 255;
 
 /// `struct tcp_md5sig` (include/uapi/linux/tcp.h).
@@ -98,7 +99,7 @@ pub(super) fn source(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<SocketA
 pub(super) async fn connect_from(peer: &BgpPeer, source: SocketAddr) -> io::Result<TcpStream> {
     let socket = new_socket(family(peer))?;
     sign(&socket, peer)?;
-    restrict(&socket, peer)?;
+    apply_ttl_security(&socket, peer)?;
     if !source.ip().is_unspecified() {
         socket.bind(source)?;
     }
@@ -155,10 +156,7 @@ pub(super) fn allow_foreign_source(stream: &TcpStream) -> nix::Result<()> {
 
 /// The address family of a peer's session.
 pub(super) fn family(peer: &BgpPeer) -> IpFamily {
-    match peer.address.ip {
-        IpAddr::V4(_) => IpFamily::Ipv4,
-        IpAddr::V6(_) => IpFamily::Ipv6,
-    }
+    IpFamily::of(peer.address.ip)
 }
 
 /// The wildcard address.
@@ -174,7 +172,7 @@ fn new_socket(family: IpFamily) -> io::Result<TcpSocket> {
         return TcpSocket::new_v4();
     }
     let socket = TcpSocket::new_v6()?;
-    // Otherwise it would conflict with the IPv4 socket.
+    // A socket for both families would conflict with the IPv4 socket.
     setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
     Ok(socket)
 }
@@ -195,7 +193,8 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     };
     // The configuration accepts up to 80 bytes.
     signature.key[..password.len()].copy_from_slice(password);
-    // `struct sockaddr_in` and `struct sockaddr_in6`. The port is not used.
+    // The offsets are those of the family and the address in `struct sockaddr_in` and `struct sockaddr_in6`. The port
+    // is not used.
     match peer.address.ip {
         IpAddr::V4(ip) => {
             signature.address[..2].copy_from_slice(&(libc::AF_INET as u16).to_ne_bytes());
@@ -209,7 +208,7 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     Ok(setsockopt(socket, Md5, &signature)?)
 }
 
-/// Sends packets that routers cannot have forwarded if they arrive with this TTL.
+/// Makes the socket send with [`MAX_TTL`], by which the peer sees that no router has forwarded a packet.
 pub(super) fn set_max_ttl(socket: &impl AsFd, family: IpFamily) -> nix::Result<()> {
     match family {
         IpFamily::Ipv4 => setsockopt(socket, sockopt::Ipv4Ttl, &MAX_TTL),
@@ -217,8 +216,8 @@ pub(super) fn set_max_ttl(socket: &impl AsFd, family: IpFamily) -> nix::Result<(
     }
 }
 
-/// With TTL security, only packets that no router has forwarded are accepted.
-pub(super) fn restrict(socket: &impl AsFd, peer: &BgpPeer) -> io::Result<()> {
+/// If the peer has `ttl_security`, makes the socket send with [`MAX_TTL`] and accept only packets that arrive with it.
+pub(super) fn apply_ttl_security(socket: &impl AsFd, peer: &BgpPeer) -> io::Result<()> {
     if !peer.ttl_security {
         return Ok(());
     }
@@ -228,6 +227,7 @@ pub(super) fn restrict(socket: &impl AsFd, peer: &BgpPeer) -> io::Result<()> {
     }
 }
 
+/// Sets the options for the TTL of sent packets and for the minimum TTL of received ones to [`MAX_TTL`].
 fn set_ttl(
     socket: &impl AsFd,
     sent: impl SetSockOpt<Val = i32>,

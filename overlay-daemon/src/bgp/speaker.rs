@@ -1,14 +1,15 @@
-//! Starts the tasks of all peers.
+//! Starts the tasks of all peers, in this order: BFD, and when the routes are known, the sessions and the listeners.
+//! Then it passes each change of the routes to the sessions.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::IpFamily;
-use bgp::Session;
-use node_api::config::{Bgp, Config};
+use bgp::{BfdState, Session};
+use node_api::config::{Bgp, BgpPeer, Config};
 use node_api::names::router_id_of;
 use node_api::status::BgpSession;
 use tokio::sync::{mpsc, watch};
@@ -16,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::announced::Announced;
-use super::bfd::{Detector, Path};
+use super::bfd::{BfdPath, Detector};
 use super::connection::now;
-use super::inputs::Inputs;
+use super::inputs::AnnouncementInputs;
 use super::listener::Listener;
 use super::records::RecordStore;
 use super::services::ServiceAddresses;
@@ -36,17 +37,26 @@ pub(super) struct Speaker {
     pub config: Config,
     pub bgp: Bgp,
     pub daemon: State,
-    pub inputs: Inputs,
+    pub inputs: AnnouncementInputs,
     pub records: Arc<RecordStore>,
     pub shutdown: Shutdown,
     /// Whether an earlier daemon has run since the boot.
     pub has_restarted: bool,
 }
 
+/// A session's ends of the channels between it and BFD.
+struct BfdChannels {
+    /// Receives the state of the BFD session.
+    path: watch::Receiver<Option<BfdState>>,
+    /// Tells BFD this node's end of the BGP connection.
+    local: watch::Sender<Option<SocketAddr>>,
+}
+
 impl Speaker {
     /// Maintains a session with each peer.
     pub async fn run(mut self) -> Infallible {
-        let (bgp, state) = (self.bgp.clone(), self.daemon.output::<BgpState>());
+        let bgp = self.bgp.clone();
+        let state = self.daemon.output::<BgpState>();
         let peers = bgp.peers_of(&self.config.node_name);
         state.send_modify(|state| {
             state.sessions = peers.iter().map(|peer| BgpSession::new(peer)).collect();
@@ -56,44 +66,26 @@ impl Speaker {
         tasks.spawn(async { match addresses::run(addresses_out).await {} });
 
         // BFD starts at once, because the peer may be waiting for it.
-        let (mut paths, mut channels) = (Vec::new(), Vec::new());
-        for peer in &peers {
-            let (path_out, path) = watch::channel(None);
-            let local = watch::Sender::new(None);
-            if peer.bfd_milliseconds.is_some() || self.records.watch().borrow().has_bfd(peer) {
-                let name = &self.config.node_name;
-                paths.push(Path::new(peer, name, local.subscribe(), path_out));
-            }
-            channels.push((path, local));
-        }
-        for family in IpFamily::ALL {
-            let paths = paths
-                .extract_if(.., |path| path.family() == family)
-                .collect();
-            let detector = Detector {
-                paths,
-                family,
-                shutdown: self.shutdown.clone(),
-            };
-            tasks.spawn(detector.run(self.daemon.ports()));
-        }
+        let channels = self.start_bfd(&peers, &mut tasks);
 
         let mut services = self.daemon.watch::<ServiceAddresses>();
         let announced = watch::Sender::default();
         self.wait_for_routes(&mut services, &announced).await;
+        // Waits for the first list of addresses. The channel cannot close, because its task never ends.
         let _ = addresses.changed().await;
         let router_id = self.router_id(&announced.borrow());
         let (listening_out, listening) = watch::channel(Vec::new());
         let mut passive = Vec::new();
-        for (index, (peer, (path, local))) in peers.into_iter().zip(channels).enumerate() {
+        for (index, (peer, bfd)) in peers.into_iter().zip(channels).enumerate() {
             let (incoming_out, incoming) = mpsc::channel(1);
             if peer.passive {
                 passive.push((peer.clone(), incoming_out));
             }
             let record = self.records.get(index);
             let settings = settings(bgp.asn, router_id, peer, record.as_ref());
+            let has_restarted = self.has_restarted || record.is_some();
             let task = SessionTask {
-                session: Session::new(settings, self.has_restarted || record.is_some(), now()),
+                session: Session::new(settings, has_restarted, now()),
                 peer: peer.clone(),
                 asn: bgp.asn,
                 router_id,
@@ -102,8 +94,8 @@ impl Speaker {
                 addresses: addresses.clone(),
                 incoming,
                 listening: listening.clone(),
-                path,
-                local,
+                path: bfd.path,
+                local: bfd.local,
                 state: state.clone(),
                 records: Arc::clone(&self.records),
             };
@@ -122,29 +114,63 @@ impl Speaker {
         }
     }
 
-    /// Returns when all routes are known, or when the peers would soon remove those of the previous daemon.
+    /// Starts the detectors, for the peers that are configured with BFD or have a session of an earlier daemon. Returns
+    /// channels for each of `peers`.
+    fn start_bfd(&self, peers: &[&BgpPeer], tasks: &mut JoinSet<()>) -> Vec<BfdChannels> {
+        let mut paths = Vec::new();
+        let mut channels = Vec::new();
+        for peer in peers {
+            let (path_out, path) = watch::channel(None);
+            let local = watch::Sender::new(None);
+            if peer.bfd_milliseconds.is_some() || self.records.watch().borrow().has_bfd(peer) {
+                let name = &self.config.node_name;
+                paths.push(BfdPath::new(peer, name, local.subscribe(), path_out));
+            }
+            channels.push(BfdChannels { path, local });
+        }
+        for family in IpFamily::ALL {
+            let detector = Detector {
+                paths: paths
+                    .extract_if(.., |path| path.family() == family)
+                    .collect(),
+                family,
+                shutdown: self.shutdown.clone(),
+            };
+            tasks.spawn(detector.run(self.daemon.ports()));
+        }
+        channels
+    }
+
+    /// Returns when the pod CIDRs and the addresses of Services are known. It stops waiting for the Services when the
+    /// peers would soon remove the routes of the previous daemon.
     async fn wait_for_routes(
         &mut self,
         services: &mut watch::Receiver<ServiceAddresses>,
         announced: &watch::Sender<Announced>,
     ) {
-        let peers = self.bgp.peers_of(&self.config.node_name).into_iter();
-        let limits = peers
+        let patience = self
+            .bgp
+            .peers_of(&self.config.node_name)
+            .into_iter()
             .filter(|peer| peer.restart_seconds > 0)
-            .map(|peer| Duration::from_secs(peer.restart_seconds.into()) / 2);
-        let mut timeout = pin!(sleep(limits.fold(SERVICES_TIMEOUT, Duration::min)));
-        let mut has_services = !self.bgp.has_services();
-        while announced.borrow().prefixes.is_empty() || !has_services {
+            .map(|peer| Duration::from_secs(peer.restart_seconds.into()) / 2)
+            .fold(SERVICES_TIMEOUT, Duration::min);
+        let mut timeout = pin!(sleep(patience));
+        let mut awaits_services = self.bgp.has_services();
+        while announced.borrow().prefixes.is_empty() || awaits_services {
             tokio::select! {
                 () = self.inputs.changed(services) => {}
-                () = &mut timeout, if !has_services => has_services = true,
+                () = &mut timeout, if awaits_services => awaits_services = false,
             }
-            has_services |= services.borrow().addresses.is_some();
+            if services.borrow().addresses.is_some() {
+                awaits_services = false;
+            }
             self.inputs
                 .publish(&self.bgp, services, &self.daemon.output(), announced);
         }
     }
 
+    /// The configured router id, else the node's IPv4 endpoint, else an id that is derived from the node's name.
     fn router_id(&self, announced: &Announced) -> Ipv4Addr {
         let own = announced.endpoints.iter().find_map(|ip| match ip {
             IpAddr::V4(ip) => Some(*ip),

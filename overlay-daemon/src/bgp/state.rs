@@ -37,14 +37,16 @@ pub(super) fn update_status(
     bfd: Option<BfdState>,
     missing: Option<MissingRoutes>,
 ) -> bool {
+    // Set before the comparison, so that a new count alone is no change.
     status.received_routes = session.received();
     let failure = session.failure();
-    let (missing_routes, for_routes) = missing
-        .map(|missing| (missing.text, missing.remedy))
-        .unzip();
+    let remedy = match &missing {
+        Some(missing) => Some(missing.remedy.clone()),
+        None => failure.map(|failure| remedy(failure, peer)),
+    };
     let new = BgpSession {
         interface: status.interface.clone(),
-        missing_routes,
+        missing_routes: missing.map(|missing| missing.text),
         state: session.state(),
         bfd,
         since: if status.is_established() == (session.state() == State::Established) {
@@ -54,7 +56,7 @@ pub(super) fn update_status(
         },
         prefixes: session.announced().keys().copied().collect(),
         last_error: failure.map(ToString::to_string),
-        remedy: for_routes.or_else(|| failure.map(|failure| remedy(failure, peer))),
+        remedy,
         ..*status
     };
     let has_changed = new != *status;
@@ -140,46 +142,51 @@ fn remedy(failure: &Failure, peer: &BgpPeer) -> String {
 impl BgpState {
     /// Sessions that are not established, and routes that peers do not get.
     pub fn warnings(&self) -> Vec<Warning> {
-        let warning =
-            |text: String, remedy: String| Warning::new(ABOUT, Severity::Error, text, remedy);
-        let without_bfd = self
-            .sessions
-            .iter()
-            .filter(|session| session.is_established() && session.bfd == Some(BfdState::Down))
-            .map(|session| {
-                let peer = session.peer();
-                warning(
-                    format!("{peer} does not answer BFD packets: a lost connection is detected after the hold time only"),
-                    format!("enable BFD for this node on {peer}, or remove \"bfd_milliseconds\""),
-                )
-            });
-        let warnings = self.sessions.iter().filter_map(|session| {
-            let peer = session.peer();
-            let text = match &session.last_error {
-                _ if session.is_established() => {
-                    format!("{peer} {}", session.missing_routes.as_ref()?)
-                }
-                Some(error) => format!("no BGP session with {peer}: {error}"),
-                None if session.state == State::Active => {
-                    let text = format!("no BGP session with {peer}: it has not connected");
-                    let remedy = format!("make {peer} connect to this node, or remove \"passive\"");
-                    return Some(warning(text, remedy));
-                }
-                None => return None,
-            };
-            Some(warning(text, session.remedy.clone()?))
-        });
-        let services = self.services_problem.iter().map(|problem| {
+        let mut warnings: Vec<Warning> = self.sessions.iter().filter_map(session_warning).collect();
+        warnings.extend(self.sessions.iter().filter_map(bfd_warning));
+        if let Some(problem) = &self.services_problem {
             let text = format!(
                 "the addresses of Services are not announced or not updated: {}",
                 problem.cause
             );
-            let remedy = problem.remedy.clone();
-            warning(
-                text,
-                remedy.unwrap_or_else(|| "check the API server".into()),
-            )
-        });
-        warnings.chain(without_bfd).chain(services).collect()
+            let remedy = problem.remedy.as_deref().unwrap_or("check the API server");
+            warnings.push(Warning::new(ABOUT, Severity::Error, text, remedy));
+        }
+        warnings
     }
+}
+
+/// The warning for a session that lacks routes, has failed, or waits for a passive peer.
+fn session_warning(session: &BgpSession) -> Option<Warning> {
+    let peer = session.peer();
+    let (text, remedy) = if session.is_established() {
+        let missing_routes = session.missing_routes.as_ref()?;
+        (format!("{peer} {missing_routes}"), session.remedy.clone()?)
+    } else if let Some(error) = &session.last_error {
+        (
+            format!("no BGP session with {peer}: {error}"),
+            session.remedy.clone()?,
+        )
+    } else if session.state == State::Active {
+        (
+            format!("no BGP session with {peer}: it has not connected"),
+            format!("make {peer} connect to this node, or remove \"passive\""),
+        )
+    } else {
+        return None;
+    };
+    Some(Warning::new(ABOUT, Severity::Error, text, remedy))
+}
+
+/// The warning for an established session whose peer does not answer BFD packets.
+fn bfd_warning(session: &BgpSession) -> Option<Warning> {
+    if !session.is_established() || session.bfd != Some(BfdState::Down) {
+        return None;
+    }
+    let peer = session.peer();
+    let text = format!(
+        "{peer} does not answer BFD packets: a lost connection is detected after the hold time only"
+    );
+    let remedy = format!("enable BFD for this node on {peer}, or remove \"bfd_milliseconds\"");
+    Some(Warning::new(ABOUT, Severity::Error, text, remedy))
 }
