@@ -1,11 +1,12 @@
-//! The [`Book`] of this node. A thread that takes its changes keeps the lock until the kernel has them.
+//! The [`Book`] of this node, with the DNS answers that its pods have received. A thread that takes changes from the
+//! book keeps the lock until the kernel has them.
 
 use std::sync::Arc;
 
 use base::sync::{Mutex, MutexGuard};
 use domain_rules::Book;
 
-/// Clones share it.
+/// A handle to the book. All clones refer to the same book.
 #[derive(Clone, Debug, Default)]
 pub struct SharedBook(Arc<Mutex<Book>>);
 

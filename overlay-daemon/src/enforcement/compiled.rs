@@ -1,7 +1,7 @@
 //! The part of a table that the crate `policy` has compiled.
 //!
-//! One map for each direction leads from the address of a pod to its chain. The cost per packet depends on the number of rules in these
-//! chains only, not on that of pods and policies.
+//! One map for each direction leads from the address of a pod to its chain. The cost per packet depends on the number
+//! of rules in these chains only, not on that of pods and policies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -53,6 +53,7 @@ pub fn jumps(family: IpFamily) -> [Expr; 2] {
     ]
 }
 
+/// The name of the verdict map that leads from a pod's address to its chain.
 fn map(direction: Direction, family: IpFamily) -> &'static str {
     match direction {
         Direction::Egress => family.choose("egress4", "egress6"),
@@ -95,6 +96,7 @@ pub fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet)
     }
 }
 
+/// Adds or deletes the jumps from pods' addresses to their chains, in the verdict maps of one direction.
 fn change_entries(
     transaction: &mut Transaction,
     operation: Operation,
@@ -116,6 +118,7 @@ fn change_entries(
     }
 }
 
+/// Adds `elements` to a set or map, or deletes them.
 pub fn change(
     transaction: &mut Transaction,
     operation: Operation,
@@ -128,32 +131,35 @@ pub fn change(
     }
 }
 
+/// Adds a set with the key type that its elements need, and the elements.
 fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
-    let (family, name) = (name.family(), name.as_str());
+    let family = name.family();
+    let name = name.as_str();
     let key = match (elements, family) {
         (Elements::Networks(networks), _) => {
             transaction.add_network_set(name, family);
             let networks: Vec<_> = networks.iter().copied().collect();
-            return transaction.add_networks(name, &networks);
+            transaction.add_networks(name, &networks);
+            return;
         }
         (Elements::Addresses(_), _) => Type::address(family),
-        (Elements::SharedAddresses(_), _) => numbered_address(family),
+        (Elements::SharedAddresses(_), _) => numbered_address_type(family),
         (Elements::Services(_), IpFamily::Ipv4) => Type::Ipv4Service,
         (Elements::Services(_), IpFamily::Ipv6) => Type::Ipv6Service,
-        (Elements::SharedServices(_), _) => numbered_service(family),
+        (Elements::SharedServices(_), _) => numbered_service_type(family),
     };
     transaction.add_set(name, key);
     transaction.add_elements(name, &keys(elements));
 }
 
-fn numbered_address(family: IpFamily) -> Type {
+fn numbered_address_type(family: IpFamily) -> Type {
     match family {
         IpFamily::Ipv4 => Type::Ipv4Numbered,
         IpFamily::Ipv6 => Type::Ipv6Numbered,
     }
 }
 
-fn numbered_service(family: IpFamily) -> Type {
+fn numbered_service_type(family: IpFamily) -> Type {
     match family {
         IpFamily::Ipv4 => Type::Ipv4ServiceNumbered,
         IpFamily::Ipv6 => Type::Ipv6ServiceNumbered,
@@ -180,7 +186,7 @@ fn keys(elements: &Elements) -> Vec<Element> {
     keys.into_iter().map(Element::from).collect()
 }
 
-/// Rules may refer to other new chains, so all chains exist before the first rule.
+/// Adds chains with their rules. Rules may refer to other new chains, so all chains are added before the first rule.
 fn add_chains<'a>(
     transaction: &mut Transaction,
     rules: &RuleSet,
@@ -189,9 +195,12 @@ fn add_chains<'a>(
     for name in names.clone() {
         transaction.add_regular_chain(name.as_str());
     }
-    names.for_each(|name| add_rules(transaction, rules, name));
+    for name in names {
+        add_rules(transaction, rules, name);
+    }
 }
 
+/// Adds the rules of one chain, each with its policy as the comment, and then the chain's default verdict.
 fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName) {
     let Some(chain) = rules.chains.get(name) else {
         return;
@@ -215,7 +224,8 @@ fn verdicts(verdict: &Verdict) -> Vec<Expr> {
         Verdict::Allow => vec![Expr::return_from_chain()],
         Verdict::Refuse => vec![Expr::jump(REFUSE)],
         Verdict::Deny => vec![Expr::jump(DENY)],
-        // Unlike `ct state established`, this includes UDP flows without replies. A dropped packet never confirms its entry.
+        // Unlike `ct state established`, this includes UDP flows without replies. A dropped packet never confirms its
+        // entry.
         Verdict::Pending => vec![
             Expr::ct_status_confirmed().then(Expr::return_from_chain()),
             Expr::jump(DENY),
@@ -233,6 +243,7 @@ fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
         .collect()
 }
 
+/// The alternative matches for the other end of a connection: its source for ingress, its destination for egress.
 fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
     let in_set = |set: &SetName| match direction {
         Direction::Ingress => Expr::source_in_set(set.family(), set.as_str()),
@@ -243,10 +254,11 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
         Peer::Domains(domains) => super::grants::matches(domains),
         Peer::Set(sets) => names(sets)
             .map(|set| match sets.number {
-                Some(number) => in_set(set).numbered(numbered_address(set.family()), number),
+                Some(number) => in_set(set).numbered(numbered_address_type(set.family()), number),
                 None => in_set(set),
             })
             .collect(),
+        // The blocks do not apply to the overlay addresses of nodes. Such an address matches only if it is in `nodes`.
         Peer::Blocks {
             networks,
             nodes,
@@ -261,6 +273,7 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
     }
 }
 
+/// The alternative matches for the destination port.
 fn port_matches(ports: &Ports) -> Vec<Expr> {
     match ports {
         Ports::All => vec![Expr::default()],
@@ -272,7 +285,7 @@ fn port_matches(ports: &Ports) -> Vec<Expr> {
             .map(|set| {
                 let service = Expr::service_in_set(set.family(), set.as_str());
                 match sets.number {
-                    Some(number) => service.numbered(numbered_service(set.family()), number),
+                    Some(number) => service.numbered(numbered_service_type(set.family()), number),
                     None => service,
                 }
             })

@@ -3,10 +3,11 @@
 //! netfilter compares all packets of the original direction with the rules. This module handles the others:
 //!
 //! - packets that the fast path forwards: their recorded paths are removed
-//! - replies: a UDP server can send without ever receiving a packet. The conntrack entry is deleted, so that the next packet is the first
-//!   one of a new connection. TCP does not need this, because its acknowledgements are refused.
+//! - replies: a UDP server can send without ever receiving a packet. The conntrack entry is deleted, so that the next
+//!   packet is the first one of a new connection. TCP does not need this, because its acknowledgements are refused.
 //!
-//! A connection with a pending verdict continues. The complete list of the pods replaces its chain, which evaluates it again.
+//! A connection with a pending verdict continues. The complete list of the pods replaces its chain, which evaluates it
+//! again.
 //!
 //! A conntrack dump takes several milliseconds, hence a thread does it.
 
@@ -32,6 +33,8 @@ pub trait Bypass: Send {
     fn remove_refused(&self, is_refused: &mut dyn FnMut(u8, &Tuple) -> bool);
 }
 
+/// Ends the connections that changed rules refuse. The owner calls [`Self::end_refused`] after each change, and passes
+/// each reported dump to [`Self::end_refused_udp`].
 pub struct Connections {
     paths: Box<dyn Bypass>,
     conntrack: Handle,
@@ -53,7 +56,7 @@ impl Connections {
     ) -> std::io::Result<Self> {
         let (requests, receiver) = sync_channel(1);
         let conntrack = Handle::new().map_err(std::io::Error::other)?;
-        base::spawn_thread("policy-udp", move || list(&receiver, &report))?;
+        base::spawn_thread("policy-udp", move || report_on_request(&receiver, &report))?;
         Ok(Self {
             paths: Box::new(paths),
             conntrack,
@@ -63,7 +66,7 @@ impl Connections {
         })
     }
 
-    /// For rules with domain names.
+    /// Uses the DNS answers in `book` to evaluate rules with domain names.
     pub fn with_names(self, book: SharedBook) -> Self {
         Self { book, ..self }
     }
@@ -77,31 +80,26 @@ impl Connections {
             self.ended.extend(&changes.removed_known);
         }
         self.remove_paths(rules);
-        // If the channel is full, the next list is still to come.
+        // If the channel is full, a request is waiting already, and its list will show this change too.
         let _ = self.requests.try_send(());
     }
 
-    /// Deletes those of the listed UDP connections that are refused, and those of pods that have ended: the addresses will belong to other
-    /// pods.
+    /// Deletes those of the listed UDP connections that are refused, and those of pods that have ended: the addresses
+    /// will belong to other pods.
     pub fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet) {
         let ended = std::mem::take(&mut self.ended);
         let has_ended = |address| ended.contains(&address) && !rules.known.contains(&address);
         let refused: Vec<Connection> = connections
             .iter()
             .filter(|connection| {
-                let (source, destination) = (connection.original.source, connection.reply.source);
-                let port = Some(connection.reply.source_port);
-                has_ended(source)
-                    || has_ended(destination)
-                    || rules
-                        .decide_named(
-                            source,
-                            destination,
-                            &self.book.lock().names(source, destination),
-                            Some(Protocol::Udp),
-                            port,
-                        )
-                        .is_refused()
+                let source = connection.original.source;
+                // The source of the replies is the destination after NAT, which the rules see.
+                let destination = connection.reply.source;
+                if has_ended(source) || has_ended(destination) {
+                    return true;
+                }
+                let port = connection.reply.source_port;
+                refuses(rules, &self.book, Protocol::Udp, source, destination, port)
             })
             .copied()
             .collect();
@@ -111,10 +109,11 @@ impl Connections {
         if let Err(error) = self.conntrack.delete(&refused) {
             warn!(%error, "cannot end UDP connections that are no longer allowed");
         }
-        // Replies can have been recorded again until now.
+        // The fast path can have recorded replies again before their entries were deleted.
         self.remove_paths(rules);
     }
 
+    /// Removes the recorded paths of the packets that `rules` refuse.
     fn remove_paths(&mut self, rules: &RuleSet) {
         let conntrack = &mut self.conntrack;
         self.paths.remove_refused(&mut |protocol, packet| {
@@ -134,33 +133,53 @@ fn is_refused(
     protocol: Protocol,
     packet: &Tuple,
 ) -> bool {
-    let refuses = |source, destination, port| {
-        rules
-            .decide_named(
-                source,
-                destination,
-                &book.lock().names(source, destination),
-                Some(protocol),
-                Some(port),
-            )
-            .is_refused()
-    };
-    let as_original = refuses(packet.source, packet.destination, packet.destination_port);
-    let as_reply = refuses(packet.destination, packet.source, packet.source_port);
+    let as_original = refuses(
+        rules,
+        book,
+        protocol,
+        packet.source,
+        packet.destination,
+        packet.destination_port,
+    );
+    let as_reply = refuses(
+        rules,
+        book,
+        protocol,
+        packet.destination,
+        packet.source,
+        packet.source_port,
+    );
     if as_original == as_reply {
         return as_original;
     }
     match conntrack.connection(protocol.number(), packet) {
         Ok(Some(connection)) if connection.original == *packet => as_original,
         Ok(Some(_)) => as_reply,
-        // The connection has been deleted, or has other addresses before NAT: netfilter evaluates the next packet.
+        // The connection has been deleted, or has other addresses before NAT: netfilter evaluates the next packet. For
+        // the same reason, removing the path is harmless after an error.
         Ok(None) | Err(_) => true,
     }
 }
 
-/// Reports the UDP connections after each request.
-fn list(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
-    while requests.recv().is_ok() {
+/// Whether the rules refuse a connection from `source` to this port of `destination`.
+fn refuses(
+    rules: &RuleSet,
+    book: &SharedBook,
+    protocol: Protocol,
+    source: IpAddr,
+    destination: IpAddr,
+    port: u16,
+) -> bool {
+    let book = book.lock();
+    let names = book.names(source, destination);
+    rules
+        .decide_named(source, destination, &names, Some(protocol), Some(port))
+        .is_refused()
+}
+
+/// Reports the UDP connections after each request, until the sender of the requests is dropped.
+fn report_on_request(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
+    for () in requests {
         match udp_connections() {
             Ok(connections) => report(connections),
             Err(error) => {
@@ -171,7 +190,7 @@ fn list(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
     }
 }
 
-/// Without those from this host, which are always allowed.
+/// The UDP connections, without those from this host, which are always allowed.
 fn udp_connections() -> netlink::Result<Vec<Connection>> {
     let mut conntrack = Handle::new()?;
     let mut connections = Vec::new();

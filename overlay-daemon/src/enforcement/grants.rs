@@ -6,35 +6,41 @@ use netlink::nft::{
 };
 use policy::Domains;
 
-fn set(family: IpFamily) -> &'static str {
+fn set_name(family: IpFamily) -> &'static str {
     family.choose("resolved4", "resolved6")
 }
 
+/// Adds the empty sets. The key of an element is the pod's address, the resolved address, and the number of the list of
+/// domains in two halves.
 pub fn add_sets(transaction: &mut Transaction) {
     for family in IpFamily::ALL {
         transaction.add_set(
-            set(family),
+            set_name(family),
             family.choose(Type::Ipv4PairNumbered, Type::Ipv6PairNumbered),
         );
     }
 }
 
-/// No answer opens an address of this host, including those that its Node does not list.
+/// The alternative matches for a rule with domain names. A valid grant admits any connection, an expired one only those
+/// that are open. No answer opens an address of this host, including those that its Node does not list.
 pub(super) fn matches(domains: &Domains) -> Vec<Expr> {
-    let granted = |family, is_expired| {
-        let [high, low] = halves(domains.number(is_expired)).map(KeyPart::Number);
-        Concatenation::new(family, &[KeyPart::Source, KeyPart::Destination, high, low])
-            .in_set(set(family))
-    };
-    let of_family = |family| {
-        [
-            granted(family, false).then(Expr::destination_is_remote(Op::Equal)),
-            Expr::ct_status_confirmed().then(granted(family, true)),
-        ]
-    };
-    IpFamily::ALL.into_iter().flat_map(of_family).collect()
+    let [valid, expired] = [false, true].map(|is_expired| domains.number(is_expired));
+    let mut matches = Vec::new();
+    for family in IpFamily::ALL {
+        matches.push(is_granted(family, valid).then(Expr::destination_is_remote(Op::Equal)));
+        matches.push(Expr::ct_status_confirmed().then(is_granted(family, expired)));
+    }
+    matches
 }
 
+/// Matches the packets whose source and destination have a grant with this number.
+fn is_granted(family: IpFamily, number: u64) -> Expr {
+    let [high, low] = halves(number).map(KeyPart::Number);
+    Concatenation::new(family, &[KeyPart::Source, KeyPart::Destination, high, low])
+        .in_set(set_name(family))
+}
+
+/// Deletes the removed grants from the sets, and adds the new ones.
 pub fn change(transaction: &mut Transaction, changes: &GrantChanges) {
     for family in IpFamily::ALL {
         let elements = |grants: &[Grant]| {
@@ -45,19 +51,22 @@ pub fn change(transaction: &mut Transaction, changes: &GrantChanges) {
                     .map(encode),
             )
         };
-        transaction.delete_elements(set(family), &elements(&changes.removed));
-        transaction.add_elements(set(family), &elements(&changes.added));
+        transaction.delete_elements(set_name(family), &elements(&changes.removed));
+        transaction.add_elements(set_name(family), &elements(&changes.added));
     }
 }
 
+/// Reads the grants that the sets of `table` contain.
+///
 /// # Errors
 /// If a dump fails.
 pub fn read(table: Table) -> netlink::Result<Vec<Grant>> {
-    let (mut handle, mut grants) = (Handle::new()?, Vec::new());
+    let mut handle = Handle::new()?;
+    let mut grants = Vec::new();
     for family in IpFamily::ALL {
         grants.extend(
             handle
-                .elements(table, set(family))?
+                .elements(table, set_name(family))?
                 .into_iter()
                 .filter_map(|element| decode(element, family)),
         );
@@ -65,6 +74,7 @@ pub fn read(table: Table) -> netlink::Result<Vec<Grant>> {
     Ok(grants)
 }
 
+/// The element for a grant. The order of the key's parts is that of [`is_granted`], and later daemons read it.
 fn encode(grant: &Grant) -> Element {
     let [high, low] = halves(grant.number);
     Element {
@@ -77,6 +87,7 @@ fn encode(grant: &Grant) -> Element {
     }
 }
 
+/// The inverse of [`encode`]; `None` for an element with another key, or without a comment.
 fn decode(element: Element, family: IpFamily) -> Option<Grant> {
     let (key, low) = element.key.split_number()?;
     let (key, high) = key.split_number()?;
@@ -89,6 +100,7 @@ fn decode(element: Element, family: IpFamily) -> Option<Grant> {
     })
 }
 
+/// The upper and the lower 32 bits.
 fn halves(number: u64) -> [u32; 2] {
     [(number >> 32) as u32, number as u32]
 }
