@@ -35,25 +35,25 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
-use self::client::{Client, Settings};
-use self::failure::Failure;
-use self::messages::Request;
+use self::client::{ClientSettings, FlowClient};
+use self::failure::NodeFailure;
+use self::messages::PeerRequest;
 use super::routes::{Query, respond};
 use crate::core::produces;
 use crate::core::{Context, State};
 
-produces!(super::Flows: Settings, Turn);
+produces!(super::Flows: ClientSettings, ListingLock);
 
-/// For all nodes together.
+/// The time in which all nodes together must have reported.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_NODES: usize = 64;
 
 /// Held during a listing, so that the limit of its size also limits the memory.
 #[derive(Clone, Default)]
-struct Turn(Arc<Mutex<()>>);
+struct ListingLock(Arc<Mutex<()>>);
 
 pub(super) fn start(context: &mut Context) {
-    let settings = Settings {
+    let settings = ClientSettings {
         port: context.config.probe_port,
         is_static: context.config.membership == MembershipKind::Static,
     };
@@ -74,9 +74,9 @@ async fn get_flows(extract::State(state): extract::State<State>, Query(filter): 
 
 /// Asks all nodes. Those that do not report are in [`Listing::missing`].
 pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
-    let turn = state.shared::<Turn>();
-    let _turn = turn.0.lock().await;
-    let period = Request::around(filter);
+    let lock = state.shared::<ListingLock>();
+    let _guard = lock.0.lock().await;
+    let period = PeerRequest::around(filter);
     let (mut reports, missing) = ask_peers(state, period).await;
     reports.extend(own_report::collect(state, period).await);
     let filter = filter.clone();
@@ -85,38 +85,44 @@ pub(super) async fn listing(state: &State, filter: &Filter) -> Listing {
         listing.flows.retain(|flow| filter.matches(flow));
         Listing { missing, ..listing }
     };
+    // The task fails only if it panics, which aborts the daemon, or if the daemon is exiting.
     spawn_blocking(merge).await.unwrap_or_default()
 }
 
-async fn ask_peers(state: &State, period: Request) -> (Vec<NodeReport>, Vec<MissingNode>) {
-    let client = Arc::new(Client::new(state));
+/// Asks all other nodes for their flows in `period`. Returns the reports and the nodes without one, both sorted by
+/// name.
+async fn ask_peers(state: &State, period: PeerRequest) -> (Vec<NodeReport>, Vec<MissingNode>) {
+    let client = Arc::new(FlowClient::new(state));
     let membership = &client.membership;
     let deadline = Instant::now() + TIMEOUT;
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_NODES));
     let mut requests = JoinSet::new();
     for node in membership.nodes.iter().cloned() {
-        let (client, permits) = (Arc::clone(&client), Arc::clone(&permits));
+        let client = Arc::clone(&client);
+        let permits = Arc::clone(&permits);
         requests.spawn(async move {
             let request = async {
+                // The semaphore is never closed, so this is always a permit.
                 let _permit = permits.acquire().await;
                 // Thousands of tasks may wait, and need no memory for a connection until then.
                 Box::pin(client.ask(&node, period)).await
             };
-            let result = timeout_at(deadline, request).await;
-            (
-                node.name.clone(),
-                result.unwrap_or(Err(Failure::Late(TIMEOUT))),
-            )
+            let result = timeout_at(deadline, request)
+                .await
+                .unwrap_or(Err(NodeFailure::Late(TIMEOUT)));
+            (node.name.clone(), result)
         });
     }
-    let rejected = membership.rejected.iter();
-    let rejected =
-        rejected.map(|(name, reason)| (name.clone(), Err(Failure::Rejected(reason.clone()))));
-    let unknown = (!membership.is_known).then(|| ("other nodes".into(), Err(Failure::Unknown)));
     let mut results = requests.join_all().await;
-    results.extend(rejected.chain(unknown));
+    for (name, reason) in membership.rejected.iter() {
+        results.push((name.clone(), Err(NodeFailure::Rejected(reason.clone()))));
+    }
+    if !membership.is_known {
+        results.push(("other nodes".into(), Err(NodeFailure::Unknown)));
+    }
     results.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let (mut reports, mut missing) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut missing = Vec::new();
     for (name, result) in results {
         match result {
             Ok(report) => reports.push(report),

@@ -1,4 +1,5 @@
-//! The names of containers without the API server: those of this node by their leases, and others by the feature `names`.
+//! The names of containers without the API server: those of this node by their leases, and others by the feature
+//! `names`.
 
 use std::collections::HashMap;
 use std::fs;
@@ -15,6 +16,7 @@ use node_api::config::{Config, MembershipKind};
 use node_host::leases;
 use node_host::pod_name::PodName;
 use policy::{Labels, unknown_labels};
+use tracing::debug;
 
 use crate::core::State;
 use crate::names::directory::Directory;
@@ -26,13 +28,15 @@ const SHORT_ID: usize = 12;
 const NAMING_TIME: SignedDuration = SignedDuration::from_secs(10);
 /// A container that has lost its lease still counts for connections within this time after its last known one.
 const AFTERLIFE: SignedDuration = SignedDuration::from_secs(1);
+/// A container without a connection for this time is forgotten.
 const UNUSED_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 
+/// Looks up containers by their addresses, and remembers those of this node.
 #[derive(Debug)]
 pub(super) struct Containers {
     network: String,
     leases: PathBuf,
-    /// Whether they are pods of Kubernetes, whose labels only the API server knows.
+    /// Whether the containers are pods of Kubernetes, whose labels only the API server knows.
     are_pods: bool,
     directory: Directory,
     known: HashMap<IpAddr, Container>,
@@ -66,32 +70,37 @@ impl Containers {
         self.lease_times = HashMap::new();
     }
 
-    /// The addresses that are leased now.
+    /// The addresses that are leased now. If the leases cannot be read, there are none, and listings lack the names of
+    /// idle pods.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let leases = leases::leases(&self.network).unwrap_or_default();
-        leases.iter().map(|lease| lease.address).collect()
+        match leases::leases(&self.network) {
+            Ok(leases) => leases.iter().map(|lease| lease.address).collect(),
+            Err(error) => {
+                debug!(%error, "cannot list the leases for the names in flows");
+                Vec::new()
+            }
+        }
     }
 
-    /// When the address was leased, if it is.
+    /// When the address was leased, if it is. The result is cached until [`Self::refresh`].
     pub fn lease_time(&mut self, address: IpAddr) -> Option<Timestamp> {
         *self.lease_times.entry(address).or_insert_with(|| {
+            // The file is missing for each address without a lease. Any other error only leaves a flow without a name.
             let lease = fs::metadata(self.leases.join(address.to_string())).ok()?;
             lease.modified().ok()?.try_into().ok()
         })
     }
 
-    /// The container of this node that had the address at that time.
+    /// The container of this node that had the address at that time. Remembers it, for connections that are reported
+    /// after its lease has ended.
     pub fn local(&mut self, address: IpAddr, time: Timestamp) -> Option<Arc<Pod>> {
         let is_first_lookup = !self.lease_times.contains_key(&address);
-        let leased = self.lease_time(address);
         // A lease is from the future after the clock was set back.
-        let Some(leased) = leased.filter(|leased| *leased <= time || *leased > Timestamp::now())
-        else {
-            let previous = self.known.get(&address)?;
-            let is_alive =
-                previous.leased <= time && time.duration_since(previous.last_seen) < AFTERLIFE;
-            return is_alive.then(|| previous.pod.clone());
+        let was_valid = |leased: &Timestamp| *leased <= time || *leased > Timestamp::now();
+        let Some(leased) = self.lease_time(address).filter(was_valid) else {
+            return self.previous_owner(address, time);
         };
+        // A container that may still get its name is read again once after each `refresh`.
         let is_current =
             |known: &Container| known.leased == leased && (known.is_final || !is_first_lookup);
         if !self.known.get(&address).is_some_and(is_current) {
@@ -104,8 +113,24 @@ impl Containers {
         Some(known.pod.clone())
     }
 
+    /// The remembered container of an address that has no lease, or a later one, if it was seen shortly before `time`.
+    fn previous_owner(&self, address: IpAddr, time: Timestamp) -> Option<Arc<Pod>> {
+        let previous = self.known.get(&address)?;
+        let is_alive =
+            previous.leased <= time && time.duration_since(previous.last_seen) < AFTERLIFE;
+        is_alive.then(|| previous.pod.clone())
+    }
+
+    /// Reads the owner of a lease and its names. A container without a name is called by its short id.
     fn read(&self, address: IpAddr, leased: Timestamp) -> Option<Container> {
-        let attachment = ipam::read_lease(&self.leases, address).ok()??.owner?.0;
+        let lease = match ipam::read_lease(&self.leases, address) {
+            Ok(lease) => lease?,
+            Err(error) => {
+                debug!(%error, %address, "cannot read a lease for the name in a flow");
+                return None;
+            }
+        };
+        let attachment = lease.owner?.0;
         let id = attachment.container_id.as_str();
         let names = self
             .names_of_runtime(&attachment)
@@ -149,10 +174,18 @@ impl Containers {
 
     /// Namespace and name that `host-local` has stored. The second name of a pod is `NAME.NAMESPACE`.
     fn names_of_lease(&self, address: IpAddr) -> Option<(Option<String>, String)> {
-        let mut names = NameStore::new(&self.leases).read(address).ok()?.into_iter();
-        let (name, second) = (names.next()?, names.next().filter(|_| self.are_pods));
-        let namespace = second
-            .and_then(|second| Some(second.strip_prefix(&name)?.strip_prefix('.')?.to_owned()));
+        let names = NameStore::new(&self.leases)
+            .read(address)
+            .inspect_err(|error| debug!(%error, %address, "cannot read the names of a lease"))
+            .ok()?;
+        let mut names = names.into_iter();
+        let name = names.next()?;
+        let namespace = match names.next() {
+            Some(second) if self.are_pods => {
+                second.strip_prefix(&format!("{name}.")).map(str::to_owned)
+            }
+            _ => None,
+        };
         Some((namespace, name))
     }
 

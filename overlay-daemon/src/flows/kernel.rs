@@ -18,7 +18,7 @@ use netlink::nft::Table;
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
 
-use self::reader::Reader;
+use self::reader::LogReader;
 use super::ABOUT;
 use crate::core::conditions::Conditions;
 use crate::core::produces;
@@ -31,7 +31,7 @@ pub(super) const FLOWS_TABLE: Table = Table {
     name: "heddle_flows",
 };
 
-produces!(super::Flows: Health);
+produces!(super::Flows: LogHealth);
 
 /// What the kernel has reported since the previous batch.
 #[derive(Debug, Default)]
@@ -46,13 +46,14 @@ pub(super) struct Batch {
 
 /// Whether the kernel reports what it should.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Health {
-    /// Why it does not.
+pub(super) struct LogHealth {
+    /// Why the kernel does not.
     pub problem: Option<String>,
     remedy: String,
 }
 
-/// Calls `sink` on a separate thread, at most a hundred times per second. It must not block.
+/// Starts the thread that reads the kernel's log. That thread calls `sink` at most a hundred times per second; `sink`
+/// must not block.
 ///
 /// # Errors
 /// If a socket or the thread cannot be created.
@@ -60,22 +61,19 @@ pub(super) fn start(
     context: &mut Context,
     sink: impl FnMut(Batch) + Send + 'static,
 ) -> Result<(), Problem> {
-    context.track::<Health>();
-    let reader = Reader::new(&context.config, &context.state)?;
+    context.track::<LogHealth>();
+    let reader = LogReader::new(&context.config, &context.state)?;
     base::spawn_thread("nflog", move || reader.run(sink))
         .map(drop)
         .map_err(|error| Problem::new("flows", format!("cannot start: {error}")))
 }
 
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
-    let health = state.watch::<Health>();
+    let health = state.watch::<LogHealth>();
     let health = health.borrow();
-    conditions.warn(
-        health
-            .problem
-            .clone()
-            .map(|text| Warning::new(ABOUT, Severity::Warning, text, health.remedy.clone())),
-    );
+    if let Some(text) = &health.problem {
+        conditions.warn([Warning::new(ABOUT, Severity::Warning, text, &health.remedy)]);
+    }
 }
 
 pub(super) fn cleanup(cleanup: &mut Cleanup) {

@@ -1,4 +1,5 @@
-//! Flows: records the refused connections of this node, and with `flow_history` the allowed ones. The crate `flows` has their types.
+//! Flows: records the refused connections of this node, and with `flow_history` the allowed ones. The crate `flows` has
+//! their types.
 //!
 //! ```text
 //!                  policy/, containers, nodes     service_names
@@ -31,8 +32,8 @@ use node_api::status::Status;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use self::cluster::fuzzing::flow_report;
-use self::recorder::{Inbox, Recorder};
-use self::records::{Records, SharedRecords};
+use self::recorder::{Recorder, SightingInbox};
+use self::records::{FlowRecords, SharedRecords};
 use self::service_names::ServiceNames;
 use self::stored::HistoryFile;
 use crate::core::conditions::Conditions;
@@ -51,11 +52,13 @@ pub struct Flows;
 
 impl Feature for Flows {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         start_records(context);
         cluster::start(context);
         context.spawn_endless(turnover::run(state.clone()));
-        let (inbox, services) = (Inbox::default(), ServiceNames::default());
+        let inbox = SightingInbox::default();
+        let services = ServiceNames::default();
         let recorder = Recorder::new(&config, &state, inbox.clone(), services.clone());
         kernel::start(context, move |batch| inbox.push(batch))?;
         context.spawn_thread("flows", recorder.run())?;
@@ -80,7 +83,8 @@ impl Feature for Flows {
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
         let shared = state.shared::<SharedRecords>();
         let records = shared.lock();
-        let (help, coverage) = ("Number of flows in the history", records.coverage());
+        let coverage = records.coverage();
+        let help = "Number of flows in the history";
         metrics.gauge("flows", help, records.history.count());
         let help = "Recorded connections and refused packets, by verdict";
         let counts = [("allowed", records.allowed), ("refused", records.refused)];
@@ -106,13 +110,15 @@ impl Feature for Flows {
     }
 }
 
-/// Without `flow_history`, nothing about connections stays on the disk.
+/// Creates the records, and with `flow_history` continues those on disk and keeps the file current. Without it, nothing
+/// about connections stays on the disk.
 fn start_records(context: &mut Context) {
     let records = context.state.shared::<SharedRecords>();
-    *records.lock() = Records::new(&context.config);
+    *records.lock() = FlowRecords::new(&context.config);
     let file = HistoryFile::new(&context.config, records);
     if !context.config.flow_history {
-        return file.remove();
+        file.remove();
+        return;
     }
     file.load();
     context.spawn_endless(file.clone().keep_current());

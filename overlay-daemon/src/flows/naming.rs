@@ -10,13 +10,14 @@ use node_api::config::Config;
 use policy::Protocol;
 use policy::isolation::NO_COMMON_NETWORK;
 use tokio::time::timeout;
+use tracing::debug;
 
 use super::containers::Containers;
 use super::nodes::NodeIndex;
 use crate::core::State;
 use crate::policy::{Explainer, Explanation, Owner};
 
-/// How long sightings wait for the policies after the start. These fall back to their cache after three seconds.
+/// How long sightings wait for the policies after the start. The policies fall back to their cache after three seconds.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -35,13 +36,18 @@ impl Naming {
         }
     }
 
-    /// One flow for each sighting of a connection. Services have no names yet, and the flow for an answer has the count 0.
+    /// One flow for each sighting of a connection. Services have no names yet, and the flow for an answer has the count
+    /// 0.
     pub async fn flows(&mut self, sightings: Arc<[Sighting]>) -> Vec<Flow> {
         let mut explanations = self.explain(&sightings).await.into_iter();
         self.nodes.update();
         self.containers.refresh();
-        let flow = |sighting| self.flow(sighting, explanations.next().unwrap_or_default());
-        let mut flows: Vec<Flow> = sightings.iter().map(flow).collect();
+        let mut flows = Vec::with_capacity(sightings.len());
+        for sighting in sightings.iter() {
+            // Without policies, there are no explanations.
+            let explanation = explanations.next().unwrap_or_default();
+            flows.push(self.flow(sighting, explanation));
+        }
         // The bridge floods a frame for an idle container, and its copies for other ports are refused.
         flows.retain(|flow| {
             flow.reason.guard.as_deref() != Some(NO_COMMON_NETWORK)
@@ -55,6 +61,7 @@ impl Naming {
     /// The current pods of this node, once for each address, with the time of its lease.
     pub async fn local_pods(&mut self) -> Vec<(End, Timestamp)> {
         let time = Timestamp::now();
+        // The pods are named like the clients of flows, so each address gets a made-up sighting.
         let to_itself = |address| Sighting {
             time,
             client: address,
@@ -80,15 +87,13 @@ impl Naming {
     }
 
     /// Whether a policy has refused a pod of another node that this one does not watch.
-    pub fn lacks_remote_client(
-        &self,
-        Flow {
+    pub fn lacks_remote_client(&self, flow: &Flow) -> bool {
+        let Flow {
             client,
             verdict,
             reason,
             ..
-        }: &Flow,
-    ) -> bool {
+        } = flow;
         *verdict == Verdict::Refused
             && reason.guard.is_none()
             && client.pod.is_none()
@@ -99,12 +104,18 @@ impl Naming {
                 .is_some_and(|node| !self.nodes.is_own(node))
     }
 
+    /// One explanation for each sighting. Empty without policies, or if they do not answer: the flows then lack reasons
+    /// and names.
     async fn explain(&self, sightings: &Arc<[Sighting]>) -> Vec<Explanation> {
         let Some(policies) = &self.policies else {
             return Vec::new();
         };
         let explanations = timeout(POLICY_TIMEOUT, policies.explain(sightings.clone())).await;
-        explanations.ok().flatten().unwrap_or_default()
+        let Ok(Some(explanations)) = explanations else {
+            debug!("the policies have not explained the latest flows");
+            return Vec::new();
+        };
+        explanations
     }
 
     fn flow(&mut self, sighting: &Sighting, explanation: Explanation) -> Flow {
@@ -150,12 +161,14 @@ impl Naming {
         }
     }
 
+    /// One end of a flow, with its node and pod. `owner` is what the policies know about the address.
     fn end(&mut self, address: IpAddr, time: Timestamp, owner: Owner) -> End {
         let end = self.nodes.end(address);
         let pod = match (owner, &end.node) {
             _ if end.is_node => None,
             (Owner::Pod(pod), _) => Some(pod),
             (Owner::Container, _) => self.containers.local(address, time),
+            // With policies, only they can name a pod of a node.
             (Owner::Unknown, Some(_)) if self.policies.is_some() => None,
             (Owner::Unknown, Some(node)) if self.nodes.is_own(node) => {
                 self.containers.local(address, time)

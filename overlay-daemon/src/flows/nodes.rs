@@ -45,20 +45,19 @@ impl NodeIndex {
         }
     }
 
-    /// Follows changes of the nodes.
+    /// Rebuilds the index if the nodes have changed.
     pub fn update(&mut self) {
-        let changes = [
-            self.membership.has_changed(),
-            self.own_endpoints.has_changed(),
-        ];
-        if !changes.iter().any(|change| matches!(change, Ok(true))) {
+        // An error means that the sender is gone, after which nothing changes.
+        let has_changed = self.membership.has_changed().unwrap_or(false)
+            || self.own_endpoints.has_changed().unwrap_or(false);
+        if !has_changed {
             return;
         }
         let own_endpoints = self.own_endpoints.borrow_and_update().clone();
-        let (nodes, own_cidrs) = {
-            let membership = self.membership.borrow_and_update();
-            (membership.nodes.clone(), membership.own_cidrs.clone())
-        };
+        let membership = self.membership.borrow_and_update();
+        let nodes = membership.nodes.clone();
+        let own_cidrs = membership.own_cidrs.clone();
+        drop(membership);
         self.by_endpoint.clear();
         self.pod_cidrs.clear();
         for node in &nodes {
@@ -73,6 +72,7 @@ impl NodeIndex {
     fn add(&mut self, name: &Arc<str>, endpoints: &[IpAddr], cidrs: &[IpNetwork]) {
         let names = endpoints.iter().map(|address| (*address, name.clone()));
         self.by_endpoint.extend(names);
+        // Only the overlay addresses of other nodes are shown as their underlay addresses.
         let endpoints = if self.is_own(name) { &[] } else { endpoints };
         self.pod_cidrs.extend(cidrs.iter().map(|cidr| {
             let same_family = endpoints
@@ -86,7 +86,8 @@ impl NodeIndex {
         }));
     }
 
-    /// The end with this address, without its pod.
+    /// The end of a flow with this address, without its pod. An overlay address of another node is replaced by that
+    /// node's underlay address.
     pub fn end(&self, address: IpAddr) -> End {
         let node = self.by_endpoint.get(&address).cloned();
         let mut end = End {
@@ -103,7 +104,8 @@ impl NodeIndex {
         {
             end.node = Some(entry.node.clone());
             if overlay_addresses(entry.cidr).any(|own| own == address) {
-                (end.is_node, end.address) = (true, entry.endpoint.unwrap_or(address));
+                end.is_node = true;
+                end.address = entry.endpoint.unwrap_or(address);
             }
         }
         end

@@ -18,12 +18,13 @@ use crate::membership::Membership;
 /// About as many as in a full history.
 const MAX_FLOWS: usize = 20_000;
 
-/// The flows, and whether these are all.
+/// The open connections as flows, and whether the list is complete.
 pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
     let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
     let list = move || {
         sightings(&cidrs).inspect_err(|error| warn!(%error, "cannot list the open connections"))
     };
+    // `list` has logged its error, and the caller reports the list as incomplete.
     let Ok(Ok(sightings)) = spawn_blocking(list).await else {
         return (Vec::new(), false);
     };
@@ -34,11 +35,15 @@ pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
         );
     }
     let mut flows = recorder::name(state, sightings).await;
-    flows.iter_mut().for_each(|flow| flow.unanswered = false);
+    for flow in &mut flows {
+        flow.unanswered = false;
+    }
     let is_complete = count < MAX_FLOWS && flows.len() == count;
     (flows, is_complete)
 }
 
+/// Dumps the connections from and to pods in `cidrs`. Those with the same client, server, protocol and port are one
+/// sighting, up to [`MAX_FLOWS`].
 fn sightings(cidrs: &[IpNetwork]) -> netlink::Result<Vec<Sighting>> {
     let of_node: Vec<IpAddr> = cidrs.iter().copied().flat_map(node_addresses).collect();
     let is_pod =
@@ -46,39 +51,39 @@ fn sightings(cidrs: &[IpNetwork]) -> netlink::Result<Vec<Sighting>> {
     let is_wanted = |ends: &Addresses| {
         (is_pod(ends.initiator) || is_pod(ends.responder)) && !ends.responder.is_multicast()
     };
-    let (mut found, time) = (HashMap::new(), Timestamp::now());
-    conntrack::Handle::new()?.visit_open(
-        is_wanted,
-        |OpenConnection {
-             addresses,
-             protocol,
-             ports,
-         }| {
-            let (client, server, port) = (
-                addresses.initiator,
-                addresses.responder,
-                ports.map(|(_, port)| port),
-            );
-            let original = ports
-                .map(|(port, _)| SocketAddr::new(addresses.destination, port))
-                .filter(|to| (to.ip(), Some(to.port())) != (server, port));
-            if found.len() < MAX_FLOWS {
-                let first = Sighting {
-                    time,
-                    client,
-                    server,
-                    protocol,
-                    port,
-                    original,
-                    outcome: Outcome::Allowed,
-                    count: 0,
-                };
-                found
-                    .entry((client, server, protocol, port))
-                    .or_insert(first)
-                    .count += 1;
-            }
-        },
-    )?;
+    let time = Timestamp::now();
+    let mut found = HashMap::new();
+    conntrack::Handle::new()?.visit_open(is_wanted, |connection| {
+        if found.len() < MAX_FLOWS {
+            let new = uncounted_sighting(&connection, time);
+            let key = (new.client, new.server, new.protocol, new.port);
+            found.entry(key).or_insert(new).count += 1;
+        }
+    })?;
     Ok(found.into_values().collect())
+}
+
+/// The sighting of a connection, with the count 0.
+fn uncounted_sighting(connection: &OpenConnection, time: Timestamp) -> Sighting {
+    let addresses = &connection.addresses;
+    let mut port = None;
+    let mut original = None;
+    if let Some((requested_port, server_port)) = connection.ports {
+        port = Some(server_port);
+        let requested = SocketAddr::new(addresses.destination, requested_port);
+        let is_translated = requested != SocketAddr::new(addresses.responder, server_port);
+        if is_translated {
+            original = Some(requested);
+        }
+    }
+    Sighting {
+        time,
+        client: addresses.initiator,
+        server: addresses.responder,
+        protocol: connection.protocol,
+        port,
+        original,
+        outcome: Outcome::Allowed,
+        count: 0,
+    }
 }

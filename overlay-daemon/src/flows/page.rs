@@ -15,20 +15,21 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use tracing::debug;
 
 use super::{cluster, recorder};
 use crate::core::State;
 use crate::core::produces;
 
-produces!(super::Flows: Cache);
+produces!(super::Flows: MapCache);
 
 /// All open pages share a map for this time, because it takes a request to each node.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// The last minutes, or all records.
+/// The number of past minutes that a map covers; `None` for all records.
 type Period = Option<NonZeroU32>;
 /// The last map as JSON. The lock is held while the nodes are asked, so there is one listing in memory at most.
-type Cache = Arc<Mutex<Option<(Period, Bytes)>>>;
+type MapCache = Arc<Mutex<Option<(Period, Bytes)>>>;
 
 pub(super) fn router() -> Router<State> {
     Router::new()
@@ -40,12 +41,13 @@ async fn pod_names(extract::State(state): extract::State<State>) -> Json<Vec<End
     Json(recorder::local_pods(&state).await)
 }
 
+/// `GET /cluster/map`: the cached map if it has the requested period, or else a new one.
 async fn map(
     extract::State(state): extract::State<State>,
     RawQuery(query): RawQuery,
 ) -> Result<impl IntoResponse, (StatusCode, String)> {
     let period = parse_period(&query.unwrap_or_default())?;
-    let cache = state.shared::<Cache>();
+    let cache = state.shared::<MapCache>();
     let mut cached = cache.lock().await;
     let json = match &*cached {
         Some((known, json)) if *known == period => json.clone(),
@@ -60,33 +62,40 @@ async fn map(
 }
 
 fn parse_period(query: &str) -> Result<Period, (StatusCode, String)> {
-    let minutes = query.strip_prefix("minutes=");
-    let period = minutes.and_then(|minutes| minutes.parse().ok());
-    if period.is_none() && !query.is_empty() {
-        let message = format!("the query {query:?} is invalid: use minutes=NUMBER, at least 1");
-        return Err((StatusCode::BAD_REQUEST, message));
+    if query.is_empty() {
+        return Ok(None);
     }
-    Ok(period)
+    match query.strip_prefix("minutes=").map(str::parse) {
+        Some(Ok(minutes)) => Ok(Some(minutes)),
+        Some(Err(_)) | None => {
+            let message = format!("the query {query:?} is invalid: use minutes=NUMBER, at least 1");
+            Err((StatusCode::BAD_REQUEST, message))
+        }
+    }
 }
 
+/// Asks all nodes, and returns the map of their flows as JSON.
 async fn compute(state: &State, period: Period) -> Result<Bytes, (StatusCode, String)> {
     let period = period.map(|minutes| SignedDuration::from_mins(minutes.get().into()));
     let filter = Filter {
+        // A period that reaches beyond the range of timestamps has no lower limit.
         since: period.and_then(|period| Timestamp::now().checked_sub(period).ok()),
         ..Filter::default()
     };
     let listing = cluster::listing(state, &filter).await;
     let json = spawn_blocking(move || serde_json::to_vec(&Map::of(&listing))).await;
-    json.ok()
-        .and_then(Result::ok)
-        .map(Bytes::from)
-        .ok_or_else(|| {
+    match json {
+        Ok(Ok(json)) => Ok(json.into()),
+        failure => {
+            debug!(?failure, "cannot compute the map");
             let message = "the map cannot be computed".to_owned();
-            (StatusCode::INTERNAL_SERVER_ERROR, message)
-        })
+            Err((StatusCode::INTERNAL_SERVER_ERROR, message))
+        }
+    }
 }
 
-async fn expire(cache: Cache) {
+/// Empties the cache after [`MAX_AGE`].
+async fn expire(cache: MapCache) {
     sleep(MAX_AGE).await;
     cache.lock().await.take();
 }

@@ -1,4 +1,7 @@
 //! The thread that records what the kernel reports, and the access to its results.
+//!
+//! The thread of `kernel` pushes batches into the [`SightingInbox`]. The [`Recorder`] takes them, has them named, and
+//! adds them to the records. Other tasks read the records directly, and ask the recorder for names through a queue.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,20 +14,20 @@ use node_api::config::Config;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::kernel::{Batch, Health};
+use super::kernel::{Batch, LogHealth};
 use super::naming::Naming;
 use super::records::SharedRecords;
 use super::service_names::ServiceNames;
 use crate::core::State;
 use crate::core::produces;
 
-produces!(super::Flows: Request, Unnamed);
+produces!(super::Flows: RecorderRequest, Unnamed);
 
 /// Further sightings are lost while the recorder is busy.
 const MAX_WAITING: usize = 8192;
 /// The policy thread explains this many sightings between two of its other inputs.
 const MAX_EXPLAINED: usize = 512;
-/// Limits the rounds of the policy thread and the checks of leases.
+/// The pause after each batch. It limits the rounds of the policy thread and the checks of leases.
 const PAUSE: Duration = Duration::from_millis(20);
 const MAX_QUEUED_REQUESTS: usize = 4;
 
@@ -61,38 +64,45 @@ pub(super) async fn tenancies(state: &State) -> Vec<Tenancy> {
         .collect()
 }
 
+/// Asks the recorder for the pods of this node, each with the time of its lease.
 async fn leased_pods(state: &State) -> Vec<(End, Timestamp)> {
     let (request, reply) = oneshot::channel();
-    // Without a recorder, the request is dropped, which ends the wait.
-    let _ = state.queue().send(Request::Pods(request)).await;
+    // The recorder is gone only while the daemon exits. The request is then dropped, which ends the wait with an empty
+    // result.
+    let _ = state.queue().send(RecorderRequest::Pods(request)).await;
     reply.await.unwrap_or_default()
 }
 
-/// The flows for these sightings, which are not recorded.
+/// Has the recorder turn sightings into flows with names, without recording them.
 pub(super) async fn name(state: &State, sightings: Vec<Sighting>) -> Vec<Flow> {
     let (request, reply) = oneshot::channel();
-    let _ = state.queue().send(Request::Names(sightings, request)).await;
+    // The recorder is gone only while the daemon exits. The caller sees that there are fewer flows than sightings.
+    let _ = state
+        .queue()
+        .send(RecorderRequest::Names(sightings, request))
+        .await;
     reply.await.unwrap_or_default()
 }
 
 #[derive(Debug)]
-enum Request {
+enum RecorderRequest {
     Pods(oneshot::Sender<Vec<(End, Timestamp)>>),
     Names(Vec<Sighting>, oneshot::Sender<Vec<Flow>>),
 }
 
-/// A refusal whose client only another node knows. The receiver records it.
+/// A refusal whose client only another node knows. `cluster::refused_clients` asks for the name, and records the flow.
 #[derive(Debug)]
 pub(super) struct Unnamed(pub Box<Flow>);
 
 /// What the kernel has reported and the recorder has not taken yet. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inbox {
+pub(super) struct SightingInbox {
     waiting: Arc<Mutex<Batch>>,
     filled: Arc<Notify>,
 }
 
-impl Inbox {
+impl SightingInbox {
+    /// Adds a batch and wakes the recorder. Sightings beyond [`MAX_WAITING`] are counted as lost.
     pub fn push(&self, mut batch: Batch) {
         let mut waiting = self.waiting();
         let room = (MAX_WAITING - waiting.sightings.len()).min(batch.sightings.len());
@@ -110,17 +120,22 @@ impl Inbox {
 
 #[derive(Debug)]
 pub(super) struct Recorder {
-    inbox: Inbox,
+    inbox: SightingInbox,
     naming: Naming,
     services: ServiceNames,
     records: SharedRecords,
-    health: watch::Receiver<Health>,
-    requests: mpsc::Receiver<Request>,
+    health: watch::Receiver<LogHealth>,
+    requests: mpsc::Receiver<RecorderRequest>,
     unnamed: mpsc::Sender<Unnamed>,
 }
 
 impl Recorder {
-    pub fn new(config: &Config, state: &State, inbox: Inbox, services: ServiceNames) -> Self {
+    pub fn new(
+        config: &Config,
+        state: &State,
+        inbox: SightingInbox,
+        services: ServiceNames,
+    ) -> Self {
         Self {
             inbox,
             naming: Naming::new(config, state),
@@ -145,15 +160,21 @@ impl Recorder {
         }
     }
 
-    async fn answer(&mut self, request: Request) {
+    /// Answers a request. Sending fails only if the requester has stopped waiting, which is harmless.
+    async fn answer(&mut self, request: RecorderRequest) {
         match request {
-            Request::Pods(reply) => _ = reply.send(self.naming.local_pods().await),
-            Request::Names(sightings, reply) => {
+            RecorderRequest::Pods(reply) => {
+                let pods = self.naming.local_pods().await;
+                let _ = reply.send(pods);
+            }
+            RecorderRequest::Names(sightings, reply) => {
                 let mut flows = Vec::new();
                 for part in sightings.chunks(MAX_EXPLAINED) {
                     flows.extend(self.naming.flows(part.into()).await);
                 }
-                flows.iter_mut().for_each(|flow| self.name_service(flow));
+                for flow in &mut flows {
+                    self.name_service(flow);
+                }
                 let _ = reply.send(flows);
             }
         }
@@ -166,33 +187,38 @@ impl Recorder {
         }
     }
 
+    /// Names and records all that is in the inbox.
     async fn record_waiting(&mut self) {
         let batch = std::mem::take(&mut *self.inbox.waiting());
         for sightings in batch.sightings.chunks(MAX_EXPLAINED) {
             let flows = self.naming.flows(sightings.into()).await;
-            // Under this lock, a flow either gets the name of its Service, or is in the history when the list of Services arrives.
+            // Under this lock, a flow either gets the name of its Service, or is in the history when the list of
+            // Services arrives.
             let mut records = self.records.lock();
             for mut flow in flows {
                 self.name_service(&mut flow);
-                if self.naming.lacks_remote_client(&flow)
-                    && let Ok(place) = self.unnamed.try_reserve()
-                {
-                    place.send(Unnamed(Box::new(flow)));
-                } else {
+                if !self.naming.lacks_remote_client(&flow) {
                     records.record(flow);
+                    continue;
+                }
+                match self.unnamed.try_reserve() {
+                    Ok(place) => place.send(Unnamed(Box::new(flow))),
+                    // The queue is full, so the client stays without a name.
+                    Err(_) => records.record(flow),
                 }
             }
         }
         let mut records = self.records.lock();
         records.suppressed = records.suppressed.saturating_add(batch.suppressed);
-        records.lose(batch.lost);
+        records.count_lost(batch.lost);
     }
 
+    /// Keeps a gap open in the records while the kernel does not report.
     fn follow_health(&mut self) {
         if self.health.borrow_and_update().problem.is_some() {
-            self.records.lock().interrupt();
+            self.records.lock().begin_gap();
         } else {
-            self.records.lock().proceed();
+            self.records.lock().end_gap();
         }
     }
 }

@@ -16,22 +16,23 @@ const MAX_DEPARTURES: usize = 32;
 
 /// Clones share the records.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedRecords(Arc<Mutex<Records>>);
+pub(super) struct SharedRecords(Arc<Mutex<FlowRecords>>);
 
 impl SharedRecords {
-    pub fn lock(&self) -> MutexGuard<'_, Records> {
+    pub fn lock(&self) -> MutexGuard<'_, FlowRecords> {
         self.0.lock()
     }
 
-    /// The matching flows, which it shares with the history until they change there.
+    /// The matching flows and the coverage. The flows share their memory with the history until they change there.
     pub fn snapshot(&self, filter: &Filter) -> (Vec<Arc<Flow>>, Coverage) {
         let records = self.lock();
         (records.history.flows(filter), records.coverage())
     }
 }
 
+/// The history of this node, with the counters and gaps that make up its [`Coverage`].
 #[derive(Debug, Default)]
-pub(super) struct Records {
+pub(super) struct FlowRecords {
     pub history: History,
     /// Connections and refused packets since the start of the daemon.
     pub allowed: u64,
@@ -45,6 +46,7 @@ pub(super) struct Records {
     /// The addresses of the nodes that have just appeared.
     newcomers: HashSet<IpAddr>,
     node: Arc<str>,
+    /// Whether allowed connections are recorded too (`flow_history`).
     has_allowed: bool,
     since: Timestamp,
     gaps: Vec<Gap>,
@@ -54,7 +56,7 @@ pub(super) struct Records {
     evicted: u64,
 }
 
-impl Records {
+impl FlowRecords {
     pub fn new(config: &Config) -> Self {
         Self {
             node: config.node_name.as_str().into(),
@@ -67,20 +69,28 @@ impl Records {
     /// Continues the records of an earlier daemon. The time since they were stored is a gap.
     pub fn resume(&mut self, history: History, stored: Coverage) {
         self.history = history;
-        (self.suppressed, self.lost) = (stored.suppressed, stored.lost);
-        (self.since, self.evicted) = (stored.since, stored.evicted);
-        (self.last_omission, self.departures) = (stored.last_omission, stored.departures);
-        stored.gaps.into_iter().for_each(|gap| self.add_gap(gap));
+        self.suppressed = stored.suppressed;
+        self.lost = stored.lost;
+        self.since = stored.since;
+        self.evicted = stored.evicted;
+        self.last_omission = stored.last_omission;
+        self.departures = stored.departures;
+        for gap in stored.gaps {
+            self.add_gap(gap);
+        }
         self.interrupted = Some(stored.until);
     }
 
+    /// Adds a flow to the history and the counters. A flow with the count 0 is a server's answer, and only marks its
+    /// connection as accepted.
     pub fn record(&mut self, flow: Flow) {
         if is_too_early(&flow, &self.newcomers) {
             return;
         }
         self.revision += 1;
         if flow.count == 0 {
-            return self.history.accept(&flow);
+            self.history.accept(&flow);
+            return;
         }
         match flow.verdict {
             Verdict::Allowed => self.allowed += flow.count,
@@ -93,51 +103,55 @@ impl Records {
         }
     }
 
-    pub fn lose(&mut self, count: u64) {
+    /// Counts packets or connections that could not be recorded.
+    pub fn count_lost(&mut self, count: u64) {
         if count > 0 {
-            (self.lost, self.last_omission) =
-                (self.lost.saturating_add(count), Some(Timestamp::now()));
+            self.lost = self.lost.saturating_add(count);
+            self.last_omission = Some(Timestamp::now());
         }
     }
 
     /// Replaces the newcomers, and forgets what the guards have dropped before they knew them.
-    pub fn welcome(&mut self, newcomers: HashSet<IpAddr>) {
+    pub fn set_newcomers(&mut self, newcomers: HashSet<IpAddr>) {
         self.history.discard(|flow| is_too_early(flow, &newcomers));
         self.newcomers = newcomers;
     }
 
+    /// Notes that a node has left the cluster, and its flows with it. Only with `flow_history`; the latest departure is
+    /// first.
     pub fn add_departure(&mut self, node: &str) {
-        if self.has_allowed {
-            self.departures.retain(|earlier| *earlier.node != *node);
-            self.departures.insert(
-                0,
-                Departure {
-                    node: node.into(),
-                    time: Timestamp::now(),
-                },
-            );
-            self.departures.truncate(MAX_DEPARTURES);
-            self.revision += 1;
+        if !self.has_allowed {
+            return;
         }
+        let departure = Departure {
+            node: node.into(),
+            time: Timestamp::now(),
+        };
+        self.departures.retain(|earlier| *earlier.node != *node);
+        self.departures.insert(0, departure);
+        self.departures.truncate(MAX_DEPARTURES);
+        self.revision += 1;
     }
 
     /// Begins a gap, unless one is open.
-    pub fn interrupt(&mut self) {
+    pub fn begin_gap(&mut self) {
         self.interrupted.get_or_insert_with(Timestamp::now);
     }
 
     /// Ends the open gap, if there is one.
-    pub fn proceed(&mut self) {
+    pub fn end_gap(&mut self) {
         if let Some(from) = self.interrupted.take() {
             let to = Timestamp::now().max(from);
             self.add_gap(Gap { from, to });
         }
     }
 
+    /// Appends a gap. Beyond [`MAX_GAPS`], the two oldest become one that covers both.
     fn add_gap(&mut self, gap: Gap) {
         self.gaps.push(gap);
         if self.gaps.len() > MAX_GAPS {
-            self.gaps[0].to = self.gaps.remove(1).to;
+            let second = self.gaps.remove(1);
+            self.gaps[0].to = second.to;
         }
     }
 
@@ -160,6 +174,7 @@ impl Records {
     }
 }
 
+/// Whether a guard for sources has dropped this flow only because it did not know a new node yet.
 fn is_too_early(flow: &Flow, newcomers: &HashSet<IpAddr>) -> bool {
     let is_of_source = [Guard::VxlanSource, Guard::UplinkSource]
         .iter()

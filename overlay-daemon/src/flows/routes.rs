@@ -44,12 +44,15 @@ pub(super) fn respond(listing: Listing) -> Response {
     stream_listing(listing.flows, &listing.nodes, &listing.missing)
 }
 
-/// Encodes a [`Listing`] while it is sent: as JSON, which repeats the labels in each flow, it is several times as large.
+/// Encodes a [`Listing`] while it is sent: as JSON, which repeats the labels in each flow, it is several times as
+/// large.
 fn stream_listing(
     flows: Vec<impl Serialize + Send + 'static>,
     nodes: &[Coverage],
     missing: &[MissingNode],
 ) -> Response {
+    // The body is `{"nodes":…,"missing":…,"flows":[`, the chunks of flows, and `]}`. An error in a part aborts the
+    // response.
     let head = serde_json::to_string(nodes).and_then(|nodes| {
         let missing = serde_json::to_string(missing)?;
         Ok(format!(r#"{{"nodes":{nodes},"missing":{missing},"flows":["#).into_bytes())
@@ -62,6 +65,7 @@ fn stream_listing(
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
+/// Encodes up to [`FLOWS_PER_CHUNK`] elements of the array of flows, from the index `start`.
 fn encode_chunk(flows: &[impl Serialize], start: usize) -> serde_json::Result<Vec<u8>> {
     let mut chunk = Vec::new();
     for (index, flow) in flows.iter().enumerate().skip(start).take(FLOWS_PER_CHUNK) {

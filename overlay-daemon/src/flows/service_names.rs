@@ -1,4 +1,4 @@
-//! The names of Services. They are followed only while there are flows to translated addresses.
+//! The names of Services. The Services are watched only while there are flows to translated addresses.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -25,13 +25,14 @@ use crate::kube::service_store::{Reader, ServiceStore};
 const IDLE_TIME: Duration = Duration::from_secs(3600);
 /// Flows that precede the watch by more than this get no name later.
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
-/// For one Service, whose frontends are the product of its addresses and ports.
+/// The limit for one Service, whose frontends are the product of its addresses and ports.
 const MAX_FRONTENDS: usize = 4096;
 
 /// Clones share the names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServiceNames {
     frontends: Arc<Mutex<HashMap<Frontend, Key>>>,
+    /// Notified by each lookup, which starts the watch or keeps it running.
     used: Arc<Notify>,
 }
 
@@ -44,7 +45,8 @@ struct Frontend {
 }
 
 impl ServiceNames {
-    /// `namespace/name` of the flow's Service. The first call starts the watch, which adds the missing names to the history.
+    /// `namespace/name` of the flow's Service. The first call starts the watch, which adds the missing names to the
+    /// history.
     pub fn name(&self, flow: &Flow) -> Option<Arc<str>> {
         let service = flow.service.as_ref()?;
         self.used.notify_one();
@@ -59,6 +61,7 @@ impl ServiceNames {
         find(Some(service.address)).or_else(|| find(None)).cloned()
     }
 
+    /// Watches the Services from the first lookup until the names have been idle, and then waits for the next lookup.
     pub async fn run(self, config: Config, state: State) -> Result<(), Problem> {
         loop {
             self.used.notified().await;
@@ -69,16 +72,19 @@ impl ServiceNames {
         }
     }
 
-    /// Returns when the names are no longer used.
+    /// Keeps the frontends current, and names the recent flows of the history when the Services are first known.
+    /// Returns after [`IDLE_TIME`] without a lookup.
     async fn follow(&self, services: Reader, records: &SharedRecords) {
         let mut by_service = HashMap::<Key, Arc<Service>>::new();
-        let (started, mut is_named) = (Timestamp::now(), false);
+        let started = Timestamp::now();
+        let mut is_named = false;
         let mut idle_at = Instant::now() + IDLE_TIME;
         loop {
             tokio::select! {
                 () = services.changed() => {}
                 () = sleep_until(idle_at) => {
-                    if self.used.notified().now_or_never().is_none() {
+                    let was_used = self.used.notified().now_or_never().is_some();
+                    if !was_used {
                         return;
                     }
                     idle_at += IDLE_TIME;
@@ -87,19 +93,20 @@ impl ServiceNames {
             }
             let progress = services.read(|store, changed| {
                 for key in changed.services {
-                    let (old, new) = (by_service.remove(&key), store.services().get(&key));
+                    let old = by_service.remove(&key);
+                    let new = store.services().get(&key);
                     if old.as_ref() != new {
-                        let [old, new] = [old.as_ref(), new].map(|service| {
-                            service
-                                .map(|service| frontends(service))
-                                .unwrap_or_default()
-                        });
+                        let old = old.as_deref().map(frontends).unwrap_or_default();
+                        let new = new.map(|service| frontends(service)).unwrap_or_default();
                         self.replace(&key, &old, &new);
                     }
-                    by_service.extend(new.map(|new| (key, Arc::clone(new))));
+                    if let Some(new) = new {
+                        by_service.insert(key, Arc::clone(new));
+                    }
                 }
             });
-            if progress.origin >= Origin::Disk && !std::mem::replace(&mut is_named, true) {
+            if progress.origin >= Origin::Disk && !is_named {
+                is_named = true;
                 // The address of an older flow may have been that of another Service.
                 let is_recent = |flow: &Flow| started.duration_since(flow.last) < MAX_AGE;
                 let name = |flow: &Flow| self.name(flow).filter(|_| is_recent(flow));
@@ -108,6 +115,7 @@ impl ServiceNames {
         }
     }
 
+    /// Replaces the frontends of a Service. An old frontend that another Service has taken over stays.
     fn replace(&self, service: &Key, old: &[Frontend], new: &[Frontend]) {
         let mut frontends = self.frontends.lock();
         for frontend in old {
@@ -119,18 +127,22 @@ impl ServiceNames {
     }
 }
 
+/// Each combination of a Service's addresses and ports, and its node ports, up to [`MAX_FRONTENDS`].
 fn frontends(service: &Service) -> Vec<Frontend> {
     let of_port = |ServicePort { port, node_port }: &ServicePort| {
-        let (protocol, number) = (port.protocol.number(), port.number);
-        let all = service
-            .addresses()
-            .map(move |address| (Some(address), number))
-            .chain(node_port.map(|number| (None, number)));
-        all.map(move |(address, port)| Frontend {
-            address,
+        let protocol = port.protocol.number();
+        let port = port.number;
+        let at_addresses = service.addresses().map(move |address| Frontend {
+            address: Some(address),
             protocol,
             port,
-        })
+        });
+        let at_nodes = node_port.map(|port| Frontend {
+            address: None,
+            protocol,
+            port,
+        });
+        at_addresses.chain(at_nodes)
     };
     service
         .ports

@@ -1,7 +1,7 @@
 //! The history on disk: lines of JSON, compressed by gzip, whose checksum reveals damage.
 //!
-//! The first line is the [`Header`]. Each pod has one line, before the flows that refer to it by its position. The file is decoded line by
-//! line, so it is never in memory uncompressed.
+//! The first line is the [`Header`]. Each pod has one line, before the flows that refer to it by its position. The file
+//! is decoded line by line, so it is never in memory uncompressed.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -34,12 +34,13 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 /// Several times the text of a full history.
 const MAX_TEXT: u64 = 64 << 20;
 
-/// Clones take turns in writing.
+/// The file with the history. Clones take turns in writing.
 #[derive(Clone, Debug)]
 pub(super) struct HistoryFile {
     path: PathBuf,
     records: SharedRecords,
-    /// Held during a write, so that an older content never replaces a newer one. `true` after a failure, which is logged once.
+    /// Held during a write, so that an older content never replaces a newer one. `true` after a failure, which is
+    /// logged once.
     has_failed: Arc<Mutex<bool>>,
 }
 
@@ -52,7 +53,8 @@ struct Header {
 #[serde(rename_all = "lowercase")]
 enum Line {
     Pod(Arc<Pod>),
-    /// A flow without its pods, and the positions of the client's and the server's.
+    /// A flow without its pods, and the positions of its two pods among the `Pod` lines. The format has the client's
+    /// first.
     Flow(Box<Flow>, [Option<usize>; 2]),
 }
 
@@ -77,6 +79,7 @@ impl HistoryFile {
         }
     }
 
+    /// Removes the file. A failure matters only if the file exists.
     pub fn remove(&self) {
         match files::remove(&self.path) {
             Err(error) if self.path.exists() => {
@@ -88,16 +91,19 @@ impl HistoryFile {
 
     /// Writes the file at intervals, if there are new connections.
     pub async fn keep_current(self) -> Infallible {
-        let (mut interval, mut written) = (ticks::every(WRITE_INTERVAL), 0);
+        let mut interval = ticks::every(WRITE_INTERVAL);
+        let mut written = 0;
         loop {
             interval.tick().await;
             let recorded = self.records.lock().revision;
-            if std::mem::replace(&mut written, recorded) != recorded {
+            if recorded != written {
+                written = recorded;
                 self.write().await;
             }
         }
     }
 
+    /// Writes the current history. Only the first of consecutive failures is logged.
     pub async fn write(&self) {
         let mut has_failed = self.has_failed.lock().await;
         let (flows, coverage) = self.records.snapshot(&Filter::default());
@@ -106,15 +112,16 @@ impl HistoryFile {
         let result = spawn_blocking(write)
             .await
             .unwrap_or_else(|error| Err(error.into()));
-        if !std::mem::replace(&mut *has_failed, result.is_err())
-            && let Err(error) = result
-        {
+        let had_failed = *has_failed;
+        *has_failed = result.is_err();
+        if !had_failed && let Err(error) = result {
             let path = self.path.display();
             warn!("cannot write {path}: {error}: a restart loses the history of flows");
         }
     }
 }
 
+/// The content of the file. The order is the format: the header, the coverage, and the flows, each after its new pods.
 fn encode(flows: Vec<Arc<Flow>>, coverage: &Coverage) -> io::Result<Vec<u8>> {
     let mut text = BufWriter::new(GzEncoder::new(Vec::new(), Compression::fast()));
     write_line(&mut text, &Header { version: VERSION })?;
@@ -149,12 +156,15 @@ fn decode(bytes: &[u8]) -> io::Result<(History, Coverage)> {
         )));
     }
     let coverage = parse(lines.next())?;
-    let (mut history, mut pods, mut names) = (History::default(), Vec::new(), Interner::default());
+    let mut history = History::default();
+    let mut pods = Vec::new();
+    let mut names = Interner::default();
     for line in lines {
         match parse(Some(line))? {
             Line::Pod(pod) => pods.push(pod),
-            Line::Flow(mut flow, positions) => {
-                [flow.client.pod, flow.server.pod] = positions.map(|at| pods.get(at?).cloned());
+            Line::Flow(mut flow, [client, server]) => {
+                flow.client.pod = client.and_then(|position| pods.get(position).cloned());
+                flow.server.pod = server.and_then(|position| pods.get(position).cloned());
                 share_names(&mut flow, &mut names);
                 history.record(*flow);
             }
@@ -163,24 +173,23 @@ fn decode(bytes: &[u8]) -> io::Result<(History, Coverage)> {
     Ok((history, coverage))
 }
 
+/// Decodes a line that must exist.
 fn parse<T: DeserializeOwned>(line: Option<io::Result<String>>) -> io::Result<T> {
     let line = line.ok_or(io::ErrorKind::UnexpectedEof)??;
     Ok(serde_json::from_str(&line)?)
 }
 
-/// The bound of the history assumes that flows share the names of nodes, Services and policies.
+/// Makes flows share the memory of the names of nodes, Services and policies, as the bound of the history assumes.
 fn share_names(flow: &mut Flow, names: &mut Interner<str>) {
     let service = flow
         .service
-        .iter_mut()
-        .flat_map(|service| &mut service.name);
-    let (nodes, reason) = (
-        [&mut flow.client.node, &mut flow.server.node],
-        &mut flow.reason,
-    );
+        .as_mut()
+        .and_then(|service| service.name.as_mut());
+    let nodes = flow.client.node.iter_mut().chain(&mut flow.server.node);
+    let reason = &mut flow.reason;
     let policies = reason.egress.iter_mut().chain(&mut reason.ingress);
-    for name in service
-        .chain(nodes.into_iter().flatten())
+    for name in nodes
+        .chain(service)
         .chain(policies)
         .chain(&mut reason.guard)
     {

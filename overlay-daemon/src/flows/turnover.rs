@@ -14,12 +14,16 @@ use crate::membership::Membership;
 
 /// The guards and the routes know a new node within this time.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
-/// For each node, between two comparisons.
+/// The pause between two comparisons, for each node of the cluster.
 const PAUSE: Duration = Duration::from_millis(1);
 
+/// Compares the nodes after each change. One that is gone is a departure; one that is new or changed is a newcomer for
+/// [`SETTLING_TIME`].
 pub(super) async fn run(state: State) -> Infallible {
-    let (mut membership, records) = (state.watch::<Membership>(), state.shared::<SharedRecords>());
+    let mut membership = state.watch::<Membership>();
+    let records = state.shared::<SharedRecords>();
     let mut known: Vec<Arc<Node>> = Vec::new();
+    // Each node with the time at which it stops being new, the earliest first.
     let mut newcomers: Vec<(Instant, Arc<Node>)> = Vec::new();
     loop {
         let settled = newcomers.first().map(|(time, _)| *time);
@@ -28,22 +32,23 @@ pub(super) async fn run(state: State) -> Infallible {
             () = sleep_until(settled.unwrap_or_else(Instant::now)), if settled.is_some() => {}
             else => return std::future::pending().await,
         }
-        let (before, now) = (
-            std::mem::replace(&mut known, membership.borrow().nodes.clone()),
-            Instant::now(),
-        );
+        let before = known;
+        known = membership.borrow().nodes.clone();
+        let now = Instant::now();
         let mut gone: HashMap<&str, &Node> = before
             .iter()
             .map(|node| (node.name.as_str(), &**node))
             .collect();
         newcomers.retain(|(settled, _)| *settled > now);
         for node in &known {
-            if gone.remove(node.name.as_str()) != Some(node) {
+            let previous = gone.remove(node.name.as_str());
+            if previous != Some(node) {
                 newcomers.push((now + SETTLING_TIME, node.clone()));
             }
         }
-        gone.into_keys()
-            .for_each(|name| records.lock().add_departure(name));
+        for name in gone.into_keys() {
+            records.lock().add_departure(name);
+        }
         let addresses = newcomers.iter().flat_map(|(_, node)| {
             node.pod_cidrs
                 .iter()
@@ -51,7 +56,7 @@ pub(super) async fn run(state: State) -> Infallible {
                 .flat_map(overlay_addresses)
                 .chain(node.endpoints.clone())
         });
-        records.lock().welcome(HashSet::from_iter(addresses));
+        records.lock().set_newcomers(HashSet::from_iter(addresses));
         sleep(PAUSE * known.len() as u32).await;
     }
 }

@@ -12,31 +12,33 @@ use tokio::io::BufStream;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
+use tracing::debug;
 
-use super::failure::Failure;
-use super::messages::{self, Greeting, Quota, Request};
+use super::failure::NodeFailure;
+use super::messages::{self, Greeting, PeerRequest, Quota};
 use super::tls;
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
 
-/// For each address. It includes one retransmission.
+/// The time for connecting to one address of a node, which includes one retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(8);
-/// For the responses of all nodes: about 150,000 flows.
+/// The limit for the responses of all nodes together: about 150,000 flows.
 const MAX_BYTES: usize = 128 << 20;
 
 type Stream = BufStream<TlsStream<TcpStream>>;
 
 /// The part of the configuration that a listing needs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Settings {
+pub(super) struct ClientSettings {
     pub port: u16,
+    /// Whether the nodes, and their keys, come from a file.
     pub is_static: bool,
 }
 
-/// The requests of one listing.
+/// Makes the requests of one listing, with a snapshot of the membership and one quota for all responses.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct FlowClient {
     key: Option<PrivateKey>,
     pub membership: Membership,
     port: u16,
@@ -44,9 +46,9 @@ pub(super) struct Client {
     quota: Quota,
 }
 
-impl Client {
+impl FlowClient {
     pub fn new(state: &State) -> Self {
-        let Settings { port, is_static } = *state.watch().borrow();
+        let ClientSettings { port, is_static } = *state.watch().borrow();
         Self {
             key: state.shared::<OwnNode>().key.borrow().clone(),
             membership: state.watch::<Membership>().borrow().clone(),
@@ -56,60 +58,60 @@ impl Client {
         }
     }
 
-    /// Cause and remedy.
-    pub fn explain(&self, failure: &Failure) -> String {
-        failure.explain(
-            self.port,
-            self.key
-                .as_ref()
-                .filter(|_| self.is_static)
-                .map(PrivateKey::public),
-        )
+    /// The cause of a failure and its remedy, for the operator.
+    pub fn explain(&self, failure: &NodeFailure) -> String {
+        let static_key = self.key.as_ref().filter(|_| self.is_static);
+        failure.explain(self.port, static_key.map(PrivateKey::public))
     }
 
-    /// The request and the result are by the clock of this node.
-    pub async fn ask(&self, node: &Node, request: Request) -> Result<NodeReport, Failure> {
+    /// Asks a node for its flows. The times in the request and in the result are by the clock of this node.
+    pub async fn ask(&self, node: &Node, request: PeerRequest) -> Result<NodeReport, NodeFailure> {
         let (mut stream, offset) = self.send(node, request).await?;
         let mut report = messages::receive_report(&mut stream, &self.quota)
             .await
-            .map_err(Failure::Exchange)?;
+            .map_err(NodeFailure::Exchange)?;
         report.shift(-offset);
         report.coverage.node = node.name.as_str().into();
         Ok(report)
     }
 
-    pub async fn consult(&self, node: &Node, question: Question) -> Result<Answer, Failure> {
-        let (mut stream, _) = self
-            .send(
-                node,
-                Request {
-                    question: Some(question),
-                    ..Request::without_flows()
-                },
-            )
-            .await?;
+    /// Asks a node what its policies would do with a connection.
+    pub async fn consult(&self, node: &Node, question: Question) -> Result<Answer, NodeFailure> {
+        let request = PeerRequest {
+            question: Some(question),
+            ..PeerRequest::without_flows()
+        };
+        let (mut stream, _) = self.send(node, request).await?;
         let answer = messages::receive(&mut stream)
             .await
-            .map_err(Failure::Exchange)?;
+            .map_err(NodeFailure::Exchange)?;
+        // An older release ignores the question, and sends a part of a report, which is no `Answer`.
         Ok(serde_json::from_value(answer)
             .unwrap_or_else(|_| Answer::Unknown("it runs an older release".into())))
     }
 
-    /// Also returns the offset of the node's clock.
+    /// Connects to a node and sends the request. Returns the stream for the response, and the offset of the node's
+    /// clock.
     async fn send(
         &self,
         node: &Node,
-        request: Request,
-    ) -> Result<(Stream, SignedDuration), Failure> {
-        let own = self.key.as_ref().ok_or(Failure::NoOwnKey)?;
-        let peer = self.membership.keys.get(&node.name).ok_or(Failure::NoKey)?;
-        let stream = self.connect(node).await.map_err(Failure::Connect)?;
+        request: PeerRequest,
+    ) -> Result<(Stream, SignedDuration), NodeFailure> {
+        let own = self.key.as_ref().ok_or(NodeFailure::NoOwnKey)?;
+        let peer = self
+            .membership
+            .keys
+            .get(&node.name)
+            .ok_or(NodeFailure::NoKey)?;
+        let stream = self.connect(node).await.map_err(NodeFailure::Connect)?;
         Self::begin(stream, own, *peer, request)
             .await
-            .map_err(Failure::Exchange)
+            .map_err(NodeFailure::Exchange)
     }
 
-    /// The overlay comes first, because firewalls between the nodes let it pass. The underlay also works while the overlay is broken.
+    /// Tries the node's addresses in turn, and returns the first error if all fail. A refusal is final. The overlay
+    /// comes first, because firewalls between the nodes let it pass. The underlay also works while the overlay is
+    /// broken.
     async fn connect(&self, node: &Node) -> io::Result<TcpStream> {
         let overlay = node.pod_cidrs.iter().find_map(|cidr| {
             let own = same_family(&self.membership.own_cidrs, *cidr)?;
@@ -118,24 +120,27 @@ impl Client {
         let underlay = node.endpoints.iter().map(|endpoint| (None, *endpoint));
         let mut failure: Option<io::Error> = None;
         for (source, destination) in overlay.into_iter().chain(underlay) {
-            let attempt = timeout(
-                CONNECT_TIMEOUT,
-                connect(source, (destination, self.port).into()),
-            );
+            let destination = SocketAddr::new(destination, self.port);
+            let attempt = timeout(CONNECT_TIMEOUT, connect(source, destination));
             match attempt.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(stream) => return Ok(stream),
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(error),
-                Err(error) => _ = failure.get_or_insert(error),
+                Err(error) => {
+                    debug!(%error, %destination, "cannot connect to a node for its flows");
+                    failure.get_or_insert(error);
+                }
             }
         }
         Err(failure.unwrap_or_else(|| io::Error::other("the node has no address")))
     }
 
+    /// Makes the TLS handshake, reads the greeting with the other node's time, and sends the request by that node's
+    /// clock. Returns the stream and the offset of that clock.
     async fn begin(
         stream: TcpStream,
         own: &PrivateKey,
         peer: PublicKey,
-        request: Request,
+        request: PeerRequest,
     ) -> io::Result<(Stream, SignedDuration)> {
         let connector = tls::connector(own, peer).map_err(io::Error::other)?;
         let before = Timestamp::now();
@@ -164,8 +169,8 @@ async fn connect(source: Option<IpAddr>, destination: SocketAddr) -> io::Result<
     socket.connect(destination).await
 }
 
-/// The whole seconds by which the other clock is certainly ahead, or behind if negative. It was read between `before` and `after`, so a
-/// slow response does not count as an offset.
+/// The whole seconds by which the other clock is certainly ahead, or behind if negative. `other` was read between
+/// `before` and `after`, so a slow response does not count as an offset.
 fn clock_offset(before: Timestamp, other: Timestamp, after: Timestamp) -> SignedDuration {
     let nearest = other.min(after).max(before);
     SignedDuration::from_secs(other.duration_since(nearest).as_secs())

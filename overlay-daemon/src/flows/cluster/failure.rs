@@ -10,19 +10,24 @@ use rustls::AlertDescription;
 use crate::system::raw_keys::{is_other_key, tls_error};
 
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum NodeFailure {
     /// The membership source has not reported.
     Unknown,
+    /// The node's record is invalid, so it is no peer.
     Rejected(InvalidNode),
     NoOwnKey,
+    /// The other node has published no key.
     NoKey,
     Connect(io::Error),
+    /// The handshake or a message has failed.
     Exchange(io::Error),
+    /// The node has not reported within this time.
     Late(Duration),
 }
 
-impl Failure {
-    /// Cause and remedy. `static_key` is the key of this node, if keys are copied to the nodes file by hand.
+impl NodeFailure {
+    /// The cause and its remedy, for the operator. `static_key` is the key of this node, if keys are copied to the
+    /// nodes file by hand.
     pub fn explain(&self, port: u16, static_key: Option<PublicKey>) -> String {
         let about_keys = |cause: &str, remedy: &str| match static_key {
             Some(key) => format!(

@@ -3,12 +3,13 @@
 use futures_util::FutureExt;
 use jiff::SignedDuration;
 
-use super::messages::{self, Greeting, Quota, Request};
+use super::messages::{self, Greeting, PeerRequest, Quota};
 
-/// Any message. An accepted response can be merged with that of another node, whatever its times and counts are.
+/// Decodes `bytes` as each kind of message. Only a panic is a finding, so the results are dropped. An accepted response
+/// can be merged with that of another node, whatever its times and counts are.
 pub fn flow_report(bytes: &[u8]) {
     let _ = messages::receive::<Greeting>(&mut &*bytes).now_or_never();
-    let _ = messages::receive::<Request>(&mut &*bytes).now_or_never();
+    let _ = messages::receive::<PeerRequest>(&mut &*bytes).now_or_never();
     let report = messages::receive_report(&mut &*bytes, &Quota::new(usize::MAX)).now_or_never();
     if let Some(Ok(report)) = report {
         let mut other = report.clone();

@@ -21,18 +21,18 @@ pub(super) struct Greeting {
 
 /// The request, by the clock of the node that is asked.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Request {
+pub(super) struct PeerRequest {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
     /// Asks for the open connections too. 8ead46c2 ignores this field and the next.
     #[serde(default)]
     pub open: bool,
-    /// The response is then an [`Answer`](::flows::Answer).
+    /// With a question, the response is an [`Answer`](::flows::Answer) instead of a report.
     pub question: Option<Question>,
 }
 
-impl Request {
-    /// For the pods of a node.
+impl PeerRequest {
+    /// A request for only the pods of a node: no flow is in its period.
     pub fn without_flows() -> Self {
         Self {
             since: Some(Timestamp::MAX),
@@ -40,7 +40,8 @@ impl Request {
         }
     }
 
-    /// It contains the rows of both nodes for each connection that the filter may match.
+    /// A request for the filter's period, widened by the tolerance between clocks, so that the responses contain the
+    /// rows of both nodes for each connection that the filter may match.
     pub fn around(filter: &Filter) -> Self {
         Self {
             since: filter
@@ -54,12 +55,11 @@ impl Request {
         }
     }
 
+    /// This request for a clock that is ahead by `offset`.
     pub fn shifted(self, offset: SignedDuration) -> Self {
-        let [since, until] =
-            [self.since, self.until].map(|time| Some(::flows::shifted(time?, offset)));
         Self {
-            since,
-            until,
+            since: self.since.map(|time| ::flows::shifted(time, offset)),
+            until: self.until.map(|time| ::flows::shifted(time, offset)),
             ..self
         }
     }
@@ -68,11 +68,11 @@ impl Request {
 /// A line of the response.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Part {
+enum ResponseLine {
     Tenancy(Tenancy),
     Flow(Flow),
     Open(Flow),
-    /// The last one, without which the response is incomplete.
+    /// The last line, without which the response is incomplete.
     Coverage(Coverage),
 }
 
@@ -85,15 +85,20 @@ impl Quota {
         Self(AtomicUsize::new(bytes))
     }
 
+    /// Subtracts `bytes`, or fails and subtracts nothing if fewer are left.
     fn take(&self, bytes: usize) -> io::Result<()> {
-        let taken = self
+        match self
             .0
-            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes));
-        taken.map(drop).map_err(|_| ErrorKind::QuotaExceeded.into())
+            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes))
+        {
+            Ok(_) => Ok(()),
+            Err(_too_few) => Err(ErrorKind::QuotaExceeded.into()),
+        }
     }
 }
 
-/// A part of a quota. It is returned unless the response is complete.
+/// The bytes that one response has taken from the quota. Dropping the loan gives them back, so a response that fails or
+/// is cancelled costs nothing.
 struct Loan<'a> {
     quota: &'a Quota,
     bytes: usize,
@@ -118,15 +123,15 @@ pub(super) async fn send_report(
     report: NodeReport,
 ) -> io::Result<()> {
     for tenancy in report.tenancies {
-        write_line(stream, &Part::Tenancy(tenancy)).await?;
+        write_line(stream, &ResponseLine::Tenancy(tenancy)).await?;
     }
     for flow in report.flows {
-        write_line(stream, &Part::Flow(flow)).await?;
+        write_line(stream, &ResponseLine::Flow(flow)).await?;
     }
     for flow in report.open {
-        write_line(stream, &Part::Open(flow)).await?;
+        write_line(stream, &ResponseLine::Open(flow)).await?;
     }
-    send(stream, &Part::Coverage(report.coverage)).await
+    send(stream, &ResponseLine::Coverage(report.coverage)).await
 }
 
 async fn write_line(
@@ -144,18 +149,20 @@ pub(super) async fn receive<T: DeserializeOwned>(
     decode(&read_line(stream).await?)
 }
 
+/// Reads the lines of a report until its coverage. A complete report uses up its size of `quota`.
 pub(super) async fn receive_report(
     stream: &mut (impl AsyncBufRead + Unpin),
     quota: &Quota,
 ) -> io::Result<NodeReport> {
-    let (mut flows, mut open, mut tenancies) = (Vec::new(), Vec::new(), Vec::new());
+    let mut flows = Vec::new();
+    let mut open = Vec::new();
+    let mut tenancies = Vec::new();
+    // Each line repeats its pods. Equal pods share one allocation.
     let mut pods = Interner::default();
     let mut shared = |mut flow: Flow| {
-        flow.client
-            .pod
-            .iter_mut()
-            .chain(&mut flow.server.pod)
-            .for_each(|pod| pods.share(pod));
+        for pod in flow.client.pod.iter_mut().chain(&mut flow.server.pod) {
+            pods.share(pod);
+        }
         flow
     };
     let mut loan = Loan { quota, bytes: 0 };
@@ -164,10 +171,11 @@ pub(super) async fn receive_report(
         quota.take(line.len())?;
         loan.bytes += line.len();
         match decode(&line)? {
-            Part::Tenancy(tenancy) => tenancies.push(tenancy),
-            Part::Flow(flow) => flows.push(shared(flow)),
-            Part::Open(flow) => open.push(shared(flow)),
-            Part::Coverage(coverage) => {
+            ResponseLine::Tenancy(tenancy) => tenancies.push(tenancy),
+            ResponseLine::Flow(flow) => flows.push(shared(flow)),
+            ResponseLine::Open(flow) => open.push(shared(flow)),
+            ResponseLine::Coverage(coverage) => {
+                // The report stays in memory, so its bytes are not given back.
                 loan.bytes = 0;
                 return Ok(NodeReport {
                     coverage,

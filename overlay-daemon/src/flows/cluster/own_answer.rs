@@ -10,20 +10,20 @@ use crate::core::State;
 use crate::membership::Membership;
 use crate::policy::Explainer;
 
-pub(super) async fn of(
-    state: &State,
-    Question {
+/// Answers the question with the policies of this node. Without policies, each connection is allowed.
+pub(super) async fn of(state: &State, question: Question) -> Answer {
+    let Question {
         client,
         server,
         protocol,
         port,
         ..
-    }: Question,
-) -> Answer {
+    } = question;
     let Some(policies) = Explainer::of(state) else {
         return Answer::Allowed(Reason::default());
     };
-    // Only the explanation with the right outcome has a reason.
+    // The explainer gives reasons for observed outcomes, so it is asked about both. Only the explanation with the right
+    // outcome has a reason.
     let sightings = [Outcome::Allowed, Outcome::Policy].map(|outcome| Sighting {
         time: Timestamp::now(),
         client,
@@ -44,13 +44,14 @@ pub(super) async fn of(
             .iter()
             .any(|cidr| cidr.contains(address) && !node_addresses(*cidr).contains(&address))
     };
-    match [client, server]
-        .into_iter()
-        .zip(allowed.are_admitted)
-        .find(|(address, is_admitted)| is_pod(*address) && !is_admitted)
-    {
-        Some((address, _)) => Answer::NotAdmitted(address),
-        None if refused.reason == Reason::default() => Answer::Allowed(allowed.reason.clone()),
-        None => Answer::Refused(refused.reason.clone()),
+    for (address, is_admitted) in [client, server].into_iter().zip(allowed.are_admitted) {
+        if is_pod(address) && !is_admitted {
+            return Answer::NotAdmitted(address);
+        }
+    }
+    if refused.reason == Reason::default() {
+        Answer::Allowed(allowed.reason.clone())
+    } else {
+        Answer::Refused(refused.reason.clone())
     }
 }

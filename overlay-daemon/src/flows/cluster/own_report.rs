@@ -2,12 +2,12 @@
 
 use ::flows::{Coverage, Filter, NodeReport};
 
-use super::messages::Request;
+use super::messages::PeerRequest;
 use crate::core::State;
 use crate::flows::{open, recorder};
 
-/// `None` if the daemon is about to exit.
-pub(super) async fn collect(state: &State, request: Request) -> Option<NodeReport> {
+/// The flows and pods of this node in the request's period. `None` if the daemon is about to exit.
+pub(super) async fn collect(state: &State, request: PeerRequest) -> Option<NodeReport> {
     let filter = Filter {
         since: request.since,
         until: request.until,
@@ -16,15 +16,15 @@ pub(super) async fn collect(state: &State, request: Request) -> Option<NodeRepor
     let (open, has_all_open) = if request.open {
         open::flows(state).await
     } else {
-        Default::default()
+        (Vec::new(), false)
     };
     let tenancies = recorder::tenancies(state).await;
     let mut listing = recorder::listing(state, &filter).await;
-    let oldest_pod = tenancies
-        .iter()
-        .map(|tenancy| tenancy.from)
-        .min()
-        .filter(|_| request.open);
+    let oldest_pod = if request.open {
+        tenancies.iter().map(|tenancy| tenancy.from).min()
+    } else {
+        None
+    };
     Some(NodeReport {
         coverage: Coverage {
             open: has_all_open,

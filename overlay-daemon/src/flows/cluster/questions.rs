@@ -1,4 +1,5 @@
-//! `GET /cluster/answers?question=JSON`: the answers of this node and, if the server is a pod of another one, of that node.
+//! `GET /cluster/answers?question=JSON`: the answers of this node and, if the server is a pod of another one, of that
+//! node.
 
 use std::time::Duration;
 
@@ -8,14 +9,15 @@ use axum::extract::{self, RawQuery};
 use axum::http::StatusCode;
 use node_api::node_addresses;
 use tokio::time::timeout;
+use tracing::debug;
 
-use super::client::Client;
+use super::client::FlowClient;
 use super::own_answer;
 use crate::core::State;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The other node has its name.
+/// The answer of this node, and the name and answer of the server's node if that is another one.
 type Answers = (Answer, Option<(String, Answer)>);
 
 pub(super) async fn respond(
@@ -23,26 +25,32 @@ pub(super) async fn respond(
     RawQuery(query): RawQuery,
 ) -> Result<Json<Answers>, StatusCode> {
     let query = query.unwrap_or_default();
-    let text = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "question");
-    let question = text
-        .and_then(|(_, text)| serde_json::from_str(&text).ok())
+    let (_, text) = form_urlencoded::parse(query.as_bytes())
+        .find(|(key, _)| key == "question")
         .ok_or(StatusCode::BAD_REQUEST)?;
-    Ok(Json(tokio::join!(
+    let question = serde_json::from_str(&text).map_err(|error| {
+        debug!(%error, "rejected an invalid question about a connection");
+        StatusCode::BAD_REQUEST
+    })?;
+    let answers = tokio::join!(
         in_time(own_answer::of(&state, question)),
         of_peer(&state, question)
-    )))
+    );
+    Ok(Json(answers))
 }
 
+/// Asks the node of the server. Returns its name and answer, or `None` if the server is no pod of another node.
 async fn of_peer(state: &State, mut question: Question) -> Option<(String, Answer)> {
-    let (client, server) = (Client::new(state), question.server);
-    let mut nodes = client.membership.nodes.iter();
-    let node = nodes.find(|node| {
+    let client = FlowClient::new(state);
+    let server = question.server;
+    let node = client.membership.nodes.iter().find(|node| {
         node.pod_cidrs
             .iter()
             .any(|cidr| cidr.contains(server) && !node_addresses(*cidr).contains(&server))
     })?;
-    if let Some(cidr) = node_api::same_family(&client.membership.own_cidrs, server.into())
-        .filter(|_| question.is_masqueraded)
+    // The other node sees a masqueraded connection come from the overlay address of this node.
+    if question.is_masqueraded
+        && let Some(cidr) = node_api::same_family(&client.membership.own_cidrs, server.into())
     {
         question.client = cidr.network();
     }
@@ -55,6 +63,7 @@ async fn of_peer(state: &State, mut question: Question) -> Option<(String, Answe
     Some((node.name.clone(), in_time(answer).await))
 }
 
+/// The answer, or `Unknown` if it takes longer than [`TIMEOUT`].
 async fn in_time(answer: impl Future<Output = Answer>) -> Answer {
     timeout(TIMEOUT, answer).await.unwrap_or_else(|_| {
         Answer::Unknown(format!(

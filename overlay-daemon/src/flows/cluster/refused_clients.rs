@@ -1,4 +1,5 @@
-//! Asks the nodes of refused clients for their names, while these pods still exist. Watching all pods instead would cost each node memory.
+//! Asks the nodes of refused clients for their names, while these pods still exist. Watching all pods instead would
+//! cost each node memory.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -7,9 +8,10 @@ use std::time::Duration;
 use ::flows::Tenancies;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
+use tracing::debug;
 
-use super::client::Client;
-use super::messages::Request;
+use super::client::FlowClient;
+use super::messages::PeerRequest;
 use crate::core::State;
 use crate::flows::recorder::Unnamed;
 use crate::flows::records::SharedRecords;
@@ -18,10 +20,11 @@ use crate::flows::records::SharedRecords;
 const MAX_WAITING: usize = 1024;
 const MAX_NODES: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// After a round, for each node that was asked.
+/// The pause after a round, for each node that was asked.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Opens the queue before it returns.
+/// Opens the queue at once, so that the recorder finds it. The returned future names and records the queued flows, in
+/// rounds.
 pub(super) fn run(state: State) -> impl Future<Output = Infallible> {
     let mut queue = state.open_queue::<Unnamed>(MAX_WAITING);
     async move {
@@ -34,25 +37,32 @@ pub(super) fn run(state: State) -> impl Future<Output = Infallible> {
     }
 }
 
-/// Returns the number of nodes that it has asked.
+/// Asks the clients' nodes for their pods, and records the flows, with the names that were found. Returns the number of
+/// nodes that it has asked.
 async fn record(state: &State, waiting: Vec<Unnamed>) -> u32 {
-    let (client, mut tenancies) = (Client::new(state), Tenancies::default());
+    let client = FlowClient::new(state);
     let names: HashSet<&str> = waiting
         .iter()
         .filter_map(|Unnamed(flow)| flow.client.node.as_deref())
         .collect();
-    let nodes = client
+    let requests: Vec<_> = client
         .membership
         .nodes
         .iter()
-        .filter(|node| names.contains(node.name.as_str()));
-    let requests: Vec<_> = nodes
+        .filter(|node| names.contains(node.name.as_str()))
         .take(MAX_NODES)
-        .map(|node| timeout(TIMEOUT, client.ask(node, Request::without_flows())))
+        .map(|node| timeout(TIMEOUT, client.ask(node, PeerRequest::without_flows())))
         .collect();
     let asked = requests.len() as u32;
-    for report in join_all(requests).await.into_iter().flatten().flatten() {
-        tenancies.add(&report.coverage.node, report.tenancies);
+    let mut tenancies = Tenancies::default();
+    for result in join_all(requests).await {
+        match result {
+            Ok(Ok(report)) => {
+                tenancies.add(&report.coverage.node, report.tenancies);
+            }
+            Ok(Err(failure)) => debug!(?failure, "cannot ask a node for the names of its pods"),
+            Err(_elapsed) => debug!("a node has not reported the names of its pods in time"),
+        }
     }
     let records = state.shared::<SharedRecords>();
     for Unnamed(mut flow) in waiting {

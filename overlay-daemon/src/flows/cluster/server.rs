@@ -1,7 +1,7 @@
 //! Answers the other nodes.
 //!
-//! Pods and other hosts can reach the port. Their handshakes have a limit of their own, so they displace neither a node that connects
-//! through the overlay, nor one that has authenticated itself.
+//! Pods and other hosts can reach the port. The handshakes of such sources have a limit of their own, so they displace
+//! neither a node that connects through the overlay, nor one that has authenticated itself.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::debug;
 
-use super::messages::{self, Greeting, Request};
+use super::messages::{self, Greeting, PeerRequest};
 use super::{own_answer, own_report, tls};
 use crate::core::State;
 use crate::core::ports::Binding;
@@ -26,22 +26,24 @@ use crate::membership::{Membership, OwnNode};
 use crate::system::sockets::listen_tcp;
 
 const MAX_HANDSHAKES: usize = 32;
-/// Of sources other than the overlay addresses of peers.
+/// The rate limit for sources other than the overlay addresses of peers.
 const MAX_HANDSHAKES_PER_SECOND: u32 = 50;
-/// Each one holds a copy of the history.
+/// Each response holds a copy of the history.
 const MAX_RESPONSES: usize = 8;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The port stays closed until a peer with a key is known.
+/// Serves the flows on TCP port `number`. The port stays closed until a peer with a key is known.
 pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
     let mut own = state.shared::<OwnNode>().key.subscribe();
     let key = own.wait_for(Option::is_some).await.map(|key| key.clone());
+    // The channels close only when the daemon exits.
     let Ok(Some(key)) = key else {
         return Ok(());
     };
     let mut membership = state.watch::<Membership>();
+    // `state` holds the sender, so this channel cannot close.
     let _ = membership
         .wait_for(|membership| !membership.keys.is_empty())
         .await;
@@ -53,7 +55,7 @@ pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
         "`heddle cluster flows` on other nodes lacks the flows of this one",
     );
     let listener = state.ports().bind(port, || listen_tcp(number)).await;
-    let server = Server {
+    let server = FlowServer {
         state,
         acceptor,
         responses: Connections::new(MAX_RESPONSES),
@@ -62,27 +64,36 @@ pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
 }
 
 #[derive(Clone)]
-struct Server {
+struct FlowServer {
     state: State,
     acceptor: TlsAcceptor,
     responses: Connections,
 }
 
-impl Server {
+impl FlowServer {
+    /// Accepts connections without end. Those above the rate limit are closed.
     async fn listen(
         self,
         listener: &TcpListener,
         membership: &watch::Receiver<Membership>,
     ) -> Result<(), Problem> {
-        let [of_peers, of_others] = [MAX_HANDSHAKES; 2].map(Connections::new);
-        let (mut second, mut count) = (Instant::now(), 0);
+        let of_peers = Connections::new(MAX_HANDSHAKES);
+        let of_others = Connections::new(MAX_HANDSHAKES);
+        // `count` is the number of handshakes of other sources in the second that began at `second`.
+        let mut second = Instant::now();
+        let mut count = 0;
         loop {
-            let Ok((stream, from)) = listener.accept().await else {
-                sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    debug!(%error, "cannot accept a request for flows");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
             };
             if second.elapsed() >= Duration::from_secs(1) {
-                (second, count) = (Instant::now(), 0);
+                second = Instant::now();
+                count = 0;
             }
             let from = from.ip().to_canonical();
             if is_overlay_address(&membership.borrow(), from) {
@@ -94,13 +105,16 @@ impl Server {
         }
     }
 
+    /// Makes the handshake, and then responds in a task of `responses`.
     async fn authenticate(self, stream: TcpStream, from: IpAddr) {
+        // Without this option, the exchange is only slower.
         let _ = stream.set_nodelay(true);
         let handshake = self.acceptor.accept(stream);
         if let Some(stream) = attempt(HANDSHAKE_TIMEOUT, from, handshake).await {
             let response = respond(stream, self.state);
-            self.responses
-                .spawn(async move { _ = attempt(RESPONSE_TIMEOUT, from, response).await });
+            self.responses.spawn(async move {
+                attempt(RESPONSE_TIMEOUT, from, response).await;
+            });
         }
     }
 }
@@ -110,6 +124,7 @@ fn is_overlay_address(membership: &Membership, address: IpAddr) -> bool {
     cidrs.any(|cidr| cidr.network() == address)
 }
 
+/// Runs a step of an exchange with a time limit. A failure is logged, and returns `None`.
 async fn attempt<T>(
     limit: Duration,
     from: IpAddr,
@@ -123,18 +138,17 @@ async fn attempt<T>(
         .ok()
 }
 
+/// Greets an authenticated node, reads its request, and sends the answer or the report.
 async fn respond(stream: TlsStream<TcpStream>, state: State) -> io::Result<()> {
     let mut stream = BufStream::new(stream);
-    messages::send(
-        &mut stream,
-        &Greeting {
-            time: Timestamp::now(),
-        },
-    )
-    .await?;
-    let request: Request = messages::receive(&mut stream).await?;
+    let greeting = Greeting {
+        time: Timestamp::now(),
+    };
+    messages::send(&mut stream, &greeting).await?;
+    let request: PeerRequest = messages::receive(&mut stream).await?;
     if let Some(question) = request.question {
-        return messages::send(&mut stream, &own_answer::of(&state, question).await).await;
+        let answer = own_answer::of(&state, question).await;
+        return messages::send(&mut stream, &answer).await;
     }
     match own_report::collect(&state, request).await {
         Some(report) => messages::send_report(&mut stream, report).await,

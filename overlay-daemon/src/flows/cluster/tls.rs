@@ -31,6 +31,7 @@ pub(super) fn acceptor(
     Ok(Arc::new(config).into())
 }
 
+/// Proves the key `own`, and accepts only a server with the key `peer`.
 pub(super) fn connector(own: &PrivateKey, peer: PublicKey) -> Result<TlsConnector, Error> {
     let own = AlwaysResolvesClientRawPublicKeys::new(raw_keys::key_pair(own.reveal())?);
     let peer = KeyVerifier::new(move |info| is_key(info, peer.bytes()));

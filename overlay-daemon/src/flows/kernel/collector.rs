@@ -16,21 +16,24 @@ use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 use super::FLOWS_TABLE;
 use super::table::{ACCEPTED, DIRECT, TRANSLATED};
 
-/// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while they are queued.
+/// Packets are combined only within such a period, in milliseconds, because an address may pass to another pod while
+/// they are queued.
 const PERIOD: i64 = 10;
-/// An older time is taken for one of another clock, which some kernels report for packets from local sockets.
+/// A time that is further from now is taken for one of another clock, which some kernels report for packets from local
+/// sockets.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// The packets of one read.
 pub(super) struct Collector {
     now: Timestamp,
-    positions: HashMap<Group, usize>,
-    entries: Vec<Entry>,
+    /// The index in `entries` of each group.
+    positions: HashMap<GroupKey, usize>,
+    entries: Vec<CombinedPackets>,
 }
 
 /// What combined packets have in common.
 #[derive(PartialEq, Eq, Hash)]
-struct Group {
+struct GroupKey {
     client: IpAddr,
     server: IpAddr,
     protocol: u8,
@@ -39,8 +42,9 @@ struct Group {
     period: i64,
 }
 
-struct Entry {
-    rule: Rule,
+/// The packets of one group: their number, and the headers and time of the last one.
+struct CombinedPackets {
+    rule: LogRule,
     last: Headers,
     time: Timestamp,
     count: u64,
@@ -48,15 +52,15 @@ struct Entry {
 
 /// A rule that logs.
 #[derive(Clone, Copy)]
-struct Rule {
+struct LogRule {
     prefix: &'static str,
     outcome: Outcome,
     /// The table that stores the original destination.
     destinations: Option<Table>,
 }
 
-impl Rule {
-    /// `None` for the rules of other programs.
+impl LogRule {
+    /// The rule that logs with this prefix; `None` for the rules of other programs.
     fn with_prefix(wanted: &[u8]) -> Option<Self> {
         let fixed = [
             (DIRECT, Outcome::Allowed, None),
@@ -90,24 +94,23 @@ impl Collector {
         }
     }
 
+    /// Counts a logged packet in its group. Ignores the packets of other programs' rules, and allowed ones that open no
+    /// connection.
     pub fn add(&mut self, packet: &Packet) {
         let mut headers = packet.headers;
-        let rule = Rule::with_prefix(packet.prefix);
-        let Some(rule) =
-            rule.filter(|rule| rule.outcome != Outcome::Allowed || opens_connection(&headers))
-        else {
+        let Some(rule) = LogRule::with_prefix(packet.prefix) else {
             return;
         };
-        if rule.outcome == Outcome::Accepted {
-            (headers.source, headers.destination, headers.port) =
-                (headers.destination, headers.source, headers.source_port);
+        if rule.outcome == Outcome::Allowed && !opens_connection(&headers) {
+            return;
         }
-        let time = packet
-            .time
-            .and_then(|time| Timestamp::UNIX_EPOCH.checked_add(time).ok());
-        let is_recent = |time: &Timestamp| self.now.duration_since(*time).unsigned_abs() < MAX_AGE;
-        let time = time.filter(is_recent).unwrap_or(self.now);
-        let group = Group {
+        if rule.outcome == Outcome::Accepted {
+            // The packet is the server's SYN-ACK, and a sighting has the direction from the client.
+            std::mem::swap(&mut headers.source, &mut headers.destination);
+            headers.port = headers.source_port;
+        }
+        let time = self.time_of(packet);
+        let group = GroupKey {
             client: headers.source,
             server: headers.destination,
             protocol: headers.protocol,
@@ -116,7 +119,7 @@ impl Collector {
             period: time.as_millisecond() / PERIOD,
         };
         let position = *self.positions.entry(group).or_insert(self.entries.len());
-        let mut entry = Entry {
+        let mut entry = CombinedPackets {
             rule,
             last: headers,
             time,
@@ -131,7 +134,17 @@ impl Collector {
         }
     }
 
-    /// `original` looks up the destination of a packet before NAT.
+    /// The kernel's time of a packet, or the time of the read if that is missing, out of range or implausible.
+    fn time_of(&self, packet: &Packet) -> Timestamp {
+        packet
+            .time
+            .and_then(|time| Timestamp::UNIX_EPOCH.checked_add(time).ok())
+            .filter(|time| self.now.duration_since(*time).unsigned_abs() < MAX_AGE)
+            .unwrap_or(self.now)
+    }
+
+    /// One sighting for each group, in the order of their times, with the answers last. `original` looks up the
+    /// destination of a packet before NAT.
     pub fn finish(
         mut self,
         mut original: impl FnMut(Table, &Headers) -> Option<SocketAddr>,
@@ -139,28 +152,29 @@ impl Collector {
         // An answer must follow its attempt, also if only one of them has the time of the kernel.
         self.entries
             .sort_by_key(|entry| (entry.rule.outcome == Outcome::Accepted, entry.time));
-        let sightings = self.entries.iter().map(
-            |Entry {
-                 rule,
-                 last,
-                 time,
-                 count,
-             }| Sighting {
-                time: *time,
+        let mut sightings = Vec::with_capacity(self.entries.len());
+        for entry in &self.entries {
+            let last = &entry.last;
+            sightings.push(Sighting {
+                time: entry.time,
                 client: last.source,
                 server: last.destination,
                 protocol: last.protocol,
                 port: last.port,
-                original: rule.destinations.and_then(|table| original(table, last)),
-                outcome: rule.outcome,
-                count: *count,
-            },
-        );
-        sightings.collect()
+                original: entry
+                    .rule
+                    .destinations
+                    .and_then(|table| original(table, last)),
+                outcome: entry.rule.outcome,
+                count: entry.count,
+            });
+        }
+        sightings
     }
 }
 
-/// If conntrack has lost the entry of a TCP connection, it takes the sender of the next segment for the client.
+/// Whether a packet begins a connection to one host. A segment from the middle of a TCP connection does not: if
+/// conntrack has lost the entry of a TCP connection, it takes the sender of the next segment for the client.
 fn opens_connection(packet: &Headers) -> bool {
     !packet.is_midstream
         && !packet.destination.is_multicast()
@@ -192,7 +206,8 @@ mod tests {
         }
     }
 
-    /// The outcome, age and count of each sighting, and the number of the packet for which its destination was looked up.
+    /// The outcome, age and count of each sighting, and the number of the packet for which its destination was looked
+    /// up.
     fn collect(packets: &[Packet]) -> Vec<(Outcome, i64, u64, Option<u16>)> {
         let now = Timestamp::from_second(NOW.cast_signed()).unwrap();
         let mut collector = Collector::new(now);

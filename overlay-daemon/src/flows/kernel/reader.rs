@@ -1,4 +1,5 @@
-//! The thread that holds the nflog group, and keeps the table for allowed connections. Without packets and `flow_history`, it sleeps.
+//! The thread that holds the nflog group, and keeps the table for allowed connections. Without packets and
+//! `flow_history`, it sleeps.
 
 use std::os::fd::AsFd;
 use std::thread;
@@ -12,16 +13,17 @@ use nix::errno::Errno;
 use node_api::config::Config;
 use node_host::tables::{NETWORKS_TABLE, POLICY_TABLE, TABLE};
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::FLOWS_TABLE;
 use super::collector::Collector;
-use super::{Batch, Health, table};
+use super::{Batch, LogHealth, table};
 use crate::core::{State, publish};
 use crate::nft::{KernelTable, ManagedTable, Monitor, destinations, log_limit};
 use crate::system::poll::wait_readable;
 
-/// The pause after a read. The kernel sends each full page at once, which would wake the thread for every twentieth packet.
+/// The pause after a read. The kernel sends each full page at once, which would wake the thread for every twentieth
+/// packet.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The interval of the checks for suppressed packets and for drift, while either is possible.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The tables with a [`log_limit`].
 const LIMITED: [Table; 3] = [TABLE, POLICY_TABLE, NETWORKS_TABLE];
 
-pub(super) struct Reader {
+pub(super) struct LogReader {
     group: u16,
     bridge: String,
     has_history: bool,
@@ -41,11 +43,11 @@ pub(super) struct Reader {
     suppressed: [u64; LIMITED.len()],
     /// Whether the kernel has the expressions that the rules need; `None` until the first check.
     can_log: Option<bool>,
-    health: watch::Sender<Health>,
+    health: watch::Sender<LogHealth>,
 }
 
-impl Reader {
-    /// Reporting begins before this returns.
+impl LogReader {
+    /// Binds the group and writes the table, so reporting begins before this returns.
     pub fn new(config: &Config, state: &State) -> netlink::Result<Self> {
         let mut reader = Self {
             group: config.flow_log_group,
@@ -61,15 +63,18 @@ impl Reader {
         if !reader.has_history {
             reader.table.delete()?;
         }
-        // These are the packets of an earlier daemon.
-        reader.newly_suppressed();
+        // The counters contain the packets of an earlier daemon, which must not be reported.
+        reader.take_suppressed();
         reader.repair();
         Ok(reader)
     }
 
+    /// Passes what the kernel logs to `sink`. Between reads, it checks for suppressed packets and repairs the table,
+    /// while there are packets or the table is needed.
     pub fn run(mut self, mut sink: impl FnMut(Batch)) -> ! {
         let mut next_check = Some(Instant::now() + RETRY_DELAY);
-        let mut has_read = false;
+        // Whether packets were logged or suppressed since the last check.
+        let mut is_active = false;
         loop {
             match &self.listener {
                 Some(listener) => wait_readable([listener.as_fd()], next_check),
@@ -78,21 +83,23 @@ impl Reader {
             let mut batch = self.read();
             let now = Instant::now();
             if !batch.sightings.is_empty() {
-                has_read = true;
+                is_active = true;
                 next_check.get_or_insert(now + CHECK_INTERVAL);
             }
             if next_check.is_some_and(|time| time <= now) {
                 // Packets are suppressed only after others were logged.
-                let is_active = std::mem::take(&mut has_read);
                 if is_active {
-                    batch.suppressed = self.newly_suppressed();
+                    batch.suppressed = self.take_suppressed();
                 }
-                has_read = batch.suppressed > 0;
-                self.probe();
-                next_check = if self.repair() {
-                    (has_read || self.has_history).then(|| now + CHECK_INTERVAL)
-                } else {
+                is_active = batch.suppressed > 0;
+                self.probe_kernel_once();
+                let is_repaired = self.repair();
+                next_check = if !is_repaired {
                     Some(now + RETRY_DELAY)
+                } else if is_active || self.has_history {
+                    Some(now + CHECK_INTERVAL)
+                } else {
+                    None
                 };
             }
             if !batch.sightings.is_empty() || batch.suppressed + batch.lost > 0 {
@@ -102,6 +109,7 @@ impl Reader {
         }
     }
 
+    /// Reads the queued packets. A failed read counts as one lost packet, so that the history shows an omission.
     fn read(&mut self) -> Batch {
         let Some(listener) = &mut self.listener else {
             return Batch::default();
@@ -122,9 +130,11 @@ impl Reader {
         }
     }
 
-    fn newly_suppressed(&mut self) -> u64 {
+    /// The number of packets that the rate limits have suppressed since the previous call.
+    fn take_suppressed(&mut self) -> u64 {
         let mut sum = 0;
         for (table, previous) in LIMITED.into_iter().zip(&mut self.suppressed) {
+            // A counter that cannot be read keeps its value, and a later reading catches up.
             let count = log_limit::suppressed(&mut self.nft, table).unwrap_or(*previous);
             // The counters of a replaced table start at zero.
             sum += count.checked_sub(*previous).unwrap_or(count);
@@ -133,8 +143,10 @@ impl Reader {
         sum
     }
 
-    /// The other tables leave out the rules that the kernel rejects. A probe delays their transactions, so it is made only then.
-    fn probe(&mut self) {
+    /// Sets `can_log` at the first call. The other tables leave out the rules that the kernel rejects. A probe delays
+    /// their transactions, so it is made only if their log rules are missing.
+    fn probe_kernel_once(&mut self) {
+        // If the chain cannot be read, the probe decides. If that fails too, nothing shows that a module is missing.
         self.can_log.get_or_insert_with(|| {
             let has_rules = self
                 .nft
@@ -144,34 +156,32 @@ impl Reader {
         });
     }
 
-    /// Binds the group and writes the table, as far as necessary, and publishes the result. Returns whether both have succeeded.
+    /// Binds the group and writes the table, as far as necessary, and publishes the result. Returns whether both have
+    /// succeeded.
     fn repair(&mut self) -> bool {
         let result = self.bind().and_then(|()| self.write_table());
         let is_done = result.is_ok();
         let health = match result {
             Err(health) => health,
             Ok(()) if self.can_log == Some(false) => missing_modules(),
-            Ok(()) => Health::default(),
+            Ok(()) => LogHealth::default(),
         };
-        if let Some(problem) = health
-            .problem
-            .as_ref()
-            .filter(|_| *self.health.borrow() != health)
-        {
+        let is_news = *self.health.borrow() != health;
+        if is_news && let Some(problem) = &health.problem {
             warn!("{problem}: {}", health.remedy);
         }
         publish(&self.health, health);
         is_done
     }
 
-    fn bind(&mut self) -> Result<(), Health> {
+    fn bind(&mut self) -> Result<(), LogHealth> {
         if self.listener.is_some() {
             return Ok(());
         }
         let group = self.group;
         let listener = Listener::bind(group).map_err(|error| match error.errno() {
             Some(Errno::EINVAL) => missing_modules(),
-            Some(Errno::EPERM | Errno::EBUSY) => Health {
+            Some(Errno::EPERM | Errno::EBUSY) => LogHealth {
                 problem: Some(format!("no flows are recorded, because another program listens to the nflog group {group}")),
                 remedy: "set \"flow_log_group\" to a number that /proc/net/netfilter/nfnetlink_log does not list".into(),
             },
@@ -181,24 +191,28 @@ impl Reader {
         Ok(())
     }
 
-    fn write_table(&mut self) -> Result<(), Health> {
+    /// With `flow_history`, writes the table unless the kernel has it as it should be.
+    fn write_table(&mut self) -> Result<(), LogHealth> {
         if !self.has_history || self.table.is_intact() {
             return Ok(());
         }
         let fill =
             |transaction: &mut Transaction| table::fill(transaction, &self.bridge, self.group);
-        // Unlike `verify_or_replace`, this also replaces a table that cannot be read, and reports the error of that write.
-        if self.table.verify(fill).unwrap_or(false) {
-            return Ok(());
+        // Unlike `verify_or_replace`, this also replaces a table that cannot be read, and reports the error of that
+        // write.
+        match self.table.verify(fill) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) => debug!(%error, "cannot read the table for flows"),
         }
         let written = self.table.replace(fill);
         written.map_err(|error| failure("allowed connections are not recorded", &error))
     }
 }
 
-fn missing_modules() -> Health {
+fn missing_modules() -> LogHealth {
     let feature = features::LIMITED_LOG;
-    Health {
+    LogHealth {
         problem: Some(format!(
             "refused packets are not recorded, because the kernel lacks {}",
             feature.name
@@ -207,8 +221,8 @@ fn missing_modules() -> Health {
     }
 }
 
-fn failure(effect: &str, error: &netlink::Error) -> Health {
-    Health {
+fn failure(effect: &str, error: &netlink::Error) -> LogHealth {
+    LogHealth {
         problem: Some(format!("{effect}: {error}")),
         remedy: "heddle doctor names the features that the kernel lacks".into(),
     }
