@@ -5,25 +5,29 @@ use std::net::IpAddr;
 use node_api::Problem;
 use node_api::config::Config;
 
-use super::messages::{Admission, CLUSTER_KEYS, Connection};
+use super::messages::{Admission, CLUSTER_KEYS, ConnectionEnds};
 use crate::core::State;
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
 
 const MAX_LISTED_NODES: usize = 5;
 
 impl Admission {
-    /// Without the settings, for a connection that has arrived from `source`.
-    pub(super) fn of_connection(connection: Option<Connection>, source: IpAddr) -> Self {
+    /// An answer without settings. It only tells the new node its `source`, as seen here, if a router has translated
+    /// it.
+    pub(super) fn of_connection(connection: Option<ConnectionEnds>, source: IpAddr) -> Self {
+        let is_translated = connection.is_some_and(|connection| connection.local != source);
         Self {
-            translated: connection.filter(|it| it.local != source).map(|_| source),
+            translated: is_translated.then_some(source),
             ..Self::default()
         }
     }
 
+    /// The complete answer for an admitted host: the cluster-wide settings, with the gossip keys and electors in force.
+    /// Fails while this node has no keys.
     pub(super) fn new(
         config: &Config,
         state: &State,
-        connection: Option<Connection>,
+        connection: Option<ConnectionEnds>,
         source: IpAddr,
     ) -> Result<Self, Problem> {
         let mut in_force = state.watch::<GossipInForce>().borrow().clone();
@@ -35,13 +39,10 @@ impl Admission {
         settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
         let keys: Vec<&str> = in_force.keys.iter().map(|key| key.reveal()).collect();
         settings.insert("keys".into(), keys.into());
-        let is_in_site = connection.is_some_and(|it| {
-            state
-                .shared::<OwnNode>()
-                .endpoints
-                .borrow()
-                .contains(&it.dialed)
-        });
+        // A host that has dialed an underlay address of this node, and not its public one, is in the same site.
+        let own = state.shared::<OwnNode>();
+        let is_in_site = connection
+            .is_some_and(|connection| own.endpoints.borrow().contains(&connection.dialed));
         let electors = if is_in_site {
             in_force.site_electors
         } else {

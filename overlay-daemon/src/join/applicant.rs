@@ -1,11 +1,12 @@
-//! Who a host with a valid token is: a new node, the new installation of a member, or a member that lacks the gossip key.
+//! Who a host with a valid token is: a new node, the new installation of a member, or a member that lacks the gossip
+//! key.
 
 use std::net::IpAddr;
 
 use gossip::{Newcomer, Predecessor};
 use node_api::Problem;
 
-use super::messages::{AdmittedAs, Refusal, Request};
+use super::messages::{AdmittedAs, JoinRequest, Refusal};
 use crate::core::State;
 use crate::membership::gossip::newcomers;
 use crate::membership::source::{KeyStanding, Membership};
@@ -13,7 +14,7 @@ use crate::membership::source::{KeyStanding, Membership};
 /// Examines the host that has sent a request from `source`. It can take some seconds, and changes nothing.
 pub(super) async fn examine(
     state: &State,
-    request: &Request,
+    request: &JoinRequest,
     source: IpAddr,
 ) -> Result<AdmittedAs, Refusal> {
     let name = &request.node_name;
@@ -22,10 +23,10 @@ pub(super) async fn examine(
         Refusal::IssuerFailed
     };
     if let Some(key) = request.node_key {
-        match newcomers::identify(state, name, key)
+        let standing = newcomers::identify(state, name, key)
             .await
-            .map_err(failed)?
-        {
+            .map_err(failed)?;
+        match standing {
             KeyStanding::Member => return Ok(AdmittedAs::Member),
             KeyStanding::Unknown => return Err(Refusal::UnknownNode),
             KeyStanding::Removed => {}
@@ -40,15 +41,19 @@ pub(super) async fn examine(
     }
 }
 
-pub(super) fn newcomer(request: &Request, source: IpAddr) -> Newcomer {
+/// The host as gossip sees it: its name, and its address unless it is behind NAT.
+pub(super) fn newcomer(request: &JoinRequest, source: IpAddr) -> Newcomer {
     // A router's address stands for all hosts of its site.
-    let is_own = request.connection.is_none_or(|it| it.local == source);
+    let is_own = request
+        .connection
+        .is_none_or(|connection| connection.local == source);
     Newcomer {
         name: request.node_name.clone(),
         address: is_own.then_some(source),
     }
 }
 
+/// Whether the member with this name has this underlay address.
 fn is_at(state: &State, name: &str, address: IpAddr) -> bool {
     let membership = state.watch::<Membership>();
     let membership = membership.borrow();

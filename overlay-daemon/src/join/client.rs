@@ -13,8 +13,11 @@ use node_api::config::shorten;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::client::TlsStream;
+use tracing::debug;
 
-use super::messages::{self, Admission, Answer, Connection, MAX_ANSWER, Refusal, Request};
+use super::messages::{
+    self, Admission, ConnectionEnds, JoinAnswer, JoinRequest, MAX_ANSWER, Refusal,
+};
 use super::tls;
 use super::token::Token;
 use crate::system::clocks::wall_time;
@@ -24,13 +27,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lead of each address of the issuer over the next one (RFC 8305). It includes one retransmission.
 const HEAD_START: Duration = Duration::from_millis(1500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-const SEAT_WAIT: Duration = Duration::from_secs(1);
-const SEAT_WAITS: usize = 10;
+/// How long and how often a host waits for the issuer to become an elector that it can reach.
+const ELECTOR_WAIT: Duration = Duration::from_secs(1);
+const MAX_ELECTOR_WAITS: usize = 10;
 const MAX_PUBLIC_ADDRESSES: usize = 4;
 const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for a new one";
 
-/// Fetches the settings of the cluster for the node with this name. The secret is sent only to the owner of the key that the token names.
-/// `node_key` is that of a host with the state of a node, which only its own cluster admits.
+/// Fetches the settings of the cluster for the node with this name. The secret is sent only to the owner of the key
+/// that the token names. `node_key` is that of a host with the state of a node, which only its own cluster admits.
 ///
 /// # Errors
 /// If the issuer cannot be reached, is another one, or refuses.
@@ -41,22 +45,23 @@ pub async fn request_admission(
 ) -> Result<Admission, Problem> {
     let mut admission = request_once(token, node_name, node_key).await?;
     // An issuer with both address families becomes an elector for a host that reaches no other one.
-    for _ in 0..SEAT_WAITS {
+    for _ in 0..MAX_ELECTOR_WAITS {
         if token.addresses.len() < 2 || admission.has_usable_elector() {
             break;
         }
-        sleep(SEAT_WAIT).await;
+        sleep(ELECTOR_WAIT).await;
         admission = request_once(token, node_name, node_key).await?;
     }
     Ok(admission)
 }
 
+/// Makes one exchange with the issuer, and turns each failure into a problem with a remedy.
 async fn request_once(
     token: &Token,
     node_name: &str,
     node_key: Option<PublicKey>,
 ) -> Result<Admission, Problem> {
-    let mut session = Session::open(token, &token.candidates().await).await?;
+    let mut session = IssuerSession::open(token, &token.candidates().await).await?;
     session.node_key = node_key;
     let connection = session.connection;
     let issuer = SocketAddr::new(connection.dialed, token.port);
@@ -65,14 +70,15 @@ async fn request_once(
         Ok(Ok(admission)) if node_key.is_some() && admission.admitted_as.is_none() => {
             Err(refused(token, node_name, issuer, Refusal::UnknownNode))
         }
-        Ok(Ok(admission)) => check(admission.received_on(connection), issuer),
+        Ok(Ok(admission)) => reject_foreign_keys(admission.received_on(connection), issuer),
         Ok(Err(refusal)) => Err(refused(token, node_name, issuer, refusal)),
         Err(error) => Err(failed(token, issuer, &error)),
     }
 }
 
 impl Token {
-    /// The issuer's addresses, the best first.
+    /// The issuer's addresses, the best first: IPv4 before IPv6, and in each family the local one before the public
+    /// ones.
     pub(super) async fn candidates(&self) -> Vec<IpAddr> {
         let all = self
             .addresses
@@ -82,15 +88,18 @@ impl Token {
         all.sorted_by_key(IpAddr::is_ipv6).dedup().collect()
     }
 
-    /// Those of its public address or name.
+    /// The addresses to which the issuer's public address or name resolves; none if the lookup fails.
     pub(super) async fn public_addresses(&self) -> Vec<IpAddr> {
         let Some(public) = &self.public else {
             return Vec::new();
         };
-        let resolved = lookup_host((public.to_string(), self.port))
-            .await
-            .into_iter()
-            .flatten();
+        let resolved = match lookup_host((public.to_string(), self.port)).await {
+            Ok(resolved) => resolved,
+            Err(error) => {
+                debug!(%error, "cannot resolve the issuer's name {public}");
+                return Vec::new();
+            }
+        };
         resolved
             .map(|address| address.ip())
             .sorted()
@@ -100,24 +109,26 @@ impl Token {
 }
 
 /// A connection to the owner of the key that a token names.
-pub(super) struct Session {
+pub(super) struct IssuerSession {
     stream: TlsStream<TcpStream>,
-    pub connection: Connection,
-    /// See [`Request::node_key`].
+    pub connection: ConnectionEnds,
+    /// See [`JoinRequest::node_key`].
     node_key: Option<PublicKey>,
 }
 
-impl Session {
-    /// Connects to the first address at which the issuer answers. In another site, a stranger may have its local one.
+impl IssuerSession {
+    /// Connects to the first address at which the issuer answers. The next attempt starts when one has failed, or after
+    /// [`HEAD_START`]. In another site, a stranger may have the issuer's local address.
     pub async fn open(token: &Token, addresses: &[IpAddr]) -> Result<Self, Problem> {
-        let (mut waiting, mut running) = (addresses.iter(), FuturesUnordered::new());
+        let mut waiting = addresses.iter();
+        let mut running = FuturesUnordered::new();
         let mut failures = Vec::new();
         loop {
-            running.extend(waiting.next().map(|ip| async move {
-                Self::connect(token, *ip)
-                    .await
-                    .map_err(|error| (*ip, error))
-            }));
+            if let Some(&ip) = waiting.next() {
+                running.push(
+                    async move { Self::connect(token, ip).await.map_err(|error| (ip, error)) },
+                );
+            }
             tokio::select! {
                 result = running.next() => match result {
                     Some(Ok(session)) => return Ok(session),
@@ -127,20 +138,22 @@ impl Session {
                 () = sleep(HEAD_START) => {}
             }
         }
+        // `false` sorts first: the most telling failure is one with a route, at a public address, by IPv4.
         let clearest = failures.into_iter().min_by_key(|(ip, error)| {
             let has_no_route = error.kind() == ErrorKind::NetworkUnreachable;
-            (has_no_route, token.addresses.contains(ip), ip.is_ipv6())
+            let is_local = token.addresses.contains(ip);
+            [has_no_route, is_local, ip.is_ipv6()]
         });
-        Err(clearest.map_or_else(
-            || problem("the token names no issuer", NEW_TOKEN),
-            |(ip, error)| failed(token, (ip, token.port).into(), &error),
-        ))
+        match clearest {
+            Some((ip, error)) => Err(failed(token, (ip, token.port).into(), &error)),
+            None => Err(problem("the token names no issuer", NEW_TOKEN)),
+        }
     }
 
     async fn connect(token: &Token, dialed: IpAddr) -> io::Result<Self> {
         let connector = tls::connector(token.fingerprint).map_err(io::Error::other)?;
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((dialed, token.port))).await??;
-        let connection = Connection {
+        let connection = ConnectionEnds {
             local: stream.local_addr()?.ip(),
             dialed,
         };
@@ -152,13 +165,14 @@ impl Session {
         })
     }
 
+    /// Sends the token's secret, and returns the issuer's answer. For `dial_back`, see [`JoinRequest::dial_back`].
     pub async fn ask(
         mut self,
         token: &Token,
         node_name: &str,
         dial_back: Option<[u8; 16]>,
-    ) -> io::Result<Answer> {
-        let request = Request {
+    ) -> io::Result<JoinAnswer> {
+        let request = JoinRequest {
             secret: token.secret,
             node_name: node_name.into(),
             connection: Some(self.connection),
@@ -173,7 +187,8 @@ impl Session {
     }
 }
 
-fn check(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
+/// Passes an admission on, unless it sets a key of the configuration that is not cluster-wide.
+fn reject_foreign_keys(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
     match admission.foreign_key() {
         None => Ok(admission),
         Some(key) => Err(shorten(problem(
@@ -185,6 +200,7 @@ fn check(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem>
     }
 }
 
+/// Explains a refusal of the issuer to the operator.
 fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal) -> Problem {
     match refusal {
         Refusal::UnknownToken => expired(token).unwrap_or_else(|| {
@@ -209,6 +225,7 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
     }
 }
 
+/// Explains to the operator why the exchange with the issuer has failed.
 fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     if let Some(expired) = expired(token) {
         expired
@@ -234,6 +251,7 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     }
 }
 
+/// The problem of a token that has expired by the clock of this host.
 fn expired(token: &Token) -> Option<Problem> {
     (wall_time().as_secs() >= token.expires).then(|| problem("the token has expired", NEW_TOKEN))
 }

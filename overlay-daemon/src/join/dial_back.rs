@@ -1,4 +1,5 @@
-//! Finds out whether a new node is behind NAT or a firewall, and whether others can dial it there: the issuer sends a datagram to each of its ports.
+//! Finds out whether a new node is behind NAT or a firewall, and whether others can dial it there: the issuer sends a
+//! datagram to each of its ports.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,8 +15,9 @@ use node_api::config::{Config, PublicAddress};
 use node_api::view::printable_name;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+use tracing::debug;
 
-use super::client::{Session, problem};
+use super::client::{IssuerSession, problem};
 use super::families;
 use super::messages::Admission;
 use super::token::Token;
@@ -23,9 +25,9 @@ use crate::overlay::underlay::Underlay;
 use crate::system::port_holder::bind_error;
 use crate::system::random::random;
 
-/// In case of losses.
+/// How often each datagram is sent, in case of losses.
 const COPIES: usize = 3;
-/// The datagrams are sent before the answer.
+/// How long the new node waits for the datagrams after the answer. The issuer sends them before it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value of `public_address` for a new node with this configuration, in a cluster that supports it.
@@ -54,9 +56,7 @@ pub async fn find_public_address(
             "upgrade all nodes first",
         ));
     }
-    if address == Some(PublicAddress::Hidden)
-        && !sysctl::get("net/ipv6/conf/default/disable_ipv6").is_ok_and(|value| value == "0")
-    {
+    if address == Some(PublicAddress::Hidden) && !has_ipv6() {
         return Err(problem(
             "this host is behind NAT, so it needs IPv6 inside the tunnels, but IPv6 is disabled",
             "run `sysctl -w net.ipv6.conf.default.disable_ipv6=0`; the network needs no IPv6",
@@ -65,29 +65,57 @@ pub async fn find_public_address(
     Ok(address)
 }
 
+/// Whether new interfaces get IPv6. A kernel without IPv6 lacks the sysctl, so an error means no.
+fn has_ipv6() -> bool {
+    sysctl::get("net/ipv6/conf/default/disable_ipv6").is_ok_and(|value| value == "0")
+}
+
+/// Finds the value of `public_address` by tests: `None` if the host needs none, `Auto` if others can dial it at the
+/// address that they see, and `Hidden` if they cannot.
 async fn survey(
     token: &Token,
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = config.relayed_ports().is_some();
-    let ports = config.public_ports();
     let all_support_nat = admission.older_nodes.as_ref().is_some_and(Vec::is_empty);
     if let Some(connection) = admission.connection
         && connection.dialed.is_ipv6()
         && admission.translated.is_none()
         && all_support_nat
     {
-        // Routers do not translate IPv6, but most of them let only answers in.
-        let is_filtered = has_relays
-            && dial_back(token, &[connection.dialed], &ports)
-                .await
-                .is_some_and(|found| !found.closed.is_empty());
+        survey_firewall(token, admission, config, connection.dialed).await
+    } else {
+        survey_nat(token, admission, config).await
+    }
+}
+
+/// The survey for a host that has reached the `issuer` by IPv6. Routers do not translate IPv6, but most of them let
+/// only answers in.
+async fn survey_firewall(
+    token: &Token,
+    admission: &Admission,
+    config: &Config,
+    issuer: IpAddr,
+) -> Result<Option<PublicAddress>, Problem> {
+    let has_relays = config.relayed_ports().is_some();
+    if has_relays {
+        let found = dial_back(token, &[issuer], &config.public_ports()).await;
+        let is_filtered = found.is_some_and(|found| !found.closed.is_empty());
         if is_filtered {
             return Ok(Some(PublicAddress::Hidden));
         }
-        return Ok(needs_ipv6(token, admission, config)?.then_some(PublicAddress::Auto));
     }
+    Ok(needs_ipv6(token, admission, config)?.then_some(PublicAddress::Auto))
+}
+
+/// The survey for a host that may be behind NAT: whether its router translates, and forwards the node's ports.
+async fn survey_nat(
+    token: &Token,
+    admission: &Admission,
+    config: &Config,
+) -> Result<Option<PublicAddress>, Problem> {
+    let has_relays = config.relayed_ports().is_some();
+    let ports = config.public_ports();
     // In the site of an issuer behind NAT, only a connection to its public address passes the router.
     let addresses = if admission.translated.is_some() {
         token.candidates().await
@@ -133,7 +161,8 @@ async fn survey(
     }
 }
 
-/// Whether this host has both families, but must be known by its IPv6 address: its IPv4 address or that of the issuer is private.
+/// Whether this host has both families, but must be known by its IPv6 address: its IPv4 address or that of the issuer
+/// is private.
 fn needs_ipv6(token: &Token, admission: &Admission, config: &Config) -> Result<bool, Problem> {
     let own = Underlay::find(&mut Handle::new()?, config)?.endpoints;
     let mut addresses = own.iter().chain(&token.addresses);
@@ -152,9 +181,13 @@ struct DialBack {
     untested: Option<String>,
 }
 
-/// `None` if the issuer does not answer at these addresses.
+/// Listens on the UDP `ports`, and has the issuer send a datagram to each. `None` if the test cannot be made, usually
+/// because the issuer does not answer at these addresses.
 async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option<DialBack> {
-    let session = Session::open(token, addresses).await.ok()?;
+    let session = IssuerSession::open(token, addresses)
+        .await
+        .inspect_err(|problem| debug!("cannot test the ports of this host: {problem}"))
+        .ok()?;
     let mut sockets = Vec::new();
     let mut untested = None;
     for &port in ports {
@@ -163,13 +196,34 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
             Err(error) => untested = Some(bind_error(Protocol::Udp, port, &error)),
         }
     }
+    let mut nonce: [u8; 16] = random()
+        .inspect_err(|problem| debug!("cannot test the ports of this host: {problem}"))
+        .ok()?;
     // The leading zero is no valid datagram for another node behind the same router.
-    let mut nonce: [u8; 16] = random().ok()?;
     nonce[0] = 0;
-    let answer = session.ask(token, "", Some(nonce)).await.ok()?.ok()?;
+    let answer = match session.ask(token, "", Some(nonce)).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(refusal)) => {
+            debug!(
+                ?refusal,
+                "the issuer refuses to test the ports of this host"
+            );
+            return None;
+        }
+        Err(error) => {
+            debug!(%error, "the issuer has not answered the request to test the ports");
+            return None;
+        }
+    };
     let closed = sockets.iter().map(|(port, socket)| async move {
-        let arrival = timeout(ARRIVAL_TIMEOUT, receive(socket, nonce)).await;
-        (!matches!(arrival, Ok(Ok(())))).then_some(*port)
+        match timeout(ARRIVAL_TIMEOUT, receive(socket, nonce)).await {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => {
+                debug!(%error, port, "cannot receive the issuer's datagram");
+                Some(*port)
+            }
+            Err(_elapsed) => Some(*port),
+        }
     });
     Some(DialBack {
         is_translated: answer.translated.is_some(),
@@ -178,6 +232,7 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
     })
 }
 
+/// Returns when the datagram with `nonce` has arrived.
 async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
     let mut bytes = [0; 16];
     while bytes != nonce {
@@ -186,7 +241,8 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
     Ok(())
 }
 
-/// The issuer's side. The source port is new, so that no earlier mapping of the router lets the datagrams pass.
+/// The issuer's side: sends `nonce` to each public port of the new node. The source port is new, so that no earlier
+/// mapping of the router lets the datagrams pass.
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((families::any_address(to), 0)).await?;
     for port in config.public_ports().repeat(COPIES) {

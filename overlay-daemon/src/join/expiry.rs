@@ -30,7 +30,7 @@ impl Clocks {
 pub(super) struct Expiry {
     /// In seconds since the epoch.
     pub expires: u64,
-    /// The whole lifetime. `None` in a file of a release up to 0.2.0.
+    /// The whole lifetime in seconds. `None` in a file of a release up to 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seconds: Option<u32>,
     #[serde(skip)]
@@ -45,6 +45,7 @@ enum Deadline {
     Unknown,
     /// An earlier process has created the token.
     AtTheLatest(u64),
+    /// This process has created the token.
     Exactly(u64),
 }
 

@@ -9,24 +9,25 @@ use itertools::Itertools;
 use node_api::Problem;
 use node_api::config::Config;
 
-use super::messages::{Admission, Connection};
+use super::messages::{Admission, ConnectionEnds};
 use super::token::Token;
 
 /// Any port will do for a lookup of the route. This one is that of the service "discard".
 const LOOKUP_PORT: u16 = 9;
 
 impl Admission {
-    /// Replaces the addresses of the electors that this host cannot use by those of the other family.
-    pub(super) fn received_on(mut self, connection: Connection) -> Self {
+    /// Notes the connection on which the admission has arrived, and adapts the electors' addresses to this host.
+    pub(super) fn received_on(mut self, connection: ConnectionEnds) -> Self {
         self.connection = Some(connection);
         self.adapt_electors(has_route);
         self
     }
 
-    /// Whether the issuer has answered at a global IPv6 address. IPv4 is tried first, so it is missing or does not connect the hosts.
+    /// Whether the issuer has answered at a global IPv6 address. IPv4 is tried first, so it is missing or does not
+    /// connect the hosts.
     pub fn is_by_global_ipv6(&self) -> bool {
         self.connection
-            .is_some_and(|it| it.dialed.is_ipv6() && !is_private(it.dialed))
+            .is_some_and(|connection| connection.dialed.is_ipv6() && !is_private(connection.dialed))
     }
 
     /// Whether this host has a route to an elector, or cannot tell.
@@ -42,14 +43,14 @@ impl Admission {
         electors.is_none_or(|electors| electors.iter().any(is_usable))
     }
 
+    /// Replaces an elector's address by that of the other family, if this host has a route only to that one, or if it
+    /// is a global IPv6 address and the issuer was reached at such an address.
     fn adapt_electors(&mut self, has_route: impl Fn(IpAddr) -> bool) {
         let prefers_ipv6 = self.is_by_global_ipv6();
-        let electors = self.settings.get_mut("electors");
-        for elector in electors
-            .and_then(toml::Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
+        let Some(toml::Value::Array(electors)) = self.settings.get_mut("electors") else {
+            return;
+        };
+        for elector in electors {
             let Some((ip, port)) = elector.as_str().and_then(parse) else {
                 continue;
             };
@@ -116,7 +117,7 @@ pub(super) fn missing_path(token: &Token, issuer: IpAddr, error: &io::Error) -> 
     Some(Problem::new("cannot join", cause).with_remedy(remedy))
 }
 
-/// A route that rejects packets counts: the host has the family.
+/// Whether this host has a route to `ip`. A route that rejects packets counts: the host has the family.
 fn has_route(ip: IpAddr) -> bool {
     match source_for(ip) {
         Ok(_) => true,
@@ -158,7 +159,7 @@ mod tests {
             other_addresses: [("192.0.2.1", "2001:db8::1"), ("192.0.2.2", "fd00::2")]
                 .map(|(ipv4, ipv6)| (ip(ipv4), ip(ipv6)))
                 .into(),
-            connection: Some(Connection {
+            connection: Some(ConnectionEnds {
                 local: ip(dialed),
                 dialed: ip(dialed),
             }),

@@ -5,11 +5,12 @@ use std::path::Path;
 use futures_util::FutureExt;
 use node_api::config::{Config, ConfigText};
 
-use super::messages::{self, Answer, CLUSTER_KEYS, MAX_ANSWER, MAX_REQUEST, Request};
+use super::messages::{self, CLUSTER_KEYS, JoinAnswer, JoinRequest, MAX_ANSWER, MAX_REQUEST};
 use super::token::{self, Token};
 
 /// The text of a token, or its fields without the checksum: an accepted token has a text with the same meaning.
 pub fn token(bytes: &[u8]) {
+    // Most inputs are no token, which is no finding.
     let parsed = String::from_utf8_lossy(bytes).parse::<Token>().ok();
     for token in parsed.into_iter().chain(token::decode_fields(bytes)) {
         assert_eq!(token.encode().parse(), Ok(token));
@@ -20,8 +21,9 @@ pub fn token(bytes: &[u8]) {
 pub fn exchange(bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     for message in [bytes, &[&length.to_be_bytes()[..], bytes].concat()] {
-        let _ = messages::receive::<Request>(&mut &*message, MAX_REQUEST).now_or_never();
-        let answer = messages::receive::<Answer>(&mut &*message, MAX_ANSWER).now_or_never();
+        // For a request, only a panic is a finding.
+        let _ = messages::receive::<JoinRequest>(&mut &*message, MAX_REQUEST).now_or_never();
+        let answer = messages::receive::<JoinAnswer>(&mut &*message, MAX_ANSWER).now_or_never();
         if let Some(Ok(Ok(admission))) = answer
             && admission.foreign_key().is_none()
             && let Ok(config) = configure(&admission.settings)
@@ -37,7 +39,9 @@ fn configure(settings: &toml::Table) -> Result<Config, node_api::Problem> {
     text.parse(Vec::new)
 }
 
+/// The keys of a configuration that an issuer must not be able to set.
 fn local_keys(config: &Config) -> toml::Table {
+    // A configuration can always be serialized.
     let mut keys = toml::Table::try_from(config).unwrap_or_default();
     keys.retain(|key, _| key != "node_name" && !CLUSTER_KEYS.contains(&key));
     keys

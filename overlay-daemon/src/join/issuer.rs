@@ -1,4 +1,7 @@
 //! The task that owns the tokens of this node, and listens for new nodes while there is one.
+//!
+//! All changes of the tokens are [`IssuerCommand`]s in one queue. They come from the daemon's socket (`routes`), and
+//! from the task that serves each connection of a new node (`serve`).
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -21,8 +24,8 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 
 use super::expiry::{Clocks, Expiry};
-use super::messages::{self, Admission, AdmittedAs, Answer, MAX_REQUEST, Refusal, Request};
-use super::store::{Applicant, Store};
+use super::messages::{self, Admission, AdmittedAs, JoinAnswer, JoinRequest, MAX_REQUEST, Refusal};
+use super::store::{Applicant, TokenStore};
 use super::token::{self, SecretHash, Token};
 use super::{applicant, dial_back, tls};
 use crate::core::{State, state_files};
@@ -39,30 +42,36 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// While there is a token, the interval at which the expiry is checked, and the port is tried again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Each has the sender for its result.
-pub(super) enum Command {
-    Create(Limits, oneshot::Sender<Result<Token, Problem>>),
+/// A request to the issuer's task. Each has the sender for its result.
+pub(super) enum IssuerCommand {
+    Create(TokenLimits, oneshot::Sender<Result<Token, Problem>>),
     List(oneshot::Sender<Vec<ListedToken>>),
     Revoke(String, oneshot::Sender<Result<(), Problem>>),
     /// Whether a token is valid.
     Check(SecretHash, oneshot::Sender<bool>),
-    Admit(Request, IpAddr, Examination, oneshot::Sender<Answer>),
+    Admit(
+        JoinRequest,
+        IpAddr,
+        Examination,
+        oneshot::Sender<JoinAnswer>,
+    ),
 }
 
 /// The result of [`applicant::examine`].
 type Examination = Result<AdmittedAs, Refusal>;
 
 /// When a token ends.
-pub(super) struct Limits {
+pub(super) struct TokenLimits {
     pub seconds: u32,
     /// `None` for any number.
     pub uses: Option<u16>,
 }
 
-/// Passes a command to the issuer. `None` if there is none.
+/// Passes a command to the issuer, and waits for its result. `None` if no issuer runs, which is the only cause of
+/// errors on the channels.
 pub(super) async fn ask<T>(
     state: &State,
-    command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    command: impl FnOnce(oneshot::Sender<T>) -> IssuerCommand,
 ) -> Option<T> {
     let (sender, result) = oneshot::channel();
     state.queue().send(command(sender)).await.ok()?;
@@ -73,7 +82,7 @@ pub(super) struct Issuer {
     config: Config,
     state: State,
     membership: watch::Receiver<Membership>,
-    store: Store,
+    store: TokenStore,
     listener: Option<(TcpListener, TlsAcceptor)>,
     connections: Connections,
     /// Why the port could not be opened, as it was logged.
@@ -81,12 +90,13 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
+    /// Loads the tokens of an earlier daemon. A damaged file is kept aside.
     pub fn new(config: Config, state: State) -> Self {
         let mut issuer = Self {
             config,
             membership: state.watch(),
             state,
-            store: Store::default(),
+            store: TokenStore::default(),
             listener: None,
             connections: Connections::new(MAX_CONNECTIONS),
             problem: None,
@@ -102,7 +112,7 @@ impl Issuer {
         issuer
     }
 
-    pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) -> Infallible {
+    pub async fn run(mut self, mut commands: mpsc::Receiver<IssuerCommand>) -> Infallible {
         loop {
             self.prune().await;
             self.update_listener().await;
@@ -117,20 +127,32 @@ impl Issuer {
         }
     }
 
-    /// A client that has gone needs no result.
-    async fn carry_out(&mut self, command: Command) {
+    /// Carries out a command and sends its result. Sending fails only if the client has gone, and needs no result.
+    async fn carry_out(&mut self, command: IssuerCommand) {
         self.prune().await;
         match command {
-            Command::Create(limits, result) => _ = result.send(self.create(limits).await),
-            Command::List(result) => _ = result.send(self.store.list(Clocks::now())),
-            Command::Revoke(id, result) => _ = result.send(self.revoke(&id).await),
-            Command::Check(hash, result) => _ = result.send(self.store.contains(&hash)),
-            Command::Admit(request, from, examination, result) => {
-                _ = result.send(self.admit(request, from, examination).await)
+            IssuerCommand::Create(limits, result) => {
+                let token = self.create(limits).await;
+                let _ = result.send(token);
+            }
+            IssuerCommand::List(result) => {
+                let _ = result.send(self.store.list(Clocks::now()));
+            }
+            IssuerCommand::Revoke(id, result) => {
+                let revoked = self.revoke(&id).await;
+                let _ = result.send(revoked);
+            }
+            IssuerCommand::Check(hash, result) => {
+                let _ = result.send(self.store.contains(&hash));
+            }
+            IssuerCommand::Admit(request, from, examination, result) => {
+                let answer = self.admit(request, from, examination).await;
+                let _ = result.send(answer);
             }
         }
     }
 
+    /// Removes the tokens that have expired, are used up, or are older than the gossip keys.
     async fn prune(&mut self) {
         let mut store = self.store.clone();
         if store.count() > 0 {
@@ -140,25 +162,30 @@ impl Issuer {
             self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
         });
         if store != self.store {
+            // The pruned tokens end even if the file cannot be written.
             self.store = store.clone();
-            if let Err(problem) = self.replace(store).await {
+            if let Err(problem) = self.commit(store).await {
                 warn!("{problem}");
             }
         }
     }
 
+    /// Keeps the port open while there is a token. Only the first of consecutive failures is logged.
     async fn update_listener(&mut self) {
         let Some(key) = self.store.private_key.filter(|_| self.store.count() > 0) else {
             self.listener = None;
             return;
         };
         let problem = self.listen(&key).await.err();
-        if let Some(problem) = problem.as_ref().filter(|_| self.problem.is_none()) {
+        if self.problem.is_none()
+            && let Some(problem) = &problem
+        {
             warn!("no node can join: {problem}");
         }
         self.problem = problem;
     }
 
+    /// Opens the port, unless it is open.
     async fn listen(&mut self, private_key: &[u8; 32]) -> Result<(), Problem> {
         if self.listener.is_none() {
             let (acceptor, _) = tls::acceptor(private_key).map_err(tls_problem)?;
@@ -167,7 +194,8 @@ impl Issuer {
         Ok(())
     }
 
-    async fn create(&mut self, limits: Limits) -> Result<Token, Problem> {
+    /// Creates a token. It is returned only when the port is open and the token is on disk.
+    async fn create(&mut self, limits: TokenLimits) -> Result<Token, Problem> {
         if self.store.count() >= MAX_TOKENS {
             return Err(
                 Problem::new("this node", format!("it has {MAX_TOKENS} tokens"))
@@ -187,13 +215,10 @@ impl Issuer {
             )
             .with_remedy("create the token on a node that `heddle electors` lists"));
         }
-        let key = keys
-            .first()
-            .filter(|_| !addresses.is_empty())
-            .ok_or_else(|| {
-                Problem::new("this node", "it is not ready")
-                    .with_remedy("run `heddle status --wait`")
-            })?;
+        let Some(key) = keys.first().filter(|_| !addresses.is_empty()) else {
+            return Err(Problem::new("this node", "it is not ready")
+                .with_remedy("run `heddle status --wait`"));
+        };
         let mut store = self.store.clone();
         let private_key = *store.private_key.get_or_insert(random()?);
         let (_, fingerprint) = tls::acceptor(&private_key).map_err(tls_problem)?;
@@ -202,7 +227,7 @@ impl Issuer {
         let expiry = Expiry::new(limits.seconds, Clocks::now());
         store.follow_keys(&keys);
         store.add(token::secret_hash(&secret), expiry, limits.uses);
-        self.replace(store).await?;
+        self.commit(store).await?;
         Ok(Token {
             addresses,
             port: self.config.gossip_port,
@@ -220,24 +245,28 @@ impl Issuer {
             return Err(Problem::new("this node", format!("it has no token {id:?}"))
                 .with_remedy("run `heddle token list` on the node that created it"));
         }
-        self.replace(store).await
+        self.commit(store).await
     }
 
+    /// Answers the request of the host at `address`: sends the datagrams that it asks for, or else counts a use of its
+    /// token and admits it.
     async fn admit(
         &mut self,
-        request: Request,
+        request: JoinRequest,
         address: IpAddr,
         examination: Examination,
-    ) -> Answer {
+    ) -> JoinAnswer {
         let newcomer = applicant::newcomer(&request, address);
-        let (hash, name) = (token::secret_hash(&request.secret), request.node_name);
+        let hash = token::secret_hash(&request.secret);
+        let name = request.node_name;
         let mut store = self.store.clone();
         // The keys may have changed while the pruned tokens were written.
         store.follow_keys(&self.in_force().keys);
         if let Some(nonce) = request.dial_back.filter(|_| store.contains(&hash)) {
-            dial_back::send(&self.config, address, &nonce)
-                .await
-                .map_err(|_| Refusal::IssuerFailed)?;
+            if let Err(error) = dial_back::send(&self.config, address, &nonce).await {
+                warn!(%address, %error, "cannot send the datagrams that test the ports of a new node");
+                return Err(Refusal::IssuerFailed);
+            }
             return Ok(Admission::of_connection(request.connection, address));
         }
         let applicant = Applicant {
@@ -250,17 +279,20 @@ impl Issuer {
         if name == self.config.node_name && admitted_as != AdmittedAs::Member {
             return Err(Refusal::NameInUse);
         }
-        let mut admission = Admission::new(&self.config, &self.state, request.connection, address);
-        if admission.is_ok() && store != self.store {
-            admission = self.replace(store).await.and(admission);
-        }
-        if admission.is_ok() && admitted_as != AdmittedAs::Member {
-            admission = newcomers::admit(&self.state, newcomer).await.and(admission);
-        }
-        let mut admission = admission.map_err(|problem| {
+        let failed = |problem: Problem| {
             warn!(node = name, %address, "cannot admit a node: {problem}");
             Refusal::IssuerFailed
-        })?;
+        };
+        let mut admission = Admission::new(&self.config, &self.state, request.connection, address)
+            .map_err(failed)?;
+        if store != self.store {
+            self.commit(store).await.map_err(failed)?;
+        }
+        if admitted_as != AdmittedAs::Member {
+            newcomers::admit(&self.state, newcomer)
+                .await
+                .map_err(failed)?;
+        }
         admission.admitted_as = Some(admitted_as);
         info!(node = name, %address, token = token::id(&hash), "a node was admitted");
         Ok(admission)
@@ -270,8 +302,9 @@ impl Issuer {
         self.state.watch::<GossipInForce>().borrow().clone()
     }
 
-    /// A change takes effect when it is on disk.
-    async fn replace(&mut self, store: Store) -> Result<(), Problem> {
+    /// Writes `store` to the file, and puts it in force if that succeeds.
+    async fn commit(&mut self, store: TokenStore) -> Result<(), Problem> {
+        // Serializing cannot fail: the store has no map with keys that JSON lacks.
         let bytes = serde_json::to_vec(&store).unwrap_or_default();
         state_files::write(self.path(), bytes)
             .await
@@ -297,6 +330,7 @@ async fn bind(port: u16) -> Result<TcpListener, Problem> {
     })
 }
 
+/// The next connection, with the acceptor for it. Never returns without a listener, or after an error.
 async fn accept(
     listener: Option<&(TcpListener, TlsAcceptor)>,
 ) -> (TcpStream, SocketAddr, TlsAcceptor) {
@@ -310,21 +344,22 @@ async fn accept(
     pending().await
 }
 
+/// Makes the exchange with one new node.
 async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state: State) {
     let exchange = async {
         let mut stream = acceptor.accept(stream).await?;
-        let request: Request = messages::receive(&mut stream, MAX_REQUEST).await?;
+        let request: JoinRequest = messages::receive(&mut stream, MAX_REQUEST).await?;
         let source = from.ip().to_canonical();
         let hash = token::secret_hash(&request.secret);
-        let is_valid = ask(&state, |result| Command::Check(hash, result)).await;
-        // Here, because other hosts must not wait for it.
+        let is_valid = ask(&state, |result| IssuerCommand::Check(hash, result)).await;
+        // The examination can take seconds. It runs in this task, so that other hosts need not wait for it.
         let examination = if is_valid == Some(true) && request.dial_back.is_none() {
             applicant::examine(&state, &request, source).await
         } else {
             Err(Refusal::UnknownToken)
         };
         let answer = ask(&state, |result| {
-            Command::Admit(request, source, examination, result)
+            IssuerCommand::Admit(request, source, examination, result)
         });
         let answer = answer.await.unwrap_or(Err(Refusal::IssuerFailed));
         messages::send(&mut stream, &answer).await

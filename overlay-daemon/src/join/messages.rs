@@ -34,14 +34,16 @@ pub(super) const CLUSTER_KEYS: [&str; 18] = [
     "probe_port",
 ];
 
+/// What a new node sends to the issuer.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Request {
+pub(super) struct JoinRequest {
     pub secret: TokenSecret,
     pub node_name: String,
     /// Release 8ead46c2 sends none.
     #[serde(default)]
-    pub connection: Option<Connection>,
-    /// Asks only for a datagram with these bytes to each port of a node. It is no use of the token, and yields no settings.
+    pub connection: Option<ConnectionEnds>,
+    /// Asks only for a datagram with these bytes to each port of a node. It is no use of the token, and yields no
+    /// settings.
     #[serde(default)]
     pub dial_back: Option<[u8; 16]>,
     /// The key of a host that has the state of a node, and lacks the gossip key.
@@ -51,12 +53,12 @@ pub(super) struct Request {
 
 /// The addresses of the TCP connection at the new node.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Connection {
+pub(super) struct ConnectionEnds {
     pub local: IpAddr,
     pub dialed: IpAddr,
 }
 
-pub(super) type Answer = Result<Admission, Refusal>;
+pub(super) type JoinAnswer = Result<Admission, Refusal>;
 
 /// What a new node learns from the issuer.
 #[derive(Default, Serialize, Deserialize)]
@@ -80,7 +82,7 @@ pub struct Admission {
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
     /// The connection on which the new node has received this answer.
     #[serde(skip)]
-    pub(super) connection: Option<Connection>,
+    pub(super) connection: Option<ConnectionEnds>,
 }
 
 /// What an admitted host is to the cluster.
@@ -88,7 +90,7 @@ pub struct Admission {
 pub enum AdmittedAs {
     /// A new node. Any state that it has is void.
     New,
-    /// The same, and it replaces the node with its name, which does not answer.
+    /// A new node that replaces the node with its name, which does not answer.
     Successor,
     /// The member whose key it has presented.
     Member,
@@ -126,6 +128,7 @@ pub(super) async fn send(
     stream.flush().await
 }
 
+/// Reads one message of at most `limit` bytes.
 pub(super) async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
     limit: u16,

@@ -43,7 +43,7 @@ pub use self::token::{InvalidToken, Token};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, State};
 
-produces!(Join: issuer::Command);
+produces!(Join: issuer::IssuerCommand);
 
 const MAX_QUEUED_COMMANDS: usize = 8;
 

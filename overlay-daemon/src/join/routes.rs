@@ -7,7 +7,7 @@ use axum::{Json, Router};
 use node_api::Problem;
 use node_api::socket::tokens::ListedToken;
 
-use super::issuer::{Command, Limits, ask};
+use super::issuer::{IssuerCommand, TokenLimits, ask};
 use crate::core::State;
 use crate::membership::source::{self, GossipInForce, Membership};
 
@@ -22,34 +22,34 @@ pub(super) fn routes() -> Router<State> {
 }
 
 async fn list(extract::State(state): extract::State<State>) -> Response<Vec<ListedToken>> {
-    respond(ask(&state, Command::List).await.map(Ok))
+    respond(ask(&state, IssuerCommand::List).await.map(Ok))
 }
 
-/// 0 uses stand for any number.
+/// Creates a token and returns its text. 0 uses stand for any number.
 async fn create(
     extract::State(state): extract::State<State>,
     Path((seconds, uses)): Path<(u32, u16)>,
 ) -> Response<String> {
     let uses = (uses > 0).then_some(uses);
-    let token = ask(&state, |result| {
-        Command::Create(Limits { seconds, uses }, result)
-    })
-    .await;
-    respond(token.map(|token| token.map(|token| token.encode())))
+    let limits = TokenLimits { seconds, uses };
+    let created = ask(&state, |result| IssuerCommand::Create(limits, result)).await;
+    respond(created.map(|result| result.map(|token| token.encode())))
 }
 
 async fn revoke(
     extract::State(state): extract::State<State>,
     Path(id): Path<String>,
 ) -> Response<()> {
-    respond(ask(&state, |result| Command::Revoke(id, result)).await)
+    respond(ask(&state, |result| IssuerCommand::Revoke(id, result)).await)
 }
 
+/// Has gossip declare that this node leaves the cluster.
 async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
     if let Some(obstacle) = obstacle_to_leaving(&state) {
         return respond(Some(Err(obstacle)));
     }
     let sent = state.queue().send(source::Command::Leave).await;
+    // Sending fails if the membership source is not gossip, which `respond` reports.
     respond(sent.ok().map(Ok))
 }
 
@@ -73,7 +73,7 @@ fn obstacle_to_leaving(state: &State) -> Option<Problem> {
     Some(Problem::new("cannot leave", cause).with_remedy(remedy))
 }
 
-/// `None` if no task takes the command.
+/// Turns the result of a command into the response. `result` is `None` if no task has taken the command.
 fn respond<T>(result: Option<Result<T, Problem>>) -> Response<T> {
     let without_gossip = || {
         Err(Problem::new(

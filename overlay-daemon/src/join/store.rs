@@ -1,7 +1,7 @@
 //! The tokens that this node has issued, and their uses.
 //!
-//! A use is *pending* from the answer until the node is a member. Meanwhile the same address can repeat it, so that a join that failed after
-//! the exchange needs no new token.
+//! A use is *pending* from the answer until the node is a member. Meanwhile the same address can repeat it, so that a
+//! join that failed after the exchange needs no new token.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,17 +15,18 @@ use super::token::{self, SecretHash};
 
 /// The content of the state file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Store {
+pub(super) struct TokenStore {
     /// The private key of TLS, from the first token on.
     pub private_key: Option<[u8; 32]>,
-    tokens: Vec<Issued>,
-    /// The fingerprints of the gossip keys under which all these tokens were created. Empty in a file of release 8ead46c2.
+    tokens: Vec<IssuedToken>,
+    /// The fingerprints of the gossip keys under which all these tokens were created. Empty in a file of release
+    /// 8ead46c2.
     #[serde(default)]
     keys: BTreeSet<u64>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Issued {
+struct IssuedToken {
     hash: SecretHash,
     #[serde(flatten)]
     expiry: Expiry,
@@ -44,13 +45,13 @@ pub(super) struct Applicant {
     pub local: Option<IpAddr>,
 }
 
-impl Store {
+impl TokenStore {
     pub fn count(&self) -> usize {
         self.tokens.len()
     }
 
     pub fn add(&mut self, hash: SecretHash, expiry: Expiry, uses: Option<u16>) {
-        self.tokens.push(Issued {
+        self.tokens.push(IssuedToken {
             hash,
             expiry,
             uses_left: uses,
@@ -74,7 +75,7 @@ impl Store {
         self.tokens.iter().any(|issued| issued.hash == *hash)
     }
 
-    /// Returns whether there was such a token.
+    /// Removes the token with this id. Returns whether there was such a token.
     pub fn revoke(&mut self, id: &str) -> bool {
         let before = self.count();
         self.tokens.retain(|issued| token::id(&issued.hash) != id);
@@ -92,26 +93,28 @@ impl Store {
 
     /// Completes the uses of nodes that are members, and removes the tokens that no node can use any more.
     pub fn prune(&mut self, now: Clocks, is_member: impl Fn(&str) -> bool) {
-        self.tokens.retain_mut(|issued| {
+        for issued in &mut self.tokens {
             issued.pending.retain(|node| !is_member(&node.name));
             issued.expiry.follow(now);
-            issued.expiry.remaining(now) > 0
-                && (issued.uses_left != Some(0) || !issued.pending.is_empty())
+        }
+        self.tokens.retain(|issued| {
+            let is_used_up = issued.uses_left == Some(0) && issued.pending.is_empty();
+            issued.expiry.remaining(now) > 0 && !is_used_up
         });
     }
 
-    /// Counts a use. The store must have been pruned.
+    /// Counts a use, unless the same host has a pending one. The store must have been pruned.
     pub fn admit(&mut self, hash: &SecretHash, node: Applicant) -> Result<(), Refusal> {
         let issued = self.tokens.iter_mut().find(|issued| issued.hash == *hash);
         let issued = issued.ok_or(Refusal::UnknownToken)?;
         let Some(left) = &mut issued.uses_left else {
             return Ok(());
         };
-        let mut pending = issued.pending.iter_mut();
-        if let Some(earlier) = pending.find(|earlier| {
+        let is_same_host = |earlier: &&mut Applicant| {
             earlier.address == node.address
                 && earlier.local.is_none_or(|local| Some(local) == node.local)
-        }) {
+        };
+        if let Some(earlier) = issued.pending.iter_mut().find(is_same_host) {
             *earlier = node;
         } else {
             *left = left.checked_sub(1).ok_or(Refusal::UsedUp)?;
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn use_can_be_repeated_from_its_address_until_the_node_is_a_member() {
-        let mut store = Store::default();
+        let mut store = TokenStore::default();
         store.add([1; 32], Expiry::new(100, at(0)), Some(1));
         assert_eq!(
             store.admit(&[2; 32], node("a", 1)),
@@ -158,7 +161,7 @@ mod tests {
 
     #[test]
     fn token_ends_at_its_expiry() {
-        let mut store = Store::default();
+        let mut store = TokenStore::default();
         store.add([1; 32], Expiry::new(100, at(0)), None);
         store.prune(at(99), |_| true);
         assert_eq!(store.admit(&[1; 32], node("a", 1)), Ok(()));

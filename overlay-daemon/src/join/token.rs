@@ -1,6 +1,6 @@
 //! The text of a token: a prefix that secret scanners can recognise, then its fields and a checksum in base64url.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -22,7 +22,7 @@ pub(super) type TokenSecret = [u8; 16];
 /// What the issuer stores in place of a [`TokenSecret`].
 pub(super) type SecretHash = [u8; 32];
 
-/// The permission to join a cluster.
+/// The permission to join a cluster. The order of the fields is the format of the token's text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub(super) addresses: Vec<IpAddr>,
@@ -33,7 +33,8 @@ pub struct Token {
     pub(super) expires: u64,
     /// See [`cluster_tag`].
     pub(super) cluster_tag: [u8; 4],
-    /// The issuer's public address or name. It follows the other fields only if it is set, because release 8ead46c2 would reject it.
+    /// The issuer's public address or name. It follows the other fields only if it is set, because release 8ead46c2
+    /// would reject it.
     #[serde(skip)]
     pub(super) public: Option<PublicAddress>,
 }
@@ -41,7 +42,7 @@ pub struct Token {
 /// The text is not a token. The message does not repeat it, because most of it may be the secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It lacks the prefix.
+    /// The text lacks the prefix.
     #[error(
         "this is not a token, which begins with {PREFIX}: `heddle token create` on a node of the cluster prints one"
     )]
@@ -67,12 +68,12 @@ impl Token {
 
     /// The text, which contains the secret.
     pub(super) fn encode(&self) -> String {
+        // Serializing numbers and addresses into a vector cannot fail.
         let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
-        bytes.extend(
-            self.public
-                .iter()
-                .flat_map(|public| public.to_string().into_bytes()),
-        );
+        if let Some(public) = &self.public {
+            bytes.extend(public.to_string().into_bytes());
+        }
+
         bytes.extend(checksum(&bytes));
         format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -81,8 +82,8 @@ impl Token {
 impl FromStr for Token {
     type Err = InvalidToken;
 
-    /// Skips what pasting adds around and within a token: quotes, line breaks, the marks of a quoted mail, or the rest of a command. The
-    /// checksum shows where the token ends.
+    /// Skips what pasting adds around and within a token: quotes, line breaks, the marks of a quoted mail, or the rest
+    /// of a command. The checksum shows where the token ends.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let (_, rest) = text.split_once(PREFIX).ok_or(InvalidToken::Prefix)?;
         let mut encoded = String::new();
@@ -110,6 +111,8 @@ fn is_base64url(character: char) -> bool {
     character.is_ascii_alphanumeric() || ['-', '_'].contains(&character)
 }
 
+/// Decodes the text after the prefix. `None` for any defect: the caller tries a longer text, or reports a damaged
+/// token.
 fn decode(encoded: &str) -> Option<Token> {
     if encoded.len() > MAX_LENGTH {
         return None;
@@ -122,6 +125,8 @@ fn decode(encoded: &str) -> Option<Token> {
     decode_fields(fields)
 }
 
+/// Decodes the bytes before the checksum: the fields, and then the public address as text, if there is one. `None` if
+/// they are malformed.
 pub(super) fn decode_fields(fields: &[u8]) -> Option<Token> {
     let (mut token, rest) = postcard::take_from_bytes::<Token>(fields).ok()?;
     if !rest.is_empty() {
@@ -144,22 +149,25 @@ pub(super) fn secret_hash(secret: &TokenSecret) -> SecretHash {
     digest("secret", &[secret])
 }
 
-/// Lets a node that has the gossip key recognise a token of its own cluster without asking the issuer, also after the expiry.
+/// Lets a node that has the gossip key recognise a token of its own cluster without asking the issuer, also after the
+/// expiry.
 pub(super) fn cluster_tag(secret: &TokenSecret, key: &str) -> [u8; 4] {
     digest("cluster", &[secret, key.as_bytes()])
 }
 
+/// The name of a token: the first four bytes of its hash, in hexadecimal.
 pub(super) fn id(hash: &SecretHash) -> String {
-    hash[..4].iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    let [a, b, c, d, ..] = *hash;
+    format!("{:08x}", u32::from_be_bytes([a, b, c, d]))
 }
 
-/// The first `N` bytes of a SHA-256.
+/// The first `N` bytes of the SHA-256 of `parts`. `purpose` is hashed too, so that a digest is of no use for another
+/// purpose.
 fn digest<const N: usize>(purpose: &str, parts: &[&[u8]]) -> [u8; N] {
     let mut hasher = Sha256::new_with_prefix(format!("heddle token {purpose}\0"));
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts {
+        hasher.update(part);
+    }
     let hash = hasher.finalize();
     std::array::from_fn(|index| hash[index])
 }
