@@ -9,19 +9,21 @@ use tokio::time::Instant;
 use super::inventory::Inventory;
 use super::new_pod::AdmissionRequest;
 
-/// How long a static pod waits for its mirror pod, which kubelet creates before the sandbox unless the API server rejects it.
+/// How long a static pod waits for its mirror pod, which kubelet creates before the sandbox unless the API server
+/// rejects it.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The plugins that wait. A request passes three steps: [`Self::request`], [`Self::compile`] and [`Self::confirm`].
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
     /// Pods that the API server has not reported yet.
-    waiting: Vec<Waiting>,
+    waiting: Vec<WaitingPod>,
     /// The plugins whose pods are in the inventory, but not in the kernel yet.
     compiled: Vec<oneshot::Sender<()>>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct WaitingPod {
     request: AdmissionRequest,
     admitted: oneshot::Sender<()>,
     /// When a static pod starts without its mirror pod.
@@ -29,6 +31,7 @@ struct Waiting {
 }
 
 impl Admissions {
+    /// Queues the request of a plugin, which waits for `admitted`.
     pub fn request(
         &mut self,
         request: AdmissionRequest,
@@ -41,7 +44,7 @@ impl Admissions {
         }
         let is_static =
             !request.namespace.is_empty() && inventory.is_static(&request.pod.uid, &request.name);
-        self.waiting.push(Waiting {
+        self.waiting.push(WaitingPod {
             request,
             admitted,
             deadline: is_static.then(|| Instant::now() + MIRROR_TIMEOUT),
@@ -60,9 +63,11 @@ impl Admissions {
         waiting.filter_map(|waiting| waiting.deadline).min()
     }
 
-    /// Sets the addresses of the waiting pods that the API server has reported, of overdue static pods, and of pods outside Kubernetes.
+    /// Sets the addresses of the waiting pods that the API server has reported, of overdue static pods, and of pods
+    /// outside Kubernetes.
     pub fn compile(&mut self, inventory: &mut Inventory) {
-        let (count, now) = (self.compiled.len(), Instant::now());
+        let count = self.compiled.len();
+        let now = Instant::now();
         for waiting in mem::take(&mut self.waiting) {
             let pod = &waiting.request.pod;
             if !pod.is_in_kubernetes() {
@@ -85,6 +90,7 @@ impl Admissions {
     /// Replies to the plugins. The kernel must have the current rules.
     pub fn confirm(&mut self) {
         for admitted in self.compiled.drain(..) {
+            // A plugin that has stopped waiting needs no reply.
             let _ = admitted.send(());
         }
     }

@@ -11,11 +11,12 @@ use node_host::leases::leases;
 use node_host::state_file::{self, IfDamaged};
 use policy::Pod;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::new_pod::NewPod;
 
-/// Addresses that plugins have reported since the last boot. The file is on the tmpfs `/run`, so that a reboot removes it with the pods.
+/// Addresses that plugins have reported since the last boot. The file is on the tmpfs `/run`, so that a reboot removes
+/// it with the pods.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AdmittedPods {
@@ -41,12 +42,11 @@ struct StaticPod {
 }
 
 impl AdmittedPods {
-    /// Without a file, policies were not enabled before. All existing pods keep their connectivity until the API server has reported
-    /// the policies.
+    /// Reads the pods of an earlier daemon. Without a file, policies were not enabled before: all existing pods then
+    /// keep their connectivity until the API server has reported the policies.
     pub fn read(network: &str, file: PathBuf) -> Self {
         let stored = state_file::load(&file, IfDamaged::Ignore).unwrap_or_else(|| Self {
-            others: lease_owners(network)
-                .unwrap_or_default()
+            others: known_lease_owners(network)
                 .into_iter()
                 .map(|(address, owner)| (address, Some(owner)))
                 .collect(),
@@ -95,9 +95,7 @@ impl AdmittedPods {
         let owner = match self.static_pods.get(&*pod.uid) {
             Some(stored) if stored.pod == pod => return,
             Some(stored) => stored.owner.clone(),
-            None => lease_owners(&self.network)
-                .unwrap_or_default()
-                .remove(address),
+            None => known_lease_owners(&self.network).remove(address),
         };
         self.static_pods
             .insert(pod.uid.to_string(), StaticPod { pod, owner });
@@ -109,9 +107,10 @@ impl AdmittedPods {
         self.others.keys()
     }
 
+    /// Adds the addresses of a pod outside Kubernetes, and takes them from their previous owners.
     pub fn add_others(&mut self, addresses: &[IpAddr]) {
         self.take_from_pods(addresses);
-        let owners = lease_owners(&self.network).unwrap_or_default();
+        let owners = known_lease_owners(&self.network);
         for address in addresses {
             self.others.insert(*address, owners.get(address).cloned());
         }
@@ -122,14 +121,19 @@ impl AdmittedPods {
             .retain(|address, _| !addresses.contains(address));
     }
 
-    /// Removes the static pods and the pods outside Kubernetes whose lease is gone or has another owner. Returns the UIDs of the former.
+    /// Removes the static pods and the pods outside Kubernetes whose lease is gone or has another owner. Returns the
+    /// UIDs of the static pods among them.
     pub fn remove_released(&mut self) -> Vec<String> {
         if self.others.is_empty() && self.static_pods.is_empty() {
             return Vec::new();
         }
         // If the leases cannot be read, the pods keep their connectivity.
-        let Ok(owners) = lease_owners(&self.network) else {
-            return Vec::new();
+        let owners = match lease_owners(&self.network) {
+            Ok(owners) => owners,
+            Err(problem) => {
+                debug!("cannot find out which pods have ended: {problem}");
+                return Vec::new();
+            }
         };
         let is_leased = |address: &IpAddr, owner: &Option<String>| {
             owner.is_none() || owners.get(address) == owner.as_ref()
@@ -138,20 +142,23 @@ impl AdmittedPods {
         self.others
             .retain(|address, owner| is_leased(address, owner));
         let mut ended = Vec::new();
-        self.static_pods.retain(|uid, pod| {
+        for (uid, pod) in &self.static_pods {
             let addresses = self.pods.entry(uid.clone()).or_default();
             addresses.retain(|address| is_leased(address, &pod.owner));
             if addresses.is_empty() {
                 ended.push(uid.clone());
             }
-            !addresses.is_empty()
-        });
+        }
+        for uid in &ended {
+            self.static_pods.remove(uid);
+        }
         if self.others.len() < count || !ended.is_empty() {
             self.write();
         }
         ended
     }
 
+    /// Stores the pods for the next daemon. A failure is logged.
     pub fn write(&self) {
         let written = serde_json::to_vec(self)
             .map_err(std::io::Error::other)
@@ -162,7 +169,16 @@ impl AdmittedPods {
     }
 }
 
-/// The container ids in the leases of this node.
+/// As [`lease_owners`], but logs a failure and returns no owners. A pod that is admitted without an owner never counts
+/// as released.
+fn known_lease_owners(network: &str) -> BTreeMap<IpAddr, String> {
+    lease_owners(network).unwrap_or_else(|problem| {
+        warn!("cannot read the owners of the addresses of pods: {problem}");
+        BTreeMap::new()
+    })
+}
+
+/// The container ids in the leases of this node; an empty id for a lease without an owner.
 fn lease_owners(network: &str) -> Result<BTreeMap<IpAddr, String>, Problem> {
     let owners = leases(network)?.into_iter().map(|lease| {
         let owner = lease.owner.map(|owner| owner.0.container_id);

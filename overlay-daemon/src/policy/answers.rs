@@ -24,23 +24,34 @@ use tracing::warn;
 
 use self::learner::Learner;
 use self::observer::Observer;
-use self::table::{AnswerTable, Lease};
-use self::worker::Worker;
+use self::table::{AnswerTable, HoldLease};
+use self::worker::PollThread;
 use crate::fast_path::DnsClients;
 use crate::nft::{HeldPackets, KernelTable};
 
-/// Belongs to the policy thread. When it is dropped, the held answers pass.
+/// The table and the threads that read DNS answers. The policy thread owns them; when this is dropped, the held answers
+/// pass.
 pub(super) struct Answers {
     learner: Arc<Learner>,
     table: AnswerTable,
     fast_path: DnsClients,
+    /// The number of the queue, and of the nflog group (`domain_queue`).
     number: u16,
     has_history: bool,
-    holder: Option<Worker>,
+    /// Holds the answers to pods with domain rules until their addresses are open.
+    holder: Option<PollThread>,
+    /// Reads copies of the other answers.
     observer: Option<Observer>,
-    sweeper: Option<Worker>,
-    /// The pods of the last attempt, and why it has failed.
-    attempt: Option<(BTreeSet<IpAddr>, Option<String>)>,
+    /// Ends expired answers.
+    sweeper: Option<PollThread>,
+    attempt: Option<Attempt>,
+}
+
+/// The last attempt to hold answers.
+struct Attempt {
+    pods: BTreeSet<IpAddr>,
+    /// Why the attempt has failed.
+    problem: Option<String>,
 }
 
 impl Answers {
@@ -63,21 +74,33 @@ impl Answers {
         }
     }
 
-    /// Holds the answers to these pods from now on, or returns why they open nothing.
+    /// Holds the answers to these pods from now on. Returns why their answers open no addresses, if so. A failed
+    /// attempt for the same pods is repeated only after [`Self::retry`].
     pub fn hold(&mut self, pods: BTreeSet<IpAddr>) -> Option<String> {
-        let is_current = matches!(&self.attempt, Some((last, problem)) if *last == pods && (problem.is_some() || !self.table.has_drifted()));
+        let is_current = self.attempt.as_ref().is_some_and(|last| {
+            last.pods == pods && (last.problem.is_some() || !self.table.has_drifted())
+        });
         if !is_current {
             let problem = self.start(&pods).err().map(|error| error.to_string());
-            // Copies would open the addresses too late for a first connection.
-            self.observer.take_if(|_| problem.is_some());
+            if problem.is_some() {
+                // Copies would open the addresses too late for a first connection.
+                self.observer = None;
+            }
             self.fast_path.set(pods.clone());
-            self.attempt = Some((pods, problem));
+            self.attempt = Some(Attempt { pods, problem });
         }
-        let (_, problem) = self.attempt.as_ref().filter(|(pods, _)| !pods.is_empty())?;
-        problem.clone().or_else(|| self.learner.resolvers.problem())
+        let attempt = self.attempt.as_ref()?;
+        if attempt.pods.is_empty() {
+            return None;
+        }
+        attempt
+            .problem
+            .clone()
+            .or_else(|| self.learner.resolvers.problem())
     }
 
-    /// Learns the answers that pods have already received: a connection can be logged before the copy of its answer is read.
+    /// Learns the answers that pods have already received: a connection can be logged before the copy of its answer is
+    /// read.
     pub fn catch_up(&self) {
         if let Some(observer) = &self.observer {
             observer.catch_up();
@@ -86,10 +109,13 @@ impl Answers {
 
     /// Makes the next call of [`Self::hold`] repeat a failed attempt.
     pub fn retry(&mut self) {
-        self.attempt
-            .take_if(|(pods, problem)| !pods.is_empty() && problem.is_some());
+        let has_failed = |last: &Attempt| !last.pods.is_empty() && last.problem.is_some();
+        if self.attempt.as_ref().is_some_and(has_failed) {
+            self.attempt = None;
+        }
     }
 
+    /// Writes the table for `pods`, and starts or stops each thread as the pods and `flow_history` require.
     fn start(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         if pods.is_empty() {
             self.holder = None;
@@ -100,7 +126,9 @@ impl Answers {
         }
         if self.sweeper.is_none() {
             let learner = Arc::clone(&self.learner);
-            self.sweeper = Some(Worker::start("dns-expiry", move |end| learner.sweep(end))?);
+            self.sweeper = Some(PollThread::start("dns-expiry", move |end| {
+                learner.sweep(end)
+            })?);
         }
         self.table.write(pods)?;
         if self.has_history && self.observer.is_none() {
@@ -109,11 +137,12 @@ impl Answers {
                 .ok();
         }
         if !pods.is_empty() && self.holder.is_none() {
-            // Not before the queue is ours: the answers would go to the program that has it.
-            let (queue, lease) = (HeldPackets::bind(self.number)?, Lease::new()?);
+            // The lease is renewed only after the queue is bound: the answers would go to the program that has it.
+            let queue = HeldPackets::bind(self.number)?;
+            let lease = HoldLease::new()?;
             lease.renew();
             let learner = Arc::clone(&self.learner);
-            self.holder = Some(Worker::start("dns-answers", move |end| {
+            self.holder = Some(PollThread::start("dns-answers", move |end| {
                 reader::hold(queue, &lease, &learner, end)
             })?);
         }

@@ -10,12 +10,13 @@ use policy::description::Description;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::input::Input;
+use super::input::PolicyInput;
 use super::new_pod::{AdmissionRequest, NewPod};
 
+/// Sends inputs to the policy thread, and reads its state. Clones reach the same thread.
 #[derive(Clone, Debug)]
 pub(super) struct Enforcer {
-    pub inputs: mpsc::UnboundedSender<Input>,
+    pub inputs: mpsc::UnboundedSender<PolicyInput>,
     pub state: watch::Receiver<Option<PolicyState>>,
     /// Admitted pods, for the notifier.
     pub new_pods: mpsc::Sender<NewPod>,
@@ -28,13 +29,13 @@ impl Enforcer {
     /// If something else than the load of this node still prevents that after [`POD_PATIENCE`].
     pub async fn admit(&self, request: AdmissionRequest) -> Result<(), Problem> {
         let pod = request.pod.clone();
-        let mut reply = pin!(self.request(|admitted| Input::Admit { request, admitted }));
+        let mut reply = pin!(self.request(|admitted| PolicyInput::Admit { request, admitted }));
         loop {
             match timeout(POD_PATIENCE, &mut reply).await {
                 Ok(Some(())) => break,
                 // The daemon is exiting. After the closed connection, the plugin asks the next one.
                 Ok(None) => return pending().await,
-                Err(_) => {}
+                Err(_elapsed) => {}
             }
             if let Some(cause) = self.obstacle(&pod).await {
                 let cause = format!("the policies for the pod are not in force: {cause}");
@@ -50,7 +51,7 @@ impl Enforcer {
 
     /// Why a pod cannot be admitted; `None` if the policy thread has only been busy.
     async fn obstacle(&self, pod: &NewPod) -> Option<String> {
-        let inquiry = self.request(|reply| Input::IsUnreported(pod.clone(), reply));
+        let inquiry = self.request(|reply| PolicyInput::IsUnreported(pod.clone(), reply));
         let is_unreported = inquiry.await?;
         let state = self.state.borrow().clone()?;
         if state.problem.is_some() || !is_unreported {
@@ -63,18 +64,22 @@ impl Enforcer {
         })
     }
 
+    /// The rules and pods in force; `None` if the thread has ended.
     pub async fn describe(&self) -> Option<Description> {
-        self.request(Input::Describe).await
+        self.request(PolicyInput::Describe).await
     }
 
     /// Sends an input and waits for the reply; `None` if the thread has ended.
-    pub async fn request<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Option<T> {
+    pub async fn request<T>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<T>) -> PolicyInput,
+    ) -> Option<T> {
         let (sender, reply) = oneshot::channel();
         self.send(input(sender));
         reply.await.ok()
     }
 
-    pub fn send(&self, input: Input) {
+    pub fn send(&self, input: PolicyInput) {
         // This fails only if the thread has ended, which ends the daemon.
         let _ = self.inputs.send(input);
     }
@@ -95,10 +100,10 @@ mod tests {
             new_pods: mpsc::channel(1).0,
         };
         let thread = async {
-            let Some(Input::Admit { admitted, .. }) = received.recv().await else {
+            let Some(PolicyInput::Admit { admitted, .. }) = received.recv().await else {
                 panic!("no admission");
             };
-            let Some(Input::IsUnreported(_, reply)) = received.recv().await else {
+            let Some(PolicyInput::IsUnreported(_, reply)) = received.recv().await else {
                 panic!("no inquiry");
             };
             sleep(POD_PATIENCE).await;

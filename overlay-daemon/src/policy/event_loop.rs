@@ -1,4 +1,5 @@
-//! The loop of the policy thread. Each round applies a batch of inputs, writes one transaction, and publishes the result.
+//! The loop of the policy thread. Each round applies a batch of inputs, writes one transaction, and publishes the
+//! result.
 //!
 //! ```text
 //!            all kinds are listed or cached                 a policy needs remote pods
@@ -7,8 +8,8 @@
 //!                                                      the list of all pods is complete
 //! ```
 //!
-//! While starting, nothing is written, so the rules of an earlier daemon stay in force. Provisional rules neither allow nor end a
-//! connection that depends on a missing pod ([`policy::Verdict::Pending`]).
+//! While starting, nothing is written, so the rules of an earlier daemon stay in force. Provisional rules neither allow
+//! nor end a connection that depends on a missing pod ([`policy::Verdict::Pending`]).
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -28,10 +29,10 @@ use super::admission::Admissions;
 use super::admitted::AdmittedPods;
 use super::explanation::ExplanationRequest;
 use super::host::Host;
-use super::input::{Input, WatchEvent};
+use super::input::{PolicyInput, WatchEvent};
 use super::inventory::Inventory;
-use super::progress::{Origin, WatchProgress};
-use super::store::{Source, Store};
+use super::progress::{ListOrigin, WatchProgress};
+use super::store::{ObjectStore, WatchedKind};
 use super::writer::{TableWriter, Written};
 use crate::core::{State, cache, publish};
 use crate::enforcement::SharedBook;
@@ -61,9 +62,9 @@ pub(super) struct EventLoop<T, H> {
     scope_in_force: PodScope,
     write_error: Option<netlink::Error>,
     unprotected_pods: usize,
-    /// They are answered at the end of the round.
+    /// Requests that are answered at the end of the round.
     description_requests: Vec<oneshot::Sender<Description>>,
-    /// They are answered at the end of a round in which the policies are known.
+    /// Requests that are answered at the end of a round in which the policies are known.
     explanation_requests: Vec<ExplanationRequest>,
     /// Whether the flows need the pods of all nodes, whatever the policies need.
     needs_all_pods: bool,
@@ -104,9 +105,10 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.needed_scope.subscribe()
     }
 
+    /// Runs a round after each batch of inputs, each tick of `maintenance`, and each deadline.
     pub async fn run(
         mut self,
-        mut inputs: mpsc::UnboundedReceiver<Input>,
+        mut inputs: mpsc::UnboundedReceiver<PolicyInput>,
         mut maintenance: Interval,
     ) -> Infallible {
         loop {
@@ -118,8 +120,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             tokio::select! {
                 Some(first) = inputs.recv() => {
                     self.process(first);
-                    let queued = std::iter::from_fn(|| inputs.try_recv().ok());
-                    queued.take(MAX_BATCH - 1).for_each(|input| self.process(input));
+                    self.process_queued(&mut inputs);
                 }
                 _ = maintenance.tick() => self.maintain(),
                 () = ticks::until(retry) => {}
@@ -130,43 +131,59 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.write_error = self.write().err();
             }
             self.publish();
-            self.explain();
+            self.answer_explanations();
             for request in std::mem::take(&mut self.description_requests) {
+                // The requester may have stopped waiting, which is harmless.
                 let _ = request.send(self.describe());
             }
         }
     }
 
-    fn process(&mut self, input: Input) {
+    /// Processes the inputs that are waiting, up to the rest of a batch.
+    fn process_queued(&mut self, inputs: &mut mpsc::UnboundedReceiver<PolicyInput>) {
+        for _ in 1..MAX_BATCH {
+            // An error means that the queue is empty.
+            let Ok(input) = inputs.try_recv() else { break };
+            self.process(input);
+        }
+    }
+
+    /// Applies one input, without writing the table. Sending a reply fails only if the requester has stopped waiting,
+    /// which is harmless.
+    fn process(&mut self, input: PolicyInput) {
         match input {
-            Input::Watch { source, event } => self.process_watch_event(source, event),
-            Input::PodCidrs(cidrs) => self.writer.set_pod_cidrs(cidrs),
-            Input::Nodes(nodes) => self.inventory.set_nodes(&nodes),
-            Input::LabeledNodes(nodes) => self.inventory.set_labeled_nodes(nodes),
-            Input::Admit { request, admitted } => {
+            PolicyInput::Watch { source, event } => self.process_watch_event(source, event),
+            PolicyInput::PodCidrs(cidrs) => self.writer.set_pod_cidrs(cidrs),
+            PolicyInput::Nodes(nodes) => self.inventory.set_nodes(&nodes),
+            PolicyInput::LabeledNodes(nodes) => self.inventory.set_labeled_nodes(nodes),
+            PolicyInput::Admit { request, admitted } => {
                 for address in &request.pod.addresses {
                     self.book.lock().forget_pod(*address);
                 }
                 self.admissions
                     .request(request, admitted, &mut self.inventory);
             }
-            Input::IsUnreported(pod, reply) => {
+            PolicyInput::IsUnreported(pod, reply) => {
                 let _ = reply.send(pod.is_in_kubernetes() && !self.inventory.is_local(&pod.uid));
             }
-            Input::RemotePods { node, pods } => self.inventory.set_remote_addresses(&node, pods),
-            Input::UdpConnections(connections) => {
+            PolicyInput::RemotePods { node, pods } => {
+                self.inventory.set_remote_addresses(&node, pods)
+            }
+            PolicyInput::UdpConnections(connections) => {
                 self.host
                     .end_refused_udp(&connections, self.inventory.rules());
             }
             // The write at the end of the round repairs the table.
-            Input::Drift => {}
-            Input::Describe(request) => self.description_requests.push(request),
-            Input::Explain(request) => self.explanation_requests.push(request),
-            Input::Objects(reply) => _ = reply.send(self.objects()),
+            PolicyInput::Drift => {}
+            PolicyInput::Describe(request) => self.description_requests.push(request),
+            PolicyInput::Explain(request) => self.explanation_requests.push(request),
+            PolicyInput::Objects(reply) => {
+                let _ = reply.send(self.objects());
+            }
         }
     }
 
-    fn process_watch_event(&mut self, source: Source, event: WatchEvent) {
+    fn process_watch_event(&mut self, source: WatchedKind, event: WatchEvent) {
         match event {
             WatchEvent::Listing(scope) => self.progress.begin_list(source, scope),
             WatchEvent::Set {
@@ -182,10 +199,11 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.progress.raise_version(source, version);
             }
             WatchEvent::Synced { scope, version } => {
-                if source == Source::Pods {
+                if source == WatchedKind::Pods {
                     self.inventory.forget_deleted_pods();
                 }
-                self.progress.set_complete(source, scope, Origin::ApiServer);
+                self.progress
+                    .set_complete(source, scope, ListOrigin::ApiServer);
                 self.progress.raise_version(source, Some(version));
                 if self.progress.is_listed() {
                     cache::remove(&self.daemon, self.former_copy.clone());
@@ -196,22 +214,27 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             }
             WatchEvent::Recovered => self.progress.clear_failure(source),
             WatchEvent::Stored(scope) => self.use_stored(source, scope),
-            WatchEvent::Overdue(ids) => _ = ids.send(self.restore(source)),
+            WatchEvent::Overdue(reply) => {
+                let ids = self.restore_former_copy(source);
+                // The watch stops waiting only when the daemon exits.
+                let _ = reply.send(ids);
+            }
             WatchEvent::Restored => self.progress.reset_version(source),
         }
     }
 
     /// Takes the objects of a kind from `policy.json`, and returns their ids. This is the only read from the disk.
-    fn restore(&mut self, source: Source) -> Vec<Arc<str>> {
+    fn restore_former_copy(&mut self, source: WatchedKind) -> Vec<Arc<str>> {
         if self.progress.has(source) {
             return Vec::new();
         }
-        let Some(mut cached) = state_file::load::<Store>(&self.former_copy, IfDamaged::Ignore)
+        let Some(mut cached) =
+            state_file::load::<ObjectStore>(&self.former_copy, IfDamaged::Ignore)
         else {
             return Vec::new();
         };
         let mut scope = PodScope::Cluster;
-        if source == Source::Pods && !cached.needs_remote_pods() {
+        if source == WatchedKind::Pods && !cached.needs_remote_pods() {
             scope = PodScope::Node;
             cached.pods.retain(|_, pod| pod.is_local);
         }
@@ -219,20 +242,24 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.inventory.restore(source, cached)
     }
 
+    /// The periodic work: removes pods whose end nobody reports, and maintains the bridge ports.
     fn maintain(&mut self) {
         self.inventory.remove_ended_pods();
         self.unprotected_pods = self.host.maintain();
     }
 
-    fn use_stored(&mut self, source: Source, scope: PodScope) {
+    /// Takes the objects from the disk as complete, unless this kind is known already.
+    fn use_stored(&mut self, source: WatchedKind, scope: PodScope) {
         if !self.progress.has(source) {
             warn!(
                 "the API server has not listed the {source} since the start; the stored ones are used"
             );
-            self.progress.set_complete(source, scope, Origin::Cache);
+            self.progress.set_complete(source, scope, ListOrigin::Cache);
         }
     }
 
+    /// Whether all that the rules depend on is known: the objects, the pod CIDRs, and the Nodes if a policy selects
+    /// them.
     fn can_write(&self) -> bool {
         self.progress.is_complete()
             && !self.writer.pod_cidrs().is_empty()
@@ -243,25 +270,21 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.inventory.is_provisional(self.progress.pod_scope())
     }
 
+    /// Compiles the changes and writes them to the kernel. Then it ends the connections that are refused, and replies
+    /// to the waiting plugins.
     fn write(&mut self) -> netlink::Result<()> {
         self.admissions.compile(&mut self.inventory);
         let scope = self.progress.pod_scope();
         let changes = self.inventory.compile(scope, self.writer.pod_cidrs());
-        let (rules, others) = (self.inventory.rules(), self.inventory.admitted.others());
+        let rules = self.inventory.rules();
+        let others = self.inventory.admitted.others();
         let mut book = self.book.lock();
-        // Without any such rule, the book has only the names for flows.
+        // Without a rule with domain names, the book has only the names for flows.
         let needs_names = self.needs_all_pods || !self.inventory.domain_policies().is_empty();
-        book.set_pods(
-            needs_names
-                .then(|| self.inventory.local_addresses())
-                .into_iter()
-                .flatten(),
-            |pod| rules.domains_of(pod),
-        );
-        let (written, selected) = (
-            self.writer.write(rules, &changes, &mut book, others)?,
-            book.selected(),
-        );
+        let pods = needs_names.then(|| self.inventory.local_addresses());
+        book.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
+        let written = self.writer.write(rules, &changes, &mut book, others)?;
+        let selected = book.selected();
         drop(book);
         self.domain_problem = self.host.hold_answers(selected);
         match written {
@@ -271,14 +294,17 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
         if self.is_provisional() {
             // The version of a local pod says nothing about older changes of remote ones.
-            (self.in_force.pods, self.scope_in_force) = (0, PodScope::Cluster);
+            self.in_force.pods = 0;
+            self.scope_in_force = PodScope::Cluster;
         } else {
-            (self.in_force, self.scope_in_force) = (self.progress.versions(), scope);
+            self.in_force = self.progress.versions();
+            self.scope_in_force = scope;
         }
         self.admissions.confirm();
         Ok(())
     }
 
+    /// Publishes the state for the operator, and the scope that the pod watch needs.
     fn publish(&self) {
         let state = PolicyState {
             isolated_pods: self.inventory.isolated_pods(),
@@ -293,7 +319,9 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             problem: self.problem(),
         };
         publish(&self.state, Some(state));
-        if self.progress.has(Source::Policies) && self.progress.has(Source::ClusterPolicies) {
+        if self.progress.has(WatchedKind::Policies)
+            && self.progress.has(WatchedKind::ClusterPolicies)
+        {
             let scope = if self.needs_all_pods {
                 PodScope::Cluster
             } else {
@@ -303,7 +331,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Why no pod can be admitted. An unreachable API server is no such problem: it would make all nodes unready at once.
+    /// Why no pod can be admitted. An unreachable API server is no such problem: it would make all nodes unready at
+    /// once.
     fn problem(&self) -> Option<String> {
         if self.progress.is_complete() && self.inventory.lacks_nodes() {
             return Some("the API server has not sent the Nodes that policies select yet".into());
@@ -316,7 +345,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         write_error.or_else(|| self.progress.pod_rejection().map(str::to_owned))
     }
 
-    fn explain(&mut self) {
+    /// Answers the waiting requests for explanations, or keeps them until the policies are known.
+    fn answer_explanations(&mut self) {
         if !self.can_write() {
             self.explanation_requests
                 .retain(|request| !request.reply.is_closed());
@@ -331,17 +361,21 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         for ExplanationRequest { sightings, reply } in self.explanation_requests.drain(..) {
             self.host.read_answers();
             let explain = |sighting| self.inventory.explain(sighting, scope, &self.book.lock());
+            // The requester may have stopped waiting, which is harmless.
             let _ = reply.send(sightings.iter().map(explain).collect());
         }
     }
 
+    /// Copies of the watched objects; `None` until they are known.
     fn objects(&self) -> Option<flows::Objects> {
-        let is_stored = !self.progress.is_listed();
-        let stored =
-            is_stored.then_some("the API server has not listed them since the start of the daemon");
-        let outdated = self.progress.lasting_failure().or(stored);
-        let is_known = self.progress.is_complete() && !self.inventory.lacks_nodes();
-        is_known.then(|| self.inventory.objects(outdated))
+        if !self.progress.is_complete() || self.inventory.lacks_nodes() {
+            return None;
+        }
+        let mut outdated = self.progress.lasting_failure();
+        if outdated.is_none() && !self.progress.is_listed() {
+            outdated = Some("the API server has not listed them since the start of the daemon");
+        }
+        Some(self.inventory.objects(outdated))
     }
 
     fn describe(&self) -> Description {

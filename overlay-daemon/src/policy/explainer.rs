@@ -6,7 +6,7 @@ use flows::Sighting;
 
 use super::enforcer::Enforcer;
 use super::explanation::{Explanation, ExplanationRequest};
-use super::input::Input;
+use super::input::PolicyInput;
 use crate::core::State;
 
 /// Asks the policy thread.
@@ -21,7 +21,7 @@ impl Explainer {
 
     /// One explanation for each sighting. After the start, it waits until the policies are in force.
     pub async fn explain(&self, sightings: Arc<[Sighting]>) -> Option<Vec<Explanation>> {
-        let input = |reply| Input::Explain(ExplanationRequest { sightings, reply });
+        let input = |reply| PolicyInput::Explain(ExplanationRequest { sightings, reply });
         self.0.request(input).await
     }
 }

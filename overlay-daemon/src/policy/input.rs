@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 
 use super::explanation::ExplanationRequest;
 use super::new_pod::{AdmissionRequest, NewPod};
-use super::store::{Object, Source};
+use super::store::{WatchedKind, WatchedObject};
 
 #[derive(Debug)]
-pub(super) enum Input {
+pub(super) enum PolicyInput {
     Watch {
-        source: Source,
+        source: WatchedKind,
         event: WatchEvent,
     },
     /// The pod CIDRs of this node.
@@ -52,7 +52,7 @@ pub(super) enum WatchEvent {
     Listing(PodScope),
     Set {
         id: Arc<str>,
-        object: Object,
+        object: WatchedObject,
         version: Option<u64>,
     },
     Remove {
@@ -71,7 +71,8 @@ pub(super) enum WatchEvent {
     Recovered,
     /// The first list is late, and the objects of the journal have been sent.
     Stored(PodScope),
-    /// The first list is late, and there is no journal. The thread falls back to `policy.json`, and returns the ids that it has taken from there.
+    /// The first list is late, and there is no journal. The thread falls back to `policy.json`, and returns the ids
+    /// that it has taken from there.
     Overdue(oneshot::Sender<Vec<Arc<str>>>),
     /// etcd has been restored from a backup, so the versions go back.
     Restored,

@@ -1,4 +1,5 @@
-//! The watched objects and their compilation. Pod addresses that plugins and peers report take effect before the API server has them.
+//! The watched objects and their compilation. Pod addresses that plugins and peers report take effect before the API
+//! server has them.
 
 mod owners;
 
@@ -20,14 +21,15 @@ use super::new_pod::{AdmissionRequest, NewPod};
 use super::remote_pods::RemotePods;
 use super::shared::SharedParts;
 use super::static_pods::{has_static_name, has_static_uid};
-use super::store::{Object, Source, Store};
+use super::store::{ObjectStore, WatchedKind, WatchedObject};
 
 /// How long a static pod of another node outlasts its mirror pod, which kubelet recreates if the pod still runs.
 pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(30);
 
+/// All that the policy thread knows about policies, pods and nodes. Each change is passed to the compiler at once.
 pub(super) struct Inventory {
     /// The objects as the API server reports them.
-    store: Store,
+    store: ObjectStore,
     compiler: Compiler,
     shared: SharedParts,
     /// The UIDs of the pods of this node.
@@ -50,7 +52,7 @@ impl Inventory {
         };
         let static_pods: Vec<_> = admitted.static_uids().map(str::to_owned).collect();
         let mut inventory = Self {
-            store: Store::default(),
+            store: ObjectStore::default(),
             compiler,
             shared: SharedParts::default(),
             local: BTreeSet::new(),
@@ -65,21 +67,22 @@ impl Inventory {
         inventory
     }
 
-    pub fn set(&mut self, id: Arc<str>, object: Object) {
+    /// Adds or replaces an object that the API server has reported.
+    pub fn set(&mut self, id: Arc<str>, object: WatchedObject) {
         match object {
-            Object::Namespace(namespace) => {
+            WatchedObject::Namespace(namespace) => {
                 self.compiler.set_namespace((*namespace).clone());
                 self.store.namespaces.insert(id, namespace);
             }
-            Object::Policy(policy) => {
+            WatchedObject::Policy(policy) => {
                 self.compiler.set_policy(&policy);
                 self.store.policies.insert(id, policy);
             }
-            Object::ClusterPolicy(policy) => {
+            WatchedObject::ClusterPolicy(policy) => {
                 self.compiler.set_cluster_policy(&policy);
                 self.store.cluster_policies.insert(id, policy);
             }
-            Object::Pod {
+            WatchedObject::Pod {
                 pod,
                 peer,
                 workload,
@@ -94,13 +97,15 @@ impl Inventory {
         }
     }
 
+    /// Stores and compiles a pod. `peer` is the other node that may notify its addresses.
     fn set_pod(&mut self, uid: Arc<str>, mut pod: Arc<Pod>, peer: Option<Arc<str>>) {
         self.shared.share(Arc::make_mut(&mut pod));
         self.missing_mirrors.remove(&uid);
         let previous = self.store.pods.get(&uid).map(|pod| &pod.addresses);
         // kubelet recreates a mirror pod without a status.
-        if let Some(previous) = previous.filter(|_| has_static_uid(&uid))
+        if has_static_uid(&uid)
             && pod.addresses.is_empty()
+            && let Some(previous) = previous
         {
             Arc::make_mut(&mut pod).addresses.clone_from(previous);
         }
@@ -122,32 +127,33 @@ impl Inventory {
         self.compile_pod(&uid);
     }
 
-    pub fn remove(&mut self, source: Source, id: &str) {
+    /// Removes an object that the API server no longer has. A static pod of another node stays for [`MIRROR_GRACE`].
+    pub fn remove(&mut self, source: WatchedKind, id: &str) {
         match source {
-            Source::Namespaces => {
+            WatchedKind::Namespaces => {
                 self.store.namespaces.remove(id);
                 self.compiler.remove_namespace(id);
             }
-            Source::Policies => {
+            WatchedKind::Policies => {
                 if let Some(policy) = self.store.policies.remove(id) {
                     self.compiler.remove_policy(&policy.namespace, &policy.name);
                 }
             }
-            Source::ClusterPolicies => {
+            WatchedKind::ClusterPolicies => {
                 self.store.cluster_policies.remove(id);
                 self.compiler.remove_cluster_policy(id);
             }
-            Source::Pods if has_static_uid(id) && self.store.peers.contains_key(id) => {
+            WatchedKind::Pods if has_static_uid(id) && self.store.peers.contains_key(id) => {
                 let deadline = Instant::now() + MIRROR_GRACE;
                 self.missing_mirrors.entry(id.into()).or_insert(deadline);
             }
-            Source::Pods => self.remove_pod(id),
+            WatchedKind::Pods => self.remove_pod(id),
         }
     }
 
     fn remove_pod(&mut self, uid: &str) {
         self.retire(uid);
-        self.set_details(&uid.into(), None, false);
+        self.forget_details(uid);
         self.store.pods.remove(uid);
         self.store.peers.remove(uid);
         self.remote.remove(uid);
@@ -169,8 +175,8 @@ impl Inventory {
     }
 
     /// Adds the cached objects of one kind, except those that the API server has already sent. Returns their ids.
-    pub fn restore(&mut self, source: Source, cached: Store) -> Vec<Arc<str>> {
-        if source == Source::ClusterPolicies
+    pub fn restore(&mut self, source: WatchedKind, cached: ObjectStore) -> Vec<Arc<str>> {
+        if source == WatchedKind::ClusterPolicies
             && self.store.labeled_nodes.is_none()
             && let Some(nodes) = &cached.labeled_nodes
         {
@@ -230,7 +236,8 @@ impl Inventory {
         self.local.contains(uid)
     }
 
-    /// Whether a pod of this node is taken for a static one. If that is wrong, it only starts earlier, and with fewer permissions.
+    /// Whether a pod of this node is taken for a static one. If that is wrong, it only starts earlier, and with fewer
+    /// permissions.
     pub fn is_static(&self, uid: &str, name: &str) -> bool {
         has_static_uid(uid) || has_static_name(name, &self.node)
     }
@@ -259,6 +266,8 @@ impl Inventory {
         self.admit(&pod, request.pod);
     }
 
+    /// Gives a local pod the addresses of its new sandbox, and compiles all local pods, because one of them can have
+    /// lost these addresses.
     fn admit(&mut self, pod: &Pod, new: NewPod) {
         self.hand_over_locally(&new.addresses, &new.uid);
         self.admitted.add_pod(new);
@@ -311,7 +320,7 @@ impl Inventory {
         self.compiler.problems().map(ToString::to_string).collect()
     }
 
-    /// `outdated` is why they may differ from those of the API server.
+    /// Copies of the namespaces, policies and nodes. `outdated` is why they may differ from those of the API server.
     pub fn objects(&self, outdated: Option<&str>) -> flows::Objects {
         fn copies<T: Clone>(objects: &BTreeMap<Arc<str>, Arc<T>>) -> Vec<T> {
             objects.values().map(|object| T::clone(object)).collect()
@@ -342,7 +351,8 @@ impl Inventory {
 
     /// The addresses of each local pod that has not ended.
     pub fn local_addresses(&self) -> impl Iterator<Item = &[IpAddr]> {
-        // The status of a pod that has not been admitted can have the address of another one, so the admitted pods are last.
+        // The status of a pod that has not been admitted can have the address of another one, so the admitted pods are
+        // last.
         let mut pods: Vec<_> = self
             .local_pods()
             .filter(|(pod, _)| !pod.has_ended)
@@ -382,6 +392,7 @@ impl Inventory {
             .collect()
     }
 
+    /// The pods of this node with their addresses: those from the plugin, or else those in the status.
     fn local_pods(&self) -> impl Iterator<Item = (&Pod, &[IpAddr])> {
         let pods = self.local.iter().filter_map(|uid| self.pod(uid));
         pods.map(|pod| {
@@ -390,6 +401,7 @@ impl Inventory {
         })
     }
 
+    /// A pod by its UID. For a running static pod of this node, the stored description takes precedence.
     fn pod(&self, uid: &str) -> Option<&Arc<Pod>> {
         let running = self.admitted.static_pod(uid);
         running.or_else(|| self.store.pods.get(uid))
@@ -411,13 +423,15 @@ impl Inventory {
         let Some(mut pod) = self.pod(uid).map(|pod| Pod::clone(pod)) else {
             self.local.remove(uid);
             self.admitted.pods.remove(uid);
-            return self.compiler.remove_pod(uid);
+            self.compiler.remove_pod(uid);
+            return;
         };
         if pod.is_local {
             self.local.insert(pod.uid.clone());
             match self.admitted.pods.get(uid) {
                 Some(addresses) => pod.addresses.clone_from(addresses),
                 None => {
+                    // The status can have addresses that a plugin has given to another pod since.
                     let taken: BTreeSet<_> = self.admitted.pods.values().flatten().collect();
                     pod.addresses.retain(|address| !taken.contains(address));
                 }

@@ -1,5 +1,5 @@
-//! NetworkPolicy and ClusterNetworkPolicy: watches the policies, namespaces and pods of the API server, and enforces the policies for the
-//! pods of this node.
+//! NetworkPolicy and ClusterNetworkPolicy: watches the policies, namespaces and pods of the API server, and enforces
+//! the policies for the pods of this node.
 //!
 //! ```text
 //! kube/ ◀──▶ watch ◀── scope ◀──────┐
@@ -10,8 +10,8 @@
 //!   topology, notifier ◀──▶ peers
 //! ```
 //!
-//! The crate `policy` compiles the objects to rules. This module writes them to the kernel, in one transaction for each batch of changes.
-//! [`answers`] adds the addresses of domain names.
+//! The crate `policy` compiles the objects to rules. This module writes them to the kernel, in one transaction for each
+//! batch of changes. [`answers`] adds the addresses of domain names.
 
 mod admission;
 mod admitted;
@@ -61,7 +61,7 @@ use self::event_loop::{EventLoop, MAINTENANCE_INTERVAL};
 pub use self::explainer::Explainer;
 pub use self::explanation::{Explanation, Owner};
 use self::host::KernelHost;
-use self::input::Input;
+use self::input::PolicyInput;
 pub use self::new_pod::NewPod;
 use self::ports::BridgePorts;
 use self::scope::ScopeSelector;
@@ -81,7 +81,8 @@ const ABOUT: About = About::new("policy");
 
 produces!(Policy: Option<Enforcer>, Option<PolicyState>, SharedBook);
 
-/// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API server.
+/// The length of the notifier's queues in both directions. If one is full, peers learn the addresses from the API
+/// server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
 
 /// The entry point.
@@ -96,7 +97,8 @@ impl Feature for Policy {
             }
             return Ok(());
         }
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let (inputs, receiver) = mpsc::unbounded_channel();
         let (new_pods, admitted_pods) = mpsc::channel(MAX_QUEUED_NOTIFICATIONS);
         let enforcer = Enforcer {
@@ -107,15 +109,18 @@ impl Feature for Policy {
         state.output().send_replace(Some(enforcer.clone()));
         context.track::<Option<PolicyState>>();
 
-        let (event_loop, learner) = kernel_loop(&config, &state, &enforcer)?;
+        let (event_loop, learner) = open_event_loop(&config, &state, &enforcer)?;
         let scopes = ScopeSelector::new(event_loop.needed_scope());
         context.spawn_thread("policy", async move {
             event_loop
                 .run(receiver, ticks::every(MAINTENANCE_INTERVAL))
                 .await
         })?;
-        // The process does not wait long for that thread.
-        context.at_exit(async { _ = tokio::task::spawn_blocking(nft::HeldPackets::stop).await });
+        // The process does not wait long for the policy thread, so the held DNS answers are released here.
+        context.at_exit(async {
+            // The task fails only after a panic, which has been printed.
+            let _ = tokio::task::spawn_blocking(nft::HeldPackets::stop).await;
+        });
         start_notifier(context, &enforcer, admitted_pods)?;
         context.spawn_endless(topology::run(
             enforcer.clone(),
@@ -170,17 +175,18 @@ impl Feature for Policy {
     }
 }
 
-/// The loop with its sockets in the network namespace of the caller.
-fn kernel_loop(
+/// Creates the loop and the learner of DNS answers, with their sockets in the network namespace of the caller.
+fn open_event_loop(
     config: &Config,
     state: &State,
     enforcer: &Enforcer,
 ) -> Result<(EventLoop<KernelTable, KernelHost>, Arc<Learner>), Problem> {
-    let (monitor, on_dump) = (state.shared::<nft::Monitor>(), enforcer.clone());
+    let monitor = state.shared::<nft::Monitor>();
+    let on_dump = enforcer.clone();
     let manage = |table| {
         let on_drift = enforcer.clone();
         monitor
-            .manage(table, move || on_drift.send(Input::Drift))
+            .manage(table, move || on_drift.send(PolicyInput::Drift))
             .map_err(cannot_start)
     };
     let table = manage(POLICY_TABLE)?;
@@ -190,7 +196,7 @@ fn kernel_loop(
         monitor.share(&table).map_err(cannot_start)?,
         enforcer.clone(),
     ));
-    let report = move |connections| on_dump.send(Input::UdpConnections(connections));
+    let report = move |connections| on_dump.send(PolicyInput::UdpConnections(connections));
     let host = KernelHost {
         connections: Connections::start(state.shared::<RecordedPaths>(), report)
             .map_err(cannot_start)?
@@ -206,7 +212,8 @@ fn kernel_loop(
     Ok((EventLoop::new(config, state, table, host), learner))
 }
 
-/// Without a key, this node only receives notifications.
+/// Starts the tasks that exchange the addresses of new pods with the peers. Without a key, this node only receives
+/// notifications.
 fn start_notifier(
     context: &mut Context,
     enforcer: &Enforcer,

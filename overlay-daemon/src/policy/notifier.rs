@@ -13,12 +13,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::enforcer::Enforcer;
-use super::input::Input;
+use super::input::PolicyInput;
 use super::new_pod::NewPod;
 use crate::overlay::Report;
 use crate::peers::{SignedInbox, SignedMessage, Sockets, sign};
 
-/// Pods in a datagram. Each needs up to 62 bytes, so that 16 fit into the minimum MTU of IPv6.
+/// The maximum number of pods in a datagram. Each needs up to 62 bytes, so that 16 fit into the minimum MTU of IPv6.
 const MAX_PODS: usize = 16;
 /// Each new pod is sent to all peers. With more pods or peers than this allows, a datagram contains several pods.
 const MAX_SENT_PER_SECOND: u32 = 5000;
@@ -57,7 +57,9 @@ pub(super) async fn send(
     let mut sequence = 0;
     loop {
         let mut pods = Vec::new();
-        if new_pods.recv_many(&mut pods, MAX_PODS).await == 0 {
+        let received = new_pods.recv_many(&mut pods, MAX_PODS).await;
+        if received == 0 {
+            // The channel is closed.
             return std::future::pending().await;
         }
         sequence = microseconds().max(sequence + 1);
@@ -74,7 +76,8 @@ pub(super) async fn send(
     }
 }
 
-/// The time since 1970, which also increases when the daemon is restarted.
+/// The time since 1970, which also increases when the daemon is restarted. A clock out of range gives 0, and the caller
+/// then counts on from its last number.
 fn microseconds() -> u64 {
     let time = SystemTime::now().duration_since(UNIX_EPOCH);
     time.map_or(0, |time| time.as_micros().try_into().unwrap_or(0))
@@ -87,7 +90,7 @@ pub(super) async fn receive(
 ) -> Infallible {
     while let Some((node, Notification { pods, .. })) = inbox.recv().await {
         let node = node.to_string();
-        enforcer.send(Input::RemotePods { node, pods });
+        enforcer.send(PolicyInput::RemotePods { node, pods });
     }
     std::future::pending().await
 }

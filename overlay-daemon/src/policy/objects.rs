@@ -11,13 +11,14 @@ use policy::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::store::{Object, Source};
+use super::store::{WatchedKind, WatchedObject};
 
+/// A kind of the API server that the policy thread follows.
 pub(super) trait Watched: Resource {
-    const SOURCE: Source;
+    const SOURCE: WatchedKind;
 
-    /// `node` is the name of this node.
-    fn convert(self, key: &Key, node: &str) -> Object;
+    /// Reduces the object to what the compiler and the flows need. `node` is the name of this node.
+    fn convert(self, key: &Key, node: &str) -> WatchedObject;
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -64,10 +65,10 @@ impl Resource for ApiNamespace {
 }
 
 impl Watched for ApiNamespace {
-    const SOURCE: Source = Source::Namespaces;
+    const SOURCE: WatchedKind = WatchedKind::Namespaces;
 
-    fn convert(self, _: &Key, _: &str) -> Object {
-        Object::Namespace(Arc::new(Namespace {
+    fn convert(self, _: &Key, _: &str) -> WatchedObject {
+        WatchedObject::Namespace(Arc::new(Namespace {
             name: self.metadata.name,
             labels: self.metadata.labels.unwrap_or_default(),
         }))
@@ -86,10 +87,10 @@ impl Resource for ApiPolicy {
 }
 
 impl Watched for ApiPolicy {
-    const SOURCE: Source = Source::Policies;
+    const SOURCE: WatchedKind = WatchedKind::Policies;
 
-    fn convert(self, _: &Key, _: &str) -> Object {
-        Object::Policy(Arc::new(NetworkPolicy {
+    fn convert(self, _: &Key, _: &str) -> WatchedObject {
+        WatchedObject::Policy(Arc::new(NetworkPolicy {
             namespace: self.metadata.namespace,
             name: self.metadata.name,
             spec: self.spec,
@@ -110,10 +111,10 @@ impl Resource for ApiClusterPolicy {
 }
 
 impl Watched for ApiClusterPolicy {
-    const SOURCE: Source = Source::ClusterPolicies;
+    const SOURCE: WatchedKind = WatchedKind::ClusterPolicies;
 
-    fn convert(self, _: &Key, _: &str) -> Object {
-        Object::ClusterPolicy(Arc::new(ClusterNetworkPolicy {
+    fn convert(self, _: &Key, _: &str) -> WatchedObject {
+        WatchedObject::ClusterPolicy(Arc::new(ClusterNetworkPolicy {
             name: self.metadata.name,
             spec: self.spec,
         }))
@@ -134,19 +135,15 @@ impl Resource for ApiPod {
 }
 
 impl Watched for ApiPod {
-    const SOURCE: Source = Source::Pods;
+    const SOURCE: WatchedKind = WatchedKind::Pods;
 
-    fn convert(self, key: &Key, node: &str) -> Object {
+    fn convert(self, key: &Key, node: &str) -> WatchedObject {
         let Self {
             metadata,
             spec,
             status,
         } = self;
-        // Sidecars are init containers that run as long as the pod.
-        let sidecars = spec
-            .init_containers
-            .into_iter()
-            .filter(|container| container.restart_policy == "Always");
+
         let pod = Pod {
             uid: metadata
                 .annotations
@@ -155,6 +152,7 @@ impl Watched for ApiPod {
             namespace: metadata.namespace.into(),
             name: metadata.name.into(),
             labels: Arc::new(metadata.labels.unwrap_or_default()),
+            // The API server validates the addresses.
             addresses: status
                 .pod_ips
                 .iter()
@@ -166,13 +164,7 @@ impl Watched for ApiPod {
             created: metadata
                 .creation_timestamp
                 .map_or(0, |time| time.as_second().try_into().unwrap_or(0)),
-            ports: spec
-                .containers
-                .into_iter()
-                .chain(sidecars)
-                .flat_map(|container| container.ports)
-                .filter_map(named_port)
-                .collect(),
+            ports: named_ports(spec.containers, spec.init_containers).collect(),
         };
         let is_remote = !pod.is_local && !spec.node_name.is_empty();
         let has_sandbox = !pod.is_host_network && !pod.has_ended;
@@ -180,7 +172,7 @@ impl Watched for ApiPod {
         let workload = owners
             .find(|owner| owner.controller == Some(true))
             .map(|owner| Workload::of_owner(&owner.kind, &owner.name, &pod.labels));
-        Object::Pod {
+        WatchedObject::Pod {
             workload: workload.map(Arc::new),
             is_terminating: metadata.deletion_timestamp.is_some(),
             pod: Arc::new(pod),
@@ -228,6 +220,22 @@ struct PodIp {
     ip: String,
 }
 
+/// The named ports of the containers and the sidecars. Sidecars are init containers that run as long as the pod.
+fn named_ports(
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
+) -> impl Iterator<Item = NamedPort> {
+    let sidecars = init_containers
+        .into_iter()
+        .filter(|container| container.restart_policy == "Always");
+    containers
+        .into_iter()
+        .chain(sidecars)
+        .flat_map(|container| container.ports)
+        .filter_map(named_port)
+}
+
+/// `None` for a port without a name, or with an unknown protocol.
 fn named_port(port: ContainerPort) -> Option<NamedPort> {
     let protocol = match port.protocol.as_str() {
         "" => Protocol::Tcp,

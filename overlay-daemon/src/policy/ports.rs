@@ -1,9 +1,9 @@
 //! Keeps the pods of this node from sending frames to each other that bypass netfilter.
 //!
-//! Their routes lead through the gateway, but a pod with the capability NET_ADMIN can change them. Either the bridge does not forward
-//! frames between their ports, or it passes them to netfilter (`br_netfilter`, which kube-proxy requires on some nodes). It must not be
-//! both: the bridge forwards a packet to a Service between ports if the backend is on the same node (`br_nf_pre_routing_finish`,
-//! net/bridge/br_netfilter_hooks.c).
+//! The routes of pods lead through the gateway, but a pod with the capability NET_ADMIN can change them. Either the
+//! bridge does not forward frames between their ports, or it passes them to netfilter (`br_netfilter`, which kube-proxy
+//! requires on some nodes). It must not be both: the bridge forwards a packet to a Service between ports if the backend
+//! is on the same node (`br_nf_pre_routing_finish`, net/bridge/br_netfilter_hooks.c).
 
 use std::path::PathBuf;
 
@@ -20,11 +20,11 @@ const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";
 pub(super) struct BridgePorts {
     bridge: String,
     sysctls: Tree<PathBuf>,
-    /// Whether the ports of new pods are isolated. True at the start, so that the first update isolates none: pods from before
-    /// `network_policy` was enabled reach each other only through the bridge.
+    /// Whether the ports of new pods are isolated. True at the start, so that the first update isolates none: pods from
+    /// before `network_policy` was enabled reach each other only through the bridge.
     are_isolated: bool,
-    /// The number of pods with a port that is not isolated; `None` before they are counted. It never grows, because the plugin
-    /// isolates new ports.
+    /// The number of pods with a port that is not isolated; `None` before they are counted. It never grows, because the
+    /// plugin isolates new ports.
     unprotected: Option<usize>,
 }
 
@@ -43,16 +43,21 @@ impl BridgePorts {
         self.unprotected.unwrap_or_default()
     }
 
-    /// Changes all ports if the setting of the host has changed.
+    /// Isolates all ports of pods, or ends their isolation, if the host's setting for `br_netfilter` has changed.
+    /// Otherwise it only counts the unprotected pods, as long as there are any.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn update(&mut self) -> netlink::Result<()> {
-        // The setting is missing without the module `br_netfilter`.
-        let value = self.sysctls.get(BRIDGE_NETFILTER);
-        let isolated = !value.is_ok_and(|value| value == "1");
+        // The setting is missing without the module `br_netfilter`. After any other error, isolation is the safe choice
+        // too.
+        let has_netfilter = self
+            .sysctls
+            .get(BRIDGE_NETFILTER)
+            .is_ok_and(|value| value == "1");
+        let isolated = !has_netfilter;
         let is_same = self.are_isolated == isolated;
-        if is_same && (!isolated || self.unprotected == Some(0)) {
+        if is_same && (has_netfilter || self.unprotected == Some(0)) {
             return Ok(());
         }
         let mut handle = Handle::new()?;
@@ -62,6 +67,7 @@ impl BridgePorts {
             let label = link.alias.as_deref().and_then(identity::parse_label);
             link.master == bridge.map(|bridge| bridge.index) && label.is_some()
         };
+        // The ports of pods whose isolation is not as it should be.
         let ports = links.iter().filter(is_pod).filter(|link| {
             let port = link.port.as_ref();
             port.is_some_and(|port| port.isolated != isolated)

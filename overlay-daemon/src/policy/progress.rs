@@ -5,23 +5,24 @@ use std::collections::BTreeMap;
 use policy::description::{PodScope, Versions};
 
 use super::input::FailureKind;
-use super::store::Source;
+use super::store::WatchedKind;
 
-/// Fewer consecutive failures are not reported. A restarting API server causes some, and rejects requests until it has loaded its RBAC rules.
+/// Fewer consecutive failures are not reported. A restarting API server causes some, and rejects requests until it has
+/// loaded its RBAC rules.
 const REPORTED_FAILURES: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct WatchProgress {
     /// The kinds of which all objects are known.
-    complete: BTreeMap<Source, Origin>,
+    complete: BTreeMap<WatchedKind, ListOrigin>,
     /// The scope in which the pods are complete.
     pod_scope: PodScope,
     versions: Versions,
-    failures: BTreeMap<Source, WatchFailure>,
+    failures: BTreeMap<WatchedKind, WatchFailure>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum ListOrigin {
     ApiServer,
     Cache,
 }
@@ -43,39 +44,42 @@ impl WatchProgress {
         }
     }
 
-    /// A narrow list ends the updates of remote pods when it begins; a wide one adds them only when it is complete.
-    pub fn begin_list(&mut self, source: Source, scope: PodScope) {
-        if source == Source::Pods && scope == PodScope::Node {
+    /// Notes that a list begins. A narrow list ends the updates of remote pods when it begins; a wide one adds them
+    /// only when it is complete.
+    pub fn begin_list(&mut self, source: WatchedKind, scope: PodScope) {
+        if source == WatchedKind::Pods && scope == PodScope::Node {
             self.pod_scope = scope;
         }
     }
 
-    pub fn set_complete(&mut self, source: Source, scope: PodScope, origin: Origin) {
+    pub fn set_complete(&mut self, source: WatchedKind, scope: PodScope, origin: ListOrigin) {
         self.complete.insert(source, origin);
-        if source == Source::Pods {
+        if source == WatchedKind::Pods {
             self.pod_scope = scope;
         }
     }
 
-    pub fn raise_version(&mut self, source: Source, version: Option<u64>) {
+    /// Raises the version of a kind to `version`, if there is one and it is higher.
+    pub fn raise_version(&mut self, source: WatchedKind, version: Option<u64>) {
         let current = self.version_mut(source);
         *current = version.unwrap_or_default().max(*current);
     }
 
-    pub fn reset_version(&mut self, source: Source) {
+    pub fn reset_version(&mut self, source: WatchedKind) {
         *self.version_mut(source) = 0;
     }
 
-    fn version_mut(&mut self, source: Source) -> &mut u64 {
+    fn version_mut(&mut self, source: WatchedKind) -> &mut u64 {
         match source {
-            Source::Namespaces => &mut self.versions.namespaces,
-            Source::Policies => &mut self.versions.network_policies,
-            Source::ClusterPolicies => &mut self.versions.cluster_network_policies,
-            Source::Pods => &mut self.versions.pods,
+            WatchedKind::Namespaces => &mut self.versions.namespaces,
+            WatchedKind::Policies => &mut self.versions.network_policies,
+            WatchedKind::ClusterPolicies => &mut self.versions.cluster_network_policies,
+            WatchedKind::Pods => &mut self.versions.pods,
         }
     }
 
-    pub fn record_failure(&mut self, source: Source, kind: FailureKind, message: String) {
+    /// Counts a failure of a kind's watch, and separately the consecutive rejections.
+    pub fn record_failure(&mut self, source: WatchedKind, kind: FailureKind, message: String) {
         let failure = self.failures.entry(source).or_default();
         failure.message = message;
         failure.consecutive += 1;
@@ -86,28 +90,29 @@ impl WatchProgress {
             FailureKind::Unavailable => 0,
         };
         // A ClusterRole without this optional kind must not stop the NetworkPolicies.
-        if source == Source::ClusterPolicies && kind == FailureKind::Forbidden {
-            self.complete.insert(source, Origin::ApiServer);
+        if source == WatchedKind::ClusterPolicies && kind == FailureKind::Forbidden {
+            self.complete.insert(source, ListOrigin::ApiServer);
         }
     }
 
-    pub fn clear_failure(&mut self, source: Source) {
+    pub fn clear_failure(&mut self, source: WatchedKind) {
         self.failures.remove(&source);
     }
 
-    pub fn has(&self, source: Source) -> bool {
+    /// Whether all objects of this kind are known.
+    pub fn has(&self, source: WatchedKind) -> bool {
         self.complete.contains_key(&source)
     }
 
     /// Whether all kinds are known, from the API server or from the cache.
     pub fn is_complete(&self) -> bool {
-        self.complete.len() == Source::ALL.len()
+        self.complete.len() == WatchedKind::ALL.len()
     }
 
     /// Whether the API server has listed all kinds.
     pub fn is_listed(&self) -> bool {
         let mut origins = self.complete.values();
-        self.is_complete() && origins.all(|origin| *origin == Origin::ApiServer)
+        self.is_complete() && origins.all(|origin| *origin == ListOrigin::ApiServer)
     }
 
     pub fn pod_scope(&self) -> PodScope {
@@ -123,6 +128,7 @@ impl WatchProgress {
         self.failure(|source, _| !self.has(source))
     }
 
+    /// The message of a watch that has failed several times in a row.
     pub fn lasting_failure(&self) -> Option<&str> {
         self.failure(|_, failure| failure.consecutive >= REPORTED_FAILURES)
     }
@@ -130,11 +136,12 @@ impl WatchProgress {
     /// A lasting rejection of the pod watch, without which no pod is admitted.
     pub fn pod_rejection(&self) -> Option<&str> {
         self.failure(|source, failure| {
-            source == Source::Pods && failure.consecutive_rejections >= REPORTED_FAILURES
+            source == WatchedKind::Pods && failure.consecutive_rejections >= REPORTED_FAILURES
         })
     }
 
-    fn failure(&self, is_relevant: impl Fn(Source, &WatchFailure) -> bool) -> Option<&str> {
+    /// The message of the first failure that `is_relevant` selects.
+    fn failure(&self, is_relevant: impl Fn(WatchedKind, &WatchFailure) -> bool) -> Option<&str> {
         self.failures
             .iter()
             .find(|(source, failure)| is_relevant(**source, failure))

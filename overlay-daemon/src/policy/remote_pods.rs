@@ -1,8 +1,8 @@
 //! New sandboxes on other nodes: their addresses from the notifications of these nodes.
 //!
-//! The API server learns the addresses later. Until then, the status of a pod has none or those of its previous sandbox, and the status of
-//! another pod can still have the new ones, above all after a reboot. A notification therefore holds until a status *changes* to something
-//! that contradicts it.
+//! The API server learns the addresses later. Until then, the status of a pod has none or those of its previous
+//! sandbox, and the status of another pod can still have the new ones, above all after a reboot. A notification
+//! therefore holds until a status *changes* to something that contradicts it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 /// The addresses of a few dual-stack sandboxes.
 const MAX_OUTDATED: usize = 8;
 
-/// At most one entry for each pod that the API server has reported, so notifications cannot exhaust the memory.
+/// The notified sandboxes. There is at most one for each pod that the API server has reported, so notifications cannot
+/// exhaust the memory.
 #[derive(Debug, Default)]
 pub(super) struct RemotePods {
     /// By UID.
@@ -33,7 +34,8 @@ impl RemotePods {
         Some(&self.sandboxes.get(uid)?.addresses)
     }
 
-    /// Records a notification. `reported` are the addresses in the pod's status. Returns the UIDs of other pods that have lost theirs.
+    /// Records a notification. `reported` are the addresses in the pod's status. Returns the UIDs of other pods that
+    /// have lost theirs.
     pub fn notify(
         &mut self,
         uid: &Arc<str>,
@@ -57,9 +59,12 @@ impl RemotePods {
         released
     }
 
-    /// Records that the addresses in the status of a pod have changed. Returns the UIDs of other pods that have lost their notified ones.
+    /// Records that the addresses in the status of a pod have changed. Returns the UIDs of other pods that have lost
+    /// their notified ones.
     pub fn report(&mut self, uid: &str, reported: &[IpAddr]) -> Vec<Arc<str>> {
         if let Some(sandbox) = self.sandboxes.get_mut(uid) {
+            // A late status of an earlier sandbox, and one that confirms the notification, both leave the sandbox in
+            // place.
             let are_in = |all: &[IpAddr]| reported.iter().all(|address| all.contains(address));
             if !sandbox.outdated.is_empty() && are_in(&sandbox.outdated) {
                 return Vec::new();
@@ -89,7 +94,9 @@ impl RemotePods {
     fn release(&mut self, addresses: &[IpAddr]) -> Vec<Arc<str>> {
         let owners = addresses.iter().filter_map(|one| self.owners.get(one));
         let owners: Vec<_> = owners.cloned().collect();
-        owners.iter().for_each(|uid| self.remove(uid));
+        for uid in &owners {
+            self.remove(uid);
+        }
         owners
     }
 }

@@ -12,10 +12,10 @@ use policy::Lookups;
 use policy::description::Description;
 
 use super::enforcer::Enforcer;
-use super::input::Input;
+use super::input::PolicyInput;
 use super::new_pod::AdmissionRequest;
 use super::objects::{ApiPod, Watched};
-use super::store::Object;
+use super::store::WatchedObject;
 use crate::core::State;
 use crate::enforcement::SharedBook;
 use crate::kube;
@@ -56,6 +56,7 @@ async fn describe(
     description.map(Json).ok_or(StatusCode::SERVICE_UNAVAILABLE)
 }
 
+/// The DNS answers that a pod has received.
 async fn lookups(
     extract::State(state): extract::State<State>,
     extract::Path(pod): extract::Path<IpAddr>,
@@ -63,10 +64,11 @@ async fn lookups(
     Json(state.shared::<SharedBook>().lock().lookups(pod))
 }
 
+/// The namespaces, policies and nodes. Without configured cluster CIDRs, the pod CIDRs of all nodes stand for them.
 async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Objects>, Rejection> {
     let enforcer = enforcer(&state).ok_or_else(not_enforced)?;
     let mut objects = enforcer
-        .request(Input::Objects)
+        .request(PolicyInput::Objects)
         .await
         .flatten()
         .ok_or_else(not_listed)?;
@@ -79,13 +81,14 @@ async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Ob
     Ok(Json(objects))
 }
 
-/// The pods in the pod network of all nodes. The API server is asked, because the daemon may watch only those of its own node.
+/// The pods in the pod network of all nodes. The API server is asked, because the daemon may watch only those of its
+/// own node.
 async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<Pod>>, Rejection> {
     enforcer(&state).ok_or_else(not_enforced)?;
     let client = kube::existing_client(&state).ok_or_else(not_listed)?;
     let mut pods = Vec::new();
     let listed = client.list(ApiPod::KIND, |key, object: ApiPod| {
-        if let Object::Pod { pod, workload, .. } = object.convert(&key, "")
+        if let WatchedObject::Pod { pod, workload, .. } = object.convert(&key, "")
             && !pod.is_host_network
         {
             pods.push(Pod {

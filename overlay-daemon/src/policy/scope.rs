@@ -42,14 +42,21 @@ impl ScopeSelector {
             }
             tokio::select! {
                 biased;
-                changed = self.needed.changed() => if changed.is_err() { return pending().await },
+                changed = self.needed.changed() => {
+                    if changed.is_err() {
+                        // The policy thread has ended, which ends the daemon.
+                        return pending().await;
+                    }
+                }
                 () = ticks::until(self.narrow_at) => return self.select(PodScope::Node),
             }
         }
     }
 
+    /// Makes `scope` the current one, and returns it.
     fn select(&mut self, scope: PodScope) -> PodScope {
-        (self.current, self.narrow_at) = (Some(scope), None);
+        self.current = Some(scope);
+        self.narrow_at = None;
         scope
     }
 }

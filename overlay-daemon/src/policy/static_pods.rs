@@ -1,4 +1,5 @@
-//! Static pods, which kubelet runs from files. The API server knows only their mirror pods, which can be missing at any time.
+//! Static pods, which kubelet runs from files. The API server knows only their mirror pods, which can be missing at any
+//! time.
 //!
 //! The watch identifies a static pod by the UID of its mirror pod, but kubelet passes another one to the runtime.
 
@@ -7,13 +8,14 @@ use std::sync::Arc;
 
 use k8s_client::Key;
 
-/// Whether kubelet has derived the UID from a manifest: a hash of 128 bits in hexadecimal (`applyDefaults`, pkg/kubelet/config/common.go).
-/// The UIDs of the API server contain hyphens.
+/// Whether kubelet has derived the UID from a manifest: a hash of 128 bits in hexadecimal (`applyDefaults`,
+/// pkg/kubelet/config/common.go). The UIDs of the API server contain hyphens.
 pub(super) fn has_static_uid(uid: &str) -> bool {
     uid.len() == 32 && uid.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Whether the name ends with that of the node, as kubelet's names do (`generatePodName`). It identifies a static pod whose manifest sets a UID.
+/// Whether the name ends with that of the node, as kubelet's names do (`generatePodName`). It identifies a static pod
+/// whose manifest sets a UID.
 pub(super) fn has_static_name(name: &str, node: &str) -> bool {
     let prefix = name.strip_suffix(node);
     prefix.is_some_and(|prefix| prefix.ends_with('-'))
@@ -28,6 +30,7 @@ pub(super) struct StaticPods {
 }
 
 impl StaticPods {
+    /// Notes that the watch reports the pod with the runtime's `uid` under `key`. The two differ only for a mirror pod.
     pub fn insert(&mut self, key: &Key, uid: &Arc<str>) {
         if key == uid {
             return;
@@ -39,8 +42,8 @@ impl StaticPods {
         self.uids.insert(key.clone(), uid.clone());
     }
 
-    /// The id of the object that the removal of `key` refers to. `None` for the cached copy of a static pod that the watch has reported
-    /// since: the cache has the runtime's UIDs, which no list contains.
+    /// Forgets `key`, and returns the id of the object that the removal of `key` refers to. `None` for the cached copy
+    /// of a static pod that the watch has reported since: the cache has the runtime's UIDs, which no list contains.
     pub fn remove(&mut self, key: Key) -> Option<Arc<str>> {
         match self.uids.remove(&key) {
             Some(uid) => {

@@ -10,14 +10,14 @@ use serde::Deserialize;
 
 /// A watched kind of objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(super) enum WatchedKind {
     Namespaces,
     Policies,
     ClusterPolicies,
     Pods,
 }
 
-impl Source {
+impl WatchedKind {
     pub const ALL: [Self; 4] = [
         Self::Namespaces,
         Self::Policies,
@@ -26,7 +26,7 @@ impl Source {
     ];
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for WatchedKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Namespaces => "namespaces",
@@ -38,7 +38,7 @@ impl fmt::Display for Source {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Object {
+pub(super) enum WatchedObject {
     Namespace(Arc<Namespace>),
     Policy(Arc<NetworkPolicy>),
     ClusterPolicy(Arc<ClusterNetworkPolicy>),
@@ -56,7 +56,7 @@ pub(super) enum Object {
 type Objects<T> = BTreeMap<Arc<str>, Arc<T>>;
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Store {
+pub(super) struct ObjectStore {
     pub namespaces: Objects<Namespace>,
     pub policies: Objects<NetworkPolicy>,
     #[serde(default)]
@@ -73,13 +73,13 @@ pub(super) struct Store {
     pub labeled_nodes: Option<LabeledNodes>,
 }
 
-impl Store {
-    pub fn contains(&self, source: Source, id: &str) -> bool {
+impl ObjectStore {
+    pub fn contains(&self, source: WatchedKind, id: &str) -> bool {
         match source {
-            Source::Namespaces => self.namespaces.contains_key(id),
-            Source::Policies => self.policies.contains_key(id),
-            Source::ClusterPolicies => self.cluster_policies.contains_key(id),
-            Source::Pods => self.pods.contains_key(id),
+            WatchedKind::Namespaces => self.namespaces.contains_key(id),
+            WatchedKind::Policies => self.policies.contains_key(id),
+            WatchedKind::ClusterPolicies => self.cluster_policies.contains_key(id),
+            WatchedKind::Pods => self.pods.contains_key(id),
         }
     }
 
@@ -102,28 +102,29 @@ impl Store {
     }
 
     /// The objects of one kind with their ids.
-    pub fn into_objects(self, source: Source) -> Vec<(Arc<str>, Object)> {
-        fn wrap<T>(objects: Objects<T>, variant: fn(Arc<T>) -> Object) -> Vec<(Arc<str>, Object)> {
+    pub fn into_objects(self, source: WatchedKind) -> Vec<(Arc<str>, WatchedObject)> {
+        fn wrap<T>(
+            objects: Objects<T>,
+            variant: fn(Arc<T>) -> WatchedObject,
+        ) -> Vec<(Arc<str>, WatchedObject)> {
             let objects = objects.into_iter();
             objects.map(|(id, object)| (id, variant(object))).collect()
         }
         match source {
-            Source::Namespaces => wrap(self.namespaces, Object::Namespace),
-            Source::Policies => wrap(self.policies, Object::Policy),
-            Source::ClusterPolicies => wrap(self.cluster_policies, Object::ClusterPolicy),
-            Source::Pods => {
+            WatchedKind::Namespaces => wrap(self.namespaces, WatchedObject::Namespace),
+            WatchedKind::Policies => wrap(self.policies, WatchedObject::Policy),
+            WatchedKind::ClusterPolicies => {
+                wrap(self.cluster_policies, WatchedObject::ClusterPolicy)
+            }
+            WatchedKind::Pods => {
                 let with_peer = |(id, pod)| {
-                    let peer = self.peers.get(&id).cloned();
-                    let workload = self.workloads.get(&id).cloned();
-                    (
-                        id,
-                        Object::Pod {
-                            pod,
-                            peer,
-                            workload,
-                            is_terminating: false,
-                        },
-                    )
+                    let object = WatchedObject::Pod {
+                        pod,
+                        peer: self.peers.get(&id).cloned(),
+                        workload: self.workloads.get(&id).cloned(),
+                        is_terminating: false,
+                    };
+                    (id, object)
                 };
                 self.pods.into_iter().map(with_peer).collect()
             }

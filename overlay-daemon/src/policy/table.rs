@@ -58,8 +58,9 @@ pub(super) struct LocalNetwork {
     pub log_group: Option<u16>,
 }
 
-/// How a TCP connection to a Service is refused. With `br_netfilter`, the kernel sends a reset directly to the bridge port, bypassing NAT
-/// (`nf_send_reset`, net/ipv4/netfilter/nf_reject_ipv4.c). The client would ignore it, because it comes from the backend's address.
+/// How a TCP connection to a Service is refused. With `br_netfilter`, the kernel sends a reset directly to the bridge
+/// port, bypassing NAT (`nf_send_reset`, net/ipv4/netfilter/nf_reject_ipv4.c). The client would ignore it, because it
+/// comes from the backend's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServiceReset {
     /// The packet gets the Service's address back before it is rejected.
@@ -76,13 +77,8 @@ pub(super) fn fill(
     rules: &RuleSet,
 ) {
     for sets in &FIXED_SETS {
-        let (address, pair) = match sets.family {
-            IpFamily::Ipv4 => (Type::Ipv4Address, Type::Ipv4Pair),
-            IpFamily::Ipv6 => (Type::Ipv6Address, Type::Ipv6Pair),
-        };
-        for (name, key) in [(sets.known, address), (sets.own, pair)] {
-            transaction.add_set(name, key);
-        }
+        transaction.add_set(sets.known, Type::address(sets.family));
+        transaction.add_set(sets.own, sets.family.choose(Type::Ipv4Pair, Type::Ipv6Pair));
     }
     if network.log_group.is_some() {
         log_limit::add_sets(transaction);
@@ -125,6 +121,8 @@ pub(super) fn change_known<'a>(
     }
 }
 
+/// The rules that do not depend on policies, in their order, each with its chain. They pass replies, drop the packets
+/// of unknown pods, and jump to the chains of the source and the destination.
 fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     let to_pods = || Expr::output_interface(&network.bridge, Op::Equal);
     let mut rules = Vec::new();
@@ -155,7 +153,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
         // With IPVS, packets from a pod to a Service pass this hook instead of `forward`.
         rules.push((OUTPUT, from_known.then(Expr::jump(PODS))));
     }
-    // So do those of other hosts to a node port or a load balancer.
+    // With IPVS, packets of other hosts to a node port or a load balancer pass `output` too.
     let from_outside = to_pods().then(Expr::source_is_local(Op::NotEqual));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     rules.extend(verdict_rules(network.reset));
@@ -173,10 +171,11 @@ fn log_rules(network: &LocalNetwork, group: u16) -> impl Iterator<Item = Expr> {
         .chain([Expr::log(group, POLICY_LOG_PREFIX)])
 }
 
-/// The chains [`REFUSE`], [`DENY`] and [`UNKNOWN`].
+/// The rules of the chains [`REFUSE`], [`DENY`] and [`UNKNOWN`]: first the exceptions, then the log, then the verdict.
 fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
-    // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other direction still do.
+    // NetworkPolicies do not apply to a pod that reaches itself through a Service. ClusterNetworkPolicies of the other
+    // direction still do.
     for sets in &FIXED_SETS {
         let hairpin = Expr::addresses_in_set(sets.family, sets.own);
         rules.push((REFUSE, hairpin.then(Expr::return_from_chain())));

@@ -7,7 +7,7 @@ use node_api::{Node, overlay_addresses};
 use tokio::sync::watch;
 
 use super::enforcer::Enforcer;
-use super::input::Input;
+use super::input::PolicyInput;
 use crate::membership::Membership;
 use crate::overlay::Report;
 
@@ -24,14 +24,14 @@ pub(super) async fn run(
             biased;
             Ok(()) = membership.changed() => {
                 let membership = membership.borrow_and_update();
-                enforcer.send(Input::Nodes(membership.nodes.iter().map(|node| policy_node(node)).collect()));
+                enforcer.send(PolicyInput::Nodes(membership.nodes.iter().map(|node| policy_node(node)).collect()));
                 if let Some(nodes) = &membership.labeled_nodes {
-                    enforcer.send(Input::LabeledNodes(nodes.clone()));
+                    enforcer.send(PolicyInput::LabeledNodes(nodes.clone()));
                 }
             }
             Ok(()) = report.changed() => {
                 let cidrs = report.borrow_and_update().programmed_cidrs.clone();
-                enforcer.send(Input::PodCidrs(cidrs.unwrap_or_default()));
+                enforcer.send(PolicyInput::PodCidrs(cidrs.unwrap_or_default()));
             }
             else => return pending().await,
         }

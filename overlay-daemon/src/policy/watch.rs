@@ -8,11 +8,11 @@ use node_api::state_files;
 use policy::description::PodScope;
 
 use super::enforcer::Enforcer;
-use super::input::{FailureKind, Input, WatchEvent};
+use super::input::{FailureKind, PolicyInput, WatchEvent};
 use super::objects::{ApiClusterPolicy, ApiNamespace, ApiPod, ApiPolicy, Watched};
 use super::scope::ScopeSelector;
 use super::static_pods::StaticPods;
-use super::store::Object;
+use super::store::WatchedObject;
 use crate::kube;
 
 pub(super) async fn run(
@@ -39,6 +39,7 @@ pub(super) async fn run(
     }
 }
 
+/// Passes the events of one subscription to the policy thread.
 struct Forwarder<'a> {
     node: &'a str,
     enforcer: &'a Enforcer,
@@ -53,7 +54,8 @@ impl Forwarder<'_> {
         }
     }
 
-    /// The first list waits until the policies have determined its scope.
+    /// Forwards the events of the pods, and applies each new scope. The first list waits until the policies have
+    /// determined its scope.
     async fn follow_pods(
         mut self,
         mut pods: Subscription<ApiPod>,
@@ -70,8 +72,10 @@ impl Forwarder<'_> {
         }
     }
 
+    /// Converts an event and sends it. For an overdue list, it waits for the ids that the thread takes from the disk,
+    /// and tells the subscription, so that the list reports their removal.
     async fn forward<T: Watched>(&mut self, event: Event<T>, subscription: &mut Subscription<T>) {
-        let input = |event| Input::Watch {
+        let input = |event| PolicyInput::Watch {
             source: T::SOURCE,
             event,
         };
@@ -84,7 +88,7 @@ impl Forwarder<'_> {
             } => {
                 let object = object.convert(&key, self.node);
                 let id = match &object {
-                    Object::Pod { pod, .. } => {
+                    WatchedObject::Pod { pod, .. } => {
                         self.static_pods.insert(&key, &pod.uid);
                         pod.uid.clone()
                     }
@@ -117,8 +121,10 @@ impl Forwarder<'_> {
             Event::Restored => WatchEvent::Restored,
             Event::Overdue => {
                 let cached = self.enforcer.request(|ids| input(WatchEvent::Overdue(ids)));
+                // There is no reply only if the policy thread has ended, which ends the daemon.
                 let ids = cached.await.unwrap_or_default();
-                return subscription.assume_known(ids);
+                subscription.assume_known(ids);
+                return;
             }
         };
         self.enforcer.send(input(event));

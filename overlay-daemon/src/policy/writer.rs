@@ -58,8 +58,8 @@ impl<T: ManagedTable> TableWriter<T> {
         }
     }
 
-    /// `changes` is the difference between `rules` and those of the previous call. `others` are the sorted addresses of pods outside
-    /// Kubernetes.
+    /// Brings the table up to date with `rules` and the grants of `book`. `changes` is the difference between `rules`
+    /// and those of the previous call. `others` are the sorted addresses of pods outside Kubernetes.
     ///
     /// # Errors
     /// The kernel's error. The next call replaces the table.
@@ -92,12 +92,14 @@ impl<T: ManagedTable> TableWriter<T> {
                 return Ok(Written::Patch);
             }
         }
-        let known = &rules.known | &*self.others.insert(others.copied().collect());
+        let others: BTreeSet<IpAddr> = others.copied().collect();
+        let known = &rules.known | &others;
+        self.others = Some(others);
         self.replace(&known, rules, &book.take_all())?;
         Ok(Written::Table)
     }
 
-    /// Leaves out what the kernel does not allow, as far as the policies do not need it.
+    /// Writes the whole table. Leaves out what the kernel does not allow, as far as the policies do not need it.
     fn replace(
         &mut self,
         known: &BTreeSet<IpAddr>,

@@ -15,33 +15,37 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::resolvers::Resolvers;
-use super::worker::End;
+use super::worker::StopSignal;
 use crate::core::State;
 use crate::enforcement::SharedBook;
 use crate::enforcement::grants;
 use crate::membership::Membership;
 use crate::nft::{KernelTable, ManagedTable};
 use crate::policy::enforcer::Enforcer;
-use crate::policy::input::Input;
+use crate::policy::input::PolicyInput;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// After a list of the connections, the next one waits for this multiple of its duration.
 const DUMP_PAUSE: u32 = 10;
 
+/// Enters the answers of trusted resolvers in the book, and writes the resulting grants to the policies' table. The
+/// threads that read answers share it.
 pub struct Learner {
     pub resolvers: Resolvers,
     book: SharedBook,
     /// Locked after the book.
     table: Mutex<KernelTable>,
     /// Locked before the book.
-    cluster: Mutex<Cluster>,
+    cluster: Mutex<ClusterAddresses>,
     enforcer: Enforcer,
     min_ttl: u32,
+    /// Whether a pod with too many addresses has been logged, which happens once.
     has_warned: AtomicBool,
 }
 
-/// The addresses of nodes and pods. Whoever owns an allowed name could otherwise open them, against all NetworkPolicies.
-struct Cluster {
+/// The addresses of nodes and pods. Whoever owns an allowed name could otherwise open them, against all
+/// NetworkPolicies.
+struct ClusterAddresses {
     membership: watch::Receiver<Membership>,
     configured: Vec<IpNetwork>,
     cidrs: Vec<IpNetwork>,
@@ -51,11 +55,14 @@ struct Cluster {
 impl Learner {
     /// Takes over the grants in the kernel. `table` is that of the policies.
     pub fn new(config: &Config, state: &State, table: KernelTable, enforcer: Enforcer) -> Self {
-        let (book, mut membership) = (state.shared::<SharedBook>(), state.watch::<Membership>());
+        let book = state.shared::<SharedBook>();
+        let mut membership = state.watch::<Membership>();
         match grants::read(POLICY_TABLE) {
-            Ok(grants) => grants
-                .iter()
-                .for_each(|grant| book.lock().restore(grant, Instant::now())),
+            Ok(grants) => {
+                for grant in &grants {
+                    book.lock().restore(grant, Instant::now());
+                }
+            }
             Err(error) => warn!(%error, "pods have to resolve their domain names again"),
         }
         membership.mark_changed();
@@ -63,7 +70,7 @@ impl Learner {
             resolvers: Resolvers::new(config, state),
             book,
             table: Mutex::new(table),
-            cluster: Mutex::new(Cluster {
+            cluster: Mutex::new(ClusterAddresses {
                 membership,
                 configured: config.cluster_cidrs.clone(),
                 cidrs: Vec::new(),
@@ -75,30 +82,34 @@ impl Learner {
         }
     }
 
+    /// Whether the book follows the answers to the pod with this address.
     pub(super) fn knows(&self, pod: IpAddr) -> bool {
         !self.book.lock().addresses_of(pod).is_empty()
     }
 
-    /// The packets of untrusted resolvers are not parsed.
-    pub(super) fn read(&self, reply: &Reply, streams: &mut Streams) {
-        if !self.resolvers.contains(reply.resolver) {
-            return self
-                .book
+    /// Enters the answers of one packet in the book, without special addresses and those of the cluster. The packets of
+    /// untrusted resolvers are only noted, not parsed. `streams` has the incomplete TCP messages of the pod.
+    pub(super) fn learn(&self, reply: &Reply, streams: &mut Streams) {
+        if !self.resolvers.is_trusted(reply.resolver) {
+            self.book
                 .lock()
                 .distrust(reply.pod, reply.resolver, Instant::now());
+            return;
         }
         for mut answer in reply.answers(streams) {
-            let cluster = self.cluster();
+            let cluster = self.refresh_cluster();
             answer
                 .addresses
                 .retain(|(address, _)| is_ordinary(*address) && !cluster.contains(*address));
-            answer
-                .addresses
-                .iter_mut()
-                .for_each(|(_, ttl)| *ttl = self.min_ttl.max(*ttl));
-            if !self.book.lock().learn(reply.pod, &answer, Instant::now())
-                && !self.has_warned.swap(true, Ordering::Relaxed)
-            {
+            for (_, ttl) in answer.addresses.iter_mut() {
+                *ttl = self.min_ttl.max(*ttl);
+            }
+            let has_room = self.book.lock().learn(reply.pod, &answer, Instant::now());
+            if has_room {
+                continue;
+            }
+            let had_warned = self.has_warned.swap(true, Ordering::Relaxed);
+            if !had_warned {
                 warn!(
                     "the pod at {} uses too many resolved addresses at once, so further ones are refused: allow their networks",
                     reply.pod
@@ -107,29 +118,30 @@ impl Learner {
         }
     }
 
-    /// Returns whether a transaction was necessary.
+    /// Writes the book's changed grants to the kernel. Returns whether a transaction was necessary.
     pub(super) fn write(&self) -> bool {
         let mut book = self.book.lock();
         let changes = book.take_changes();
         if changes == GrantChanges::default() {
             return false;
         }
-        if let Err(error) = self
+        let patched = self
             .table
             .lock()
-            .patch(|transaction| grants::change(transaction, &changes))
-        {
+            .patch(|transaction| grants::change(transaction, &changes));
+        if let Err(error) = patched {
             debug!(%error, "cannot write resolved addresses, so the table is replaced");
-            self.enforcer.send(Input::Drift);
+            self.enforcer.send(PolicyInput::Drift);
         }
         true
     }
 
-    /// Ends expired answers, and keeps each pod within its memory. The kernel has no timeouts, so nothing expires without a daemon.
-    pub(super) fn sweep(&self, end: &End) {
+    /// Ends expired answers, and keeps each pod within its memory. The kernel has no timeouts, so nothing expires
+    /// without a daemon.
+    pub(super) fn sweep(&self, end: &StopSignal) {
         let mut next_dump = Instant::now();
         while end.wait(None, Instant::now() + SWEEP_INTERVAL) {
-            drop(self.cluster());
+            drop(self.refresh_cluster());
             let start = Instant::now();
             self.book.lock().expire(start);
             if start >= next_dump {
@@ -142,13 +154,18 @@ impl Learner {
         }
     }
 
+    /// Removes answers of the pods that have too many. For pods with domain rules, addresses with an open connection
+    /// stay.
     fn evict(&self, now: Instant) -> netlink::Result<()> {
         let overfull = self.book.lock().overfull();
-        let (with_rules, mut open) = (&overfull & &self.book.lock().selected(), HashSet::new());
+        let with_rules = &overfull & &self.book.lock().selected();
+        let mut open = HashSet::new();
         if !with_rules.is_empty() {
             conntrack::Handle::new()?.visit_open(
                 |ends| with_rules.contains(&ends.initiator),
-                |found| _ = open.insert((found.addresses.initiator, found.addresses.responder)),
+                |found| {
+                    open.insert((found.addresses.initiator, found.addresses.responder));
+                },
             )?;
         }
         for pod in overfull {
@@ -159,10 +176,12 @@ impl Learner {
         Ok(())
     }
 
-    /// A host that becomes a node loses its grants.
-    fn cluster(&self) -> MutexGuard<'_, Cluster> {
+    /// Brings the cluster's addresses up to date, and returns them locked. The grants for a host that has become a node
+    /// are removed.
+    fn refresh_cluster(&self) -> MutexGuard<'_, ClusterAddresses> {
         let mut cluster = self.cluster.lock();
-        if cluster.update() {
+        let has_changed = cluster.update();
+        if has_changed {
             self.book
                 .lock()
                 .forget_addresses(|address| cluster.contains(address));
@@ -171,8 +190,8 @@ impl Learner {
     }
 }
 
-impl Cluster {
-    /// Returns whether there are other addresses than before.
+impl ClusterAddresses {
+    /// Reads the membership if it has changed. Returns whether there are other addresses than before.
     fn update(&mut self) -> bool {
         let membership = self.membership.borrow_and_update();
         if !membership.has_changed() {
@@ -198,8 +217,9 @@ impl Cluster {
         let further =
             of_nodes.filter(|cidr| !self.configured.iter().any(|all| all.contains(cidr.ip())));
         let cidrs: Vec<_> = further.chain(&self.configured).copied().collect();
-        let has_changed = (&nodes, &cidrs) != (&self.nodes, &self.cidrs);
-        (self.nodes, self.cidrs) = (nodes, cidrs);
+        let has_changed = nodes != self.nodes || cidrs != self.cidrs;
+        self.nodes = nodes;
+        self.cidrs = cidrs;
         has_changed
     }
 
@@ -208,7 +228,8 @@ impl Cluster {
     }
 }
 
-/// Link-local addresses include the metadata services of clouds.
+/// Whether an answer may open this address. Link-local addresses are excluded because they include the metadata
+/// services of clouds.
 fn is_ordinary(address: IpAddr) -> bool {
     let is_special = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),

@@ -13,15 +13,18 @@ use tracing::debug;
 
 use super::learner::Learner;
 use super::reader::pause_after_error;
-use super::worker::Worker;
+use super::worker::PollThread;
 
+/// How often the incomplete messages of pods that have ended are removed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The thread that reads the copies. It ends when this is dropped.
 pub struct Observer {
     copies: Arc<Mutex<Copies>>,
-    _worker: Worker,
+    _worker: PollThread,
 }
 
+/// The socket that receives the copies, and the incomplete TCP messages of each pod.
 struct Copies {
     listener: Listener,
     streams: BTreeMap<IpAddr, Streams>,
@@ -29,9 +32,10 @@ struct Copies {
 }
 
 impl Observer {
+    /// Binds the nflog `group`, and starts the thread.
     pub fn start(group: u16, learner: Arc<Learner>) -> netlink::Result<Self> {
         let listener = Listener::bind_for_content(group)?;
-        // The thread waits without the lock.
+        // The thread waits on a duplicate of the socket, so that it needs no lock for that.
         let socket =
             listener
                 .as_fd()
@@ -46,7 +50,7 @@ impl Observer {
             learner: Arc::clone(&learner),
         }));
         let shared = Arc::clone(&copies);
-        let _worker = Worker::start("dns-names", move |end| {
+        let _worker = PollThread::start("dns-names", move |end| {
             let mut cleanup = Instant::now();
             while end.wait(Some(socket.as_fd()), cleanup) {
                 let read = shared.lock().read();
@@ -69,13 +73,15 @@ impl Observer {
 }
 
 impl Copies {
+    /// Passes the queued copies to the learner.
     fn read(&mut self) -> netlink::Result<()> {
-        let lost = self.listener.drain(|packet| {
+        // The number of lost copies is ignored: they only leave flows without a domain name.
+        self.listener.drain(|packet| {
             if let Some(reply) = Reply::parse(packet.bytes) {
-                self.learner
-                    .read(&reply, self.streams.entry(reply.pod).or_default());
+                let streams = self.streams.entry(reply.pod).or_default();
+                self.learner.learn(&reply, streams);
             }
-        });
-        lost.map(drop)
+        })?;
+        Ok(())
     }
 }

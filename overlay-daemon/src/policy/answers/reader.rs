@@ -1,4 +1,5 @@
-//! The loop that holds answers. Pods take turns, and a pod that learns new addresses without a pause waits for itself alone.
+//! The loop that holds answers. Pods take turns, and a pod that learns new addresses without a pause waits for itself
+//! alone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -10,11 +11,12 @@ use domain_rules::{Reply, Streams};
 use tracing::warn;
 
 use super::learner::Learner;
-use super::table::Lease;
-use super::worker::End;
+use super::table::HoldLease;
+use super::worker::StopSignal;
 use crate::nft::HeldPackets;
 
-/// The mean time between two transactions for one pod. Each one makes the plugins and iptables repeat a write that they are preparing.
+/// The mean time between two transactions for one pod. Each one makes the plugins and iptables repeat a write that they
+/// are preparing.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// How far a pod can be ahead of that rate.
 const CREDIT: Duration = Duration::from_millis(500);
@@ -23,98 +25,107 @@ const TURN: usize = 4096;
 /// The held bytes of one pod. Further packets pass unread.
 const MAX_HELD: usize = 128 << 10;
 
+/// The answers that wait for one pod.
 #[derive(Default)]
-struct Client {
+struct PodQueue {
+    /// The packets, each with its id in the kernel's queue.
     held: VecDeque<(u32, Vec<u8>)>,
+    /// The total size of `held`.
     bytes: usize,
     streams: Streams,
-    /// The time up to which its transactions have used the rate.
+    /// The time up to which the pod's transactions have used the rate.
     used_until: Option<Instant>,
 }
 
-/// Releases each answer when its addresses are open.
-pub fn hold(mut queue: HeldPackets, lease: &Lease, learner: &Learner, end: &End) {
-    let (mut clients, mut renewal) = (BTreeMap::<IpAddr, Client>::new(), Instant::now());
+/// Reads the queued answers until `end`, and releases each when its addresses are open. Renews the lease meanwhile.
+pub fn hold(mut queue: HeldPackets, lease: &HoldLease, learner: &Learner, end: &StopSignal) {
+    let mut pods = BTreeMap::<IpAddr, PodQueue>::new();
+    let mut renewal = Instant::now();
     loop {
         let now = Instant::now();
         if now >= renewal {
             lease.renew();
-            renewal = now + Lease::INTERVAL;
-            clients.retain(|pod, client| client.bytes > 0 || learner.knows(*pod));
+            renewal = now + HoldLease::INTERVAL;
+            pods.retain(|pod, waiting| waiting.bytes > 0 || learner.knows(*pod));
         }
-        let next = clients
+        let next = pods
             .values()
-            .filter_map(|client| client.due_in(now))
+            .filter_map(|waiting| waiting.due_in(now))
             .min()
             .map_or(renewal, |delay| now + delay);
         if !end.wait(Some(queue.as_fd()), next) {
             break;
         }
-        pause_after_error(round(&mut queue, &mut clients, learner));
+        pause_after_error(run_round(&mut queue, &mut pods, learner));
     }
 }
 
-/// Gives each pod a turn.
-fn round(
+/// Takes the new packets from the kernel, and gives each pod that is due a turn. Packets that cannot be held pass
+/// unread.
+fn run_round(
     queue: &mut HeldPackets,
-    clients: &mut BTreeMap<IpAddr, Client>,
+    pods: &mut BTreeMap<IpAddr, PodQueue>,
     learner: &Learner,
 ) -> netlink::Result<()> {
     let mut unread = Vec::new();
     queue.drain(|id, packet| {
-        match Reply::parse(packet).map(|reply| clients.entry(reply.pod).or_default()) {
-            Some(client) if client.bytes < MAX_HELD => {
-                client.bytes += packet.len();
-                client.held.push_back((id, packet.to_vec()));
+        match Reply::parse(packet).map(|reply| pods.entry(reply.pod).or_default()) {
+            Some(waiting) if waiting.bytes < MAX_HELD => {
+                waiting.bytes += packet.len();
+                waiting.held.push_back((id, packet.to_vec()));
             }
             _ => unread.push(id),
         }
     })?;
-    unread.iter().try_for_each(|id| queue.release(*id))?;
+    for id in unread {
+        queue.release(id)?;
+    }
     let now = Instant::now();
-    for client in clients.values_mut() {
-        if client.due_in(now) == Some(Duration::ZERO) {
-            client
-                .take_turn(learner, now)
-                .into_iter()
-                .try_for_each(|id| queue.release(id))?;
+    for waiting in pods.values_mut() {
+        if waiting.due_in(now) == Some(Duration::ZERO) {
+            for id in waiting.take_turn(learner, now) {
+                queue.release(id)?;
+            }
         }
     }
     Ok(())
 }
 
-impl Client {
-    /// `None` without packets.
+impl PodQueue {
+    /// The time until the pod's next turn; `None` without packets.
     fn due_in(&self, now: Instant) -> Option<Duration> {
-        (self.bytes > 0).then(|| {
-            self.used_until
-                .unwrap_or(now)
-                .saturating_duration_since(now + CREDIT)
-        })
+        if self.bytes == 0 {
+            return None;
+        }
+        let used_until = self.used_until.unwrap_or(now);
+        Some(used_until.saturating_duration_since(now + CREDIT))
     }
 
-    /// Returns the packets that can pass.
+    /// Learns up to [`TURN`] bytes of answers, and writes their grants. Returns the ids of the packets that can pass.
     fn take_turn(&mut self, learner: &Learner, now: Instant) -> Vec<u32> {
-        let (mut ids, rest) = (Vec::new(), self.bytes.saturating_sub(TURN));
+        let mut ids = Vec::new();
+        let rest = self.bytes.saturating_sub(TURN);
         while self.bytes > rest
             && let Some((id, packet)) = self.held.pop_front()
         {
             self.bytes -= packet.len();
             ids.push(id);
             if let Some(reply) = Reply::parse(&packet) {
-                learner.read(&reply, &mut self.streams);
+                learner.learn(&reply, &mut self.streams);
             }
         }
-        if learner.write() {
+        let has_written = learner.write();
+        if has_written {
             self.used_until = Some(self.used_until.unwrap_or(now).max(now) + WRITE_INTERVAL);
         }
         ids
     }
 }
 
+/// Logs an error and sleeps, so that a lasting one does not make the loop spin.
 pub fn pause_after_error(result: netlink::Result<()>) {
     if let Err(error) = result {
         warn!(%error, "cannot read the DNS answers to pods");
-        sleep(Lease::INTERVAL);
+        sleep(HoldLease::INTERVAL);
     }
 }

@@ -1,4 +1,5 @@
-//! The addresses of the trusted resolvers: those of `trusted_resolvers`, or else of the DNS Service and a node-local cache.
+//! The addresses of the trusted resolvers: those of `trusted_resolvers`, or else of the DNS Service and a node-local
+//! cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use tracing::debug;
 use crate::core::State;
 use crate::core::cache::Cache;
 
+/// The resolvers whose answers open addresses.
 pub struct Resolvers {
     /// The configured addresses, or those of the DNS Service.
     addresses: watch::Sender<BTreeSet<IpAddr>>,
@@ -43,6 +45,7 @@ impl Resource for SystemService {
 }
 
 impl Resolvers {
+    /// Starts with the configured addresses, or else with those that an earlier daemon has found.
     pub(super) fn new(config: &Config, state: &State) -> Self {
         let consequence = "after a restart, domainNames need the API server";
         let cache = config.trusted_resolvers.is_none().then(|| {
@@ -68,8 +71,9 @@ impl Resolvers {
         }
     }
 
-    /// An unknown resolver may be a cache that has just started, and its first answer must count.
-    pub(super) fn contains(&self, resolver: IpAddr) -> bool {
+    /// Whether the answers of a resolver count. For an unknown one, this reads the addresses of the node-local cache
+    /// again: that cache may have just started, and its first answer must count.
+    pub(super) fn is_trusted(&self, resolver: IpAddr) -> bool {
         if self.addresses.borrow().contains(&resolver) || self.local.borrow().contains(&resolver) {
             return true;
         }
@@ -77,6 +81,7 @@ impl Resolvers {
         self.local.borrow().contains(&resolver)
     }
 
+    /// Why no resolver is trusted; `None` if one is, or while the search has not failed.
     pub(super) fn problem(&self) -> Option<String> {
         let failure = self.failure.borrow().clone()?;
         if !self.addresses.borrow().is_empty() {
@@ -87,7 +92,8 @@ impl Resolvers {
         has_none.then(|| format!("no resolver is trusted: {failure}"))
     }
 
-    /// Follows the DNS Service. The watch begins when any policy has domain names, which is before its pods come to this node.
+    /// Follows the DNS Service. The watch begins when any policy has domain names, which is before its pods come to
+    /// this node.
     pub async fn discover(
         &self,
         client: &Client,
@@ -99,15 +105,19 @@ impl Resolvers {
         let has_names = |state: &PolicyState| !state.domain_policies.is_empty();
         let is_needed =
             |state: &Option<_>| self.has_history || state.as_ref().is_some_and(has_names);
-        // The daemon's state has the sender.
-        drop(policies.wait_for(is_needed).await);
+        // The channel cannot close, because the daemon's state has the sender.
+        let _ = policies.wait_for(is_needed).await;
         let mut subscription = client.subscribe::<SystemService>();
         let mut services = BTreeMap::new();
         let mut is_complete = false;
         loop {
             match subscription.next().await {
-                Event::Set { key, object, .. } => _ = services.insert(key, object.dns_addresses()),
-                Event::Remove { key, .. } => _ = services.remove(&key),
+                Event::Set { key, object, .. } => {
+                    services.insert(key, object.dns_addresses());
+                }
+                Event::Remove { key, .. } => {
+                    services.remove(&key);
+                }
                 Event::Listing { .. } => is_complete = false,
                 Event::Synced { .. } => is_complete = true,
                 Event::Failed(failure) => {
@@ -122,6 +132,7 @@ impl Resolvers {
         }
     }
 
+    /// Trusts and stores the addresses of the DNS Service.
     fn set_addresses(&self, found: BTreeSet<IpAddr>, cache: &Cache<BTreeSet<IpAddr>>) {
         let absence = "kube-system has no Service kube-dns";
         self.failure
@@ -132,27 +143,33 @@ impl Resolvers {
         }
     }
 
+    /// Reads the addresses of the node-local cache, unless the resolvers are configured.
     fn reload_local(&self) {
         if self.cache.is_none() {
             return;
         }
         match local_cache() {
-            Ok(addresses) => _ = self.local.send_replace(addresses),
+            Ok(addresses) => {
+                self.local.send_replace(addresses);
+            }
             Err(error) => debug!(%error, "cannot read the addresses of the node-local DNS cache"),
         }
     }
 }
 
 impl SystemService {
-    /// Empty for other Services than that of DNS. RKE2 and Kubespray give it another name, but the same label.
+    /// The cluster IPs if this is the DNS Service, and none otherwise. RKE2 and Kubespray give that Service another
+    /// name, but the same label.
     fn dns_addresses(&self) -> Vec<IpAddr> {
         if self.metadata["name"] != "kube-dns" && self.metadata["labels"]["k8s-app"] != "kube-dns" {
             return Vec::new();
         }
+        // A headless Service has "None" in place of an address, and so has no address to trust.
         Vec::deserialize(&self.spec["clusterIPs"]).unwrap_or_default()
     }
 }
 
+/// The addresses on the interface of a node-local DNS cache; none if that interface does not exist.
 fn local_cache() -> netlink::Result<BTreeSet<IpAddr>> {
     // Unlike a query by netlink, this does not wait for the RTNL lock.
     let Ok(index) = if_nametoindex(DNS_CACHE_INTERFACE) else {

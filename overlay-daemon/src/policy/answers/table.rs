@@ -8,6 +8,7 @@ use netlink::nft::{
     Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, Key, KeyPart, Op, Transaction, Type,
 };
 use node_api::config::Config;
+use tracing::debug;
 
 use crate::enforcement::compiled::{Operation, change};
 use crate::nft::{KernelTable, ManagedTable, lacks_feature};
@@ -18,26 +19,31 @@ const ANSWERS: &str = "answers";
 /// Answers are held only while this set has an element, so that a daemon that hangs does not stop DNS.
 const LEASE: &str = "lease";
 const LEASE_TIME: Duration = Duration::from_millis(1800);
-/// The discard port, and the content of a renewal.
-const RENEWAL: (u16, [u8; 4]) = (9, *b"HDNS");
-/// The packets per second to one pod, and their burst. Further ones pass unread, so that they do not fill the queue of all pods.
+/// The port ("discard") and the content of the datagram that renews the lease.
+const RENEWAL_PORT: u16 = 9;
+const RENEWAL_PAYLOAD: [u8; 4] = *b"HDNS";
+/// The packets per second to one pod, and their burst. Further ones pass unread, so that they do not fill the queue of
+/// all pods.
 const RATE: u32 = 5000;
 const BURST: u32 = 1000;
 const MAX_PODS: u32 = 8192;
 
+/// The table that queues the answers to pods with domain rules, and with `flow_history` logs the others.
 pub struct AnswerTable {
     table: KernelTable,
     bridge: String,
+    /// The number of the queue, and of the nflog group.
     number: u16,
     has_history: bool,
     /// The pods whose answers are held; `None` without the table.
     written: Option<BTreeSet<IpAddr>>,
 }
 
-/// Renews the lease by a datagram that a rule consumes. A transaction would make other programs read the whole ruleset again each time.
-pub struct Lease(UdpSocket);
+/// Renews the lease by a datagram that a rule consumes. A transaction would make other programs read the whole ruleset
+/// again each time.
+pub struct HoldLease(UdpSocket);
 
-impl Lease {
+impl HoldLease {
     pub const INTERVAL: Duration = Duration::from_millis(300);
 
     pub fn new() -> netlink::Result<Self> {
@@ -50,8 +56,10 @@ impl Lease {
     }
 
     pub fn renew(&self) {
-        // The rule drops it, for which the kernel returns EPERM.
-        let _ = self.0.send_to(&RENEWAL.1, (Ipv4Addr::LOCALHOST, RENEWAL.0));
+        // Sending fails even on success: the rule drops the datagram, for which the kernel returns EPERM.
+        let _ = self
+            .0
+            .send_to(&RENEWAL_PAYLOAD, (Ipv4Addr::LOCALHOST, RENEWAL_PORT));
     }
 }
 
@@ -75,31 +83,41 @@ impl AnswerTable {
         self.table.delete().map(drop)
     }
 
-    /// Only a table with pods needs a kernel with a queue.
+    /// Makes the table hold the answers to `pods`.
     pub fn write(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
-        if let Some(written) = self
-            .written
-            .take()
-            .filter(|written| self.table.is_intact() && !written.is_empty())
-        {
-            self.table.patch(|transaction| {
-                change_pods(transaction, Operation::Delete, &(&written - pods));
-                change_pods(transaction, Operation::Add, &(pods - &written));
-            })?;
-        } else {
-            match self.replace(pods, &Expr::queue(self.number)) {
-                Err(error) if lacks_feature(&error) => self
-                    .replace(pods, &Expr::iptables_queue(self.number))
-                    .map_err(|_| error)?,
-                result => result?,
+        // `written` stays `None` after a failure, so that the next call replaces the table.
+        match self.written.take() {
+            // A table without pods lacks the rules with the queue, so it cannot be patched.
+            Some(written) if self.table.is_intact() && !written.is_empty() => {
+                self.table.patch(|transaction| {
+                    change_pods(transaction, Operation::Delete, &(&written - pods));
+                    change_pods(transaction, Operation::Add, &(pods - &written));
+                })?;
             }
+            _ => self.replace_with_any_queue(pods)?,
         }
         self.written = Some(pods.clone());
         Ok(())
     }
 
+    /// Replaces the table, with the queue of iptables if the kernel lacks that of nftables. If both fail, the result is
+    /// the first error, which names the feature that is needed.
+    fn replace_with_any_queue(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
+        match self.replace(pods, &Expr::queue(self.number)) {
+            Err(error) if lacks_feature(&error) => {
+                let fallback = self.replace(pods, &Expr::iptables_queue(self.number));
+                fallback.map_err(|fallback_error| {
+                    debug!(error = %fallback_error, "cannot use the queue of iptables either");
+                    error
+                })
+            }
+            result => result,
+        }
+    }
+
+    /// Writes the whole table. Only a table with pods uses `queue`, and so needs a kernel that has it.
     fn replace(&mut self, pods: &BTreeSet<IpAddr>, queue: &Expr) -> netlink::Result<()> {
-        let rules = self.rules(Some(queue).filter(|_| !pods.is_empty()));
+        let rules = self.rules((!pods.is_empty()).then_some(queue));
         self.table.replace(|transaction| {
             // An expired element counts until the kernel has collected it.
             transaction.add_dynamic_set(&DynamicSet {
@@ -110,9 +128,9 @@ impl AnswerTable {
             });
             for family in IpFamily::ALL {
                 let key = Type::address(family);
-                transaction.add_set(selected(family), key);
+                transaction.add_set(pod_set(family), key);
                 transaction.add_dynamic_set(&DynamicSet {
-                    name: rates(family),
+                    name: rate_set(family),
                     key,
                     size: MAX_PODS,
                     timeout: Some(Duration::from_secs(10)),
@@ -132,10 +150,11 @@ impl AnswerTable {
         })
     }
 
+    /// All rules in their order, each with its chain. Without `queue`, no answer is held.
     fn rules(&self, queue: Option<&Expr>) -> Vec<(&'static str, Expr)> {
         let lease = |family| Concatenation::new(family, &[KeyPart::Number(0)]);
-        let renewal =
-            Expr::udp_payload(RENEWAL.0, RENEWAL.1).then(Expr::output_interface("lo", Op::Equal));
+        let renewal = Expr::udp_payload(RENEWAL_PORT, RENEWAL_PAYLOAD)
+            .then(Expr::output_interface("lo", Op::Equal));
         let mut rules = vec![
             (
                 POSTROUTING,
@@ -164,30 +183,34 @@ impl AnswerTable {
         ];
         for family in IpFamily::ALL {
             let to_selected =
-                || Concatenation::new(family, &[KeyPart::Destination]).in_set(selected(family));
+                || Concatenation::new(family, &[KeyPart::Destination]).in_set(pod_set(family));
+            // The rate limit applies to all answers that the daemon reads.
             let read = if self.has_history {
                 Expr::default()
             } else {
                 to_selected()
             };
             let flood = read.then(Expr::destination_over_rate(
-                rates(family),
+                rate_set(family),
                 family,
                 RATE,
                 BURST,
             ));
             rules.push((ANSWERS, flood.then(Expr::accept())));
             let held = to_selected().then(lease(family).in_set(LEASE));
-            rules.extend(queue.map(|queue| (ANSWERS, held.then(queue.clone()))));
+            if let Some(queue) = queue {
+                rules.push((ANSWERS, held.then(queue.clone())));
+            }
         }
-        rules.extend(
-            self.has_history
-                .then(|| (ANSWERS, Expr::log(self.number, "dns"))),
-        );
+        if self.has_history {
+            rules.push((ANSWERS, Expr::log(self.number, "dns")));
+        }
+
         rules
     }
 }
 
+/// Adds pods to the sets of those whose answers are held, or deletes them.
 fn change_pods(transaction: &mut Transaction, operation: Operation, pods: &BTreeSet<IpAddr>) {
     for family in IpFamily::ALL {
         let elements: Vec<_> = pods
@@ -195,14 +218,14 @@ fn change_pods(transaction: &mut Transaction, operation: Operation, pods: &BTree
             .filter(|pod| IpFamily::of(**pod) == family)
             .map(|pod| Key::from(*pod).into())
             .collect();
-        change(transaction, operation, selected(family), &elements);
+        change(transaction, operation, pod_set(family), &elements);
     }
 }
 
-fn selected(family: IpFamily) -> &'static str {
+fn pod_set(family: IpFamily) -> &'static str {
     family.choose("pods4", "pods6")
 }
 
-fn rates(family: IpFamily) -> &'static str {
+fn rate_set(family: IpFamily) -> &'static str {
     family.choose("rates4", "rates6")
 }

@@ -7,24 +7,31 @@ use std::os::unix::net::UnixStream;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use tracing::debug;
+
 use crate::system::poll::wait_readable;
 
-pub struct Worker {
+/// The handle of the thread. Dropping it closes a socket on which the thread waits, and joins the thread.
+pub struct PollThread {
     signal: UnixStream,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The thread's side of a [`Worker`].
-pub struct End(UnixStream);
+/// The thread's side of a [`PollThread`].
+pub struct StopSignal(UnixStream);
 
-impl Worker {
-    pub fn start(name: &str, run: impl FnOnce(&End) + Send + 'static) -> netlink::Result<Self> {
+impl PollThread {
+    /// Starts a thread that calls `run`, which must return when [`StopSignal::wait`] returns false.
+    pub fn start(
+        name: &str,
+        run: impl FnOnce(&StopSignal) + Send + 'static,
+    ) -> netlink::Result<Self> {
         let start = || -> io::Result<Self> {
             let (signal, end) = UnixStream::pair()?;
             end.set_nonblocking(true)?;
             Ok(Self {
                 signal,
-                thread: Some(base::spawn_thread(name, move || run(&End(end)))?),
+                thread: Some(base::spawn_thread(name, move || run(&StopSignal(end)))?),
             })
         };
         start().map_err(|source| netlink::Error::Io {
@@ -34,21 +41,27 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for PollThread {
     fn drop(&mut self) {
-        if self.signal.shutdown(Shutdown::Both).is_ok() {
-            self.thread.take().map(JoinHandle::join);
+        if let Err(error) = self.signal.shutdown(Shutdown::Both) {
+            // Joining would block. The thread ends when `signal` is closed.
+            debug!(%error, "cannot tell a thread to end");
+            return;
+        }
+        if let Some(thread) = self.thread.take() {
+            // This fails only after a panic, which has been printed.
+            let _ = thread.join();
         }
     }
 }
 
-impl End {
+impl StopSignal {
     /// Waits until `input` is readable or the deadline has passed. Returns false if the thread has to end.
     pub fn wait(&self, input: Option<BorrowedFd>, deadline: Instant) -> bool {
-        wait_readable(
-            [self.0.as_fd(), input.unwrap_or(self.0.as_fd())],
-            Some(deadline),
-        );
-        !matches!((&self.0).read(&mut [0]), Ok(0))
+        let signal = self.0.as_fd();
+        wait_readable([signal, input.unwrap_or(signal)], Some(deadline));
+        // Nothing is ever written to the socket: a read would block, or returns 0 bytes after the shutdown.
+        let read = (&self.0).read(&mut [0]);
+        !matches!(read, Ok(0))
     }
 }

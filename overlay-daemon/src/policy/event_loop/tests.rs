@@ -81,7 +81,7 @@ impl Daemon {
             state: context.state.watch(),
             new_pods: mpsc::channel(1).0,
         };
-        enforcer.send(Input::PodCidrs(vec!["10.0.1.0/24".parse().unwrap()]));
+        enforcer.send(PolicyInput::PodCidrs(vec!["10.0.1.0/24".parse().unwrap()]));
         Self {
             enforcer,
             table,
@@ -97,25 +97,25 @@ impl Daemon {
         let daemon = Self::start();
         daemon.sync_policies();
         daemon.set_pod("server", "n1", SERVER, Some(5));
-        daemon.sync(Source::Pods, PodScope::Node);
+        daemon.sync(WatchedKind::Pods, PodScope::Node);
         daemon.describe().await;
         assert_eq!(daemon.table.writes(), [Write::Replace]);
         daemon
     }
 
-    fn send(&self, source: Source, event: WatchEvent) {
-        self.enforcer.send(Input::Watch { source, event });
+    fn send(&self, source: WatchedKind, event: WatchEvent) {
+        self.enforcer.send(PolicyInput::Watch { source, event });
     }
 
-    fn sync(&self, source: Source, scope: PodScope) {
+    fn sync(&self, source: WatchedKind, scope: PodScope) {
         self.send(source, WatchEvent::Synced { scope, version: 1 });
     }
 
     fn sync_policies(&self) {
         for source in [
-            Source::Namespaces,
-            Source::Policies,
-            Source::ClusterPolicies,
+            WatchedKind::Namespaces,
+            WatchedKind::Policies,
+            WatchedKind::ClusterPolicies,
         ] {
             self.sync(source, PodScope::Cluster);
         }
@@ -158,13 +158,13 @@ impl Daemon {
     }
 
     fn list_all_pods(&self) {
-        self.send(Source::Pods, WatchEvent::Listing(PodScope::Cluster));
+        self.send(WatchedKind::Pods, WatchEvent::Listing(PodScope::Cluster));
         self.set_pod("client", "n2", CLIENT, None);
         self.set_pod("stranger", "n2", STRANGER, None);
-        self.sync(Source::Pods, PodScope::Cluster);
+        self.sync(WatchedKind::Pods, PodScope::Cluster);
     }
 
-    fn fail(&self, source: Source, kind: FailureKind, times: usize) {
+    fn fail(&self, source: WatchedKind, kind: FailureKind, times: usize) {
         for _ in 0..times {
             let message = format!("{kind:?}");
             self.send(source, WatchEvent::Failed { kind, message });
@@ -172,8 +172,8 @@ impl Daemon {
     }
 
     /// The ids that were taken from the cache.
-    async fn overdue(&self, source: Source) -> Vec<Arc<str>> {
-        let input = |ids| Input::Watch {
+    async fn overdue(&self, source: WatchedKind) -> Vec<Arc<str>> {
+        let input = |ids| PolicyInput::Watch {
             source,
             event: WatchEvent::Overdue(ids),
         };
@@ -181,7 +181,7 @@ impl Daemon {
     }
 
     async fn all_overdue(&self) {
-        for source in Source::ALL {
+        for source in WatchedKind::ALL {
             self.overdue(source).await;
         }
     }
@@ -236,7 +236,7 @@ fn request(uid: &str, address: &str) -> AdmissionRequest {
 async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_pods() {
     let daemon = Daemon::start();
     daemon.allow_client();
-    daemon.sync(Source::Policies, PodScope::Cluster);
+    daemon.sync(WatchedKind::Policies, PodScope::Cluster);
     daemon.describe().await;
     assert_eq!(*daemon.needed_scope.borrow(), None);
     daemon.sync_policies();
@@ -264,7 +264,7 @@ async fn the_first_selector_policy_is_provisional_until_all_pods_are_listed() {
     assert!(state.provisional && state.problem.is_none(), "{state:?}");
     assert_eq!(daemon.table.writes(), [Write::Patch]);
     assert_eq!(*daemon.needed_scope.borrow(), Some(PodScope::Cluster));
-    daemon.send(Source::Pods, WatchEvent::Listing(PodScope::Cluster));
+    daemon.send(WatchedKind::Pods, WatchEvent::Listing(PodScope::Cluster));
     assert!(is_pending(&daemon.decide(STRANGER).await));
     let during = daemon.describe().await;
     assert_eq!(
@@ -289,7 +289,7 @@ async fn the_first_selector_policy_is_provisional_until_all_pods_are_listed() {
 async fn remote_pods_are_incomplete_from_the_start_of_a_narrow_list() {
     let daemon = Daemon::in_force().await;
     daemon.list_all_pods();
-    daemon.send(Source::Pods, WatchEvent::Listing(PodScope::Node));
+    daemon.send(WatchedKind::Pods, WatchEvent::Listing(PodScope::Node));
     daemon.allow_client();
     assert!(daemon.state().await.provisional);
 }
@@ -305,7 +305,7 @@ async fn drift_is_repaired_to_the_content_that_the_patches_gave() {
     assert_eq!(daemon.table.writes(), [Write::Patch, Write::Patch]);
     let patched = daemon.table.content();
     daemon.table.drift();
-    daemon.enforcer.send(Input::Drift);
+    daemon.enforcer.send(PolicyInput::Drift);
     daemon.describe().await;
     assert_eq!(daemon.table.writes(), [Write::Replace]);
     assert_eq!(daemon.table.content(), patched);
@@ -344,7 +344,7 @@ async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
     let admit = || daemon.enforcer.admit(request("new", "10.0.1.3"));
     let error = admit().await.unwrap_err().to_string();
     assert!(error.contains("has not reported this pod"), "{error}");
-    daemon.fail(Source::Pods, FailureKind::Unavailable, 3);
+    daemon.fail(WatchedKind::Pods, FailureKind::Unavailable, 3);
     let error = admit().await.unwrap_err().to_string();
     assert!(error.ends_with("to the daemon yet: Unavailable"), "{error}");
     let report = async {
@@ -363,36 +363,40 @@ async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
 #[tokio::test(start_paused = true)]
 async fn only_a_lasting_rejection_of_the_pod_watch_stops_new_pods() {
     let daemon = Daemon::in_force().await;
-    daemon.fail(Source::Namespaces, FailureKind::Forbidden, 10);
-    daemon.fail(Source::Pods, FailureKind::Unavailable, 100);
-    daemon.fail(Source::Pods, FailureKind::Forbidden, 2);
+    daemon.fail(WatchedKind::Namespaces, FailureKind::Forbidden, 10);
+    daemon.fail(WatchedKind::Pods, FailureKind::Unavailable, 100);
+    daemon.fail(WatchedKind::Pods, FailureKind::Forbidden, 2);
     let state = daemon.state().await;
     assert!(
         state.outdated.is_some() && state.problem.is_none(),
         "{state:?}"
     );
-    daemon.fail(Source::Pods, FailureKind::Forbidden, 1);
+    daemon.fail(WatchedKind::Pods, FailureKind::Forbidden, 1);
     assert_eq!(daemon.state().await.problem.as_deref(), Some("Forbidden"));
-    daemon.send(Source::Pods, WatchEvent::Recovered);
+    daemon.send(WatchedKind::Pods, WatchEvent::Recovered);
     assert_eq!(daemon.state().await.problem, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn forbidden_cluster_policies_do_not_stop_the_others() {
     let daemon = Daemon::start();
-    for source in [Source::Namespaces, Source::Policies, Source::Pods] {
+    for source in [
+        WatchedKind::Namespaces,
+        WatchedKind::Policies,
+        WatchedKind::Pods,
+    ] {
         daemon.sync(source, PodScope::Cluster);
     }
     assert!(daemon.state().await.problem.is_some());
-    daemon.fail(Source::ClusterPolicies, FailureKind::Forbidden, 1);
+    daemon.fail(WatchedKind::ClusterPolicies, FailureKind::Forbidden, 1);
     assert_eq!(daemon.state().await.problem, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_etcd_lowers_the_versions() {
     let daemon = Daemon::in_force().await;
-    daemon.send(Source::Pods, WatchEvent::Restored);
-    daemon.sync(Source::Pods, PodScope::Node);
+    daemon.send(WatchedKind::Pods, WatchEvent::Restored);
+    daemon.sync(WatchedKind::Pods, PodScope::Node);
     assert_eq!(daemon.describe().await.versions.pods, 1);
 }
 
@@ -402,7 +406,7 @@ async fn stored_objects_are_enforced_as_far_as_their_scope_goes() {
         let daemon = Daemon::start();
         daemon.allow_client();
         daemon.set_pod("server", "n1", SERVER, None);
-        for source in Source::ALL {
+        for source in WatchedKind::ALL {
             daemon.send(source, WatchEvent::Stored(scope));
         }
         assert_eq!(daemon.state().await.problem, None);
@@ -436,7 +440,7 @@ async fn the_former_copy_does_not_override_the_api_server_and_is_deleted_after_t
     daemon.all_overdue().await;
     assert!(daemon.describe().await.rules.chains.is_empty());
     assert!(daemon.knows("10.0.1.8") && daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
-    daemon.sync(Source::Pods, PodScope::Node);
+    daemon.sync(WatchedKind::Pods, PodScope::Node);
     daemon.describe().await;
     daemon.context.exit(Exit::Stop).await;
     assert!(!file.exists());
@@ -448,7 +452,7 @@ async fn only_the_node_of_a_pod_can_notify_its_new_sandbox() {
     daemon.allow_client();
     daemon.list_all_pods();
     for (node, is_accepted) in [("n3", false), ("n2", true)] {
-        daemon.enforcer.send(Input::RemotePods {
+        daemon.enforcer.send(PolicyInput::RemotePods {
             node: node.into(),
             pods: vec![new_pod("client", STRANGER), new_pod("unknown", STRANGER)],
         });
@@ -462,7 +466,7 @@ async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
     const UID: &str = "0f3c6a1e9b7d4c2a8e5f0a1b2c3d4e5f";
     let daemon = Daemon::in_force().await;
     daemon.allow_client();
-    daemon.sync(Source::Pods, PodScope::Cluster);
+    daemon.sync(WatchedKind::Pods, PodScope::Cluster);
     for addresses in [json!([{"ip": CLIENT}]), json!([])] {
         let mirror = json!({
             "metadata": {"namespace": "x", "name": "client-n2", "labels": {"app": "client"}},
@@ -472,7 +476,7 @@ async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
         daemon.set::<ApiPod>(UID, mirror, None);
         sleep(MIRROR_GRACE * 2).await;
         let (id, version) = (UID.into(), None);
-        daemon.send(Source::Pods, WatchEvent::Remove { id, version });
+        daemon.send(WatchedKind::Pods, WatchEvent::Remove { id, version });
         sleep(MIRROR_GRACE / 2).await;
         assert!(daemon.decide(CLIENT).await.is_allowed());
     }

@@ -1,6 +1,7 @@
 //! Which pod had an address when the kernel saw a connection.
 //!
-//! The rules must give a contested address to some pod. A record must not name the wrong one, so it has no pod in these cases:
+//! The rules must give a contested address to some pod. A record must not name the wrong one, so it has no pod in these
+//! cases:
 //! - A plugin or a peer has reported a new sandbox with the address, and the API server only knows the previous pod.
 //! - The statuses of several pods have the address.
 //! - The pod of another node is being deleted: its node releases the address before the API server learns that.
@@ -22,6 +23,7 @@ use crate::policy::explanation::{self, Explanation, Owner};
 /// Sightings are explained within this time.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
+/// What makes the owner of an address uncertain.
 #[derive(Debug, Default)]
 pub(super) struct Doubts {
     handovers: HashMap<IpAddr, Handover>,
@@ -40,7 +42,7 @@ struct Handover {
 }
 
 impl Inventory {
-    /// `scope` is that in which the pods are up to date.
+    /// The pods, policies and domain names of a sighting. `scope` is that in which the pods are up to date.
     pub fn explain(&self, sighting: &Sighting, scope: PodScope, book: &Book) -> Explanation {
         let mut lookup = book.lookup(sighting.client, sighting.server);
         let names = if sighting.outcome == Outcome::Policy {
@@ -60,6 +62,7 @@ impl Inventory {
         }
     }
 
+    /// Who had the address at `time`, if that is certain.
     fn owner(&self, address: IpAddr, time: Timestamp, scope: PodScope) -> Owner {
         let handover = self.doubts.handovers.get(&address);
         if let Some(handover) = handover.filter(|handover| time < handover.time) {
@@ -70,12 +73,13 @@ impl Inventory {
                 || (scope == PodScope::Cluster && !self.doubts.terminating.contains(&pod.uid))
         };
         match self.only_claimant(address) {
-            Some(pod) if is_certain(pod) => Owner::Pod(self.names(pod)),
+            Some(pod) if is_certain(pod) => Owner::Pod(self.flow_pod(pod)),
             None if self.admitted.others().contains(&address) => Owner::Container,
             _ => Owner::Unknown,
         }
     }
 
+    /// The pod with this address; `None` if there is none or several. Pods that have lost the address do not count.
     fn only_claimant(&self, address: IpAddr) -> Option<&Pod> {
         let handover = self.doubts.handovers.get(&address);
         let outdated = handover.map_or(&[][..], |handover| &handover.outdated);
@@ -87,7 +91,8 @@ impl Inventory {
         self.pod(uid).map(Arc::as_ref)
     }
 
-    fn names(&self, pod: &Pod) -> Arc<flows::Pod> {
+    /// A pod as flows record it.
+    fn flow_pod(&self, pod: &Pod) -> Arc<flows::Pod> {
         let workload = self.store.workloads.get(&pod.uid);
         Arc::new(flows::Pod {
             uid: pod.uid.clone(),
@@ -119,15 +124,23 @@ impl Inventory {
         }
     }
 
-    /// Call it before a sandbox on this node gets its addresses. `uid` is empty outside Kubernetes.
+    /// Removes what [`Self::set_details`] has stored.
+    pub(super) fn forget_details(&mut self, uid: &str) {
+        self.store.workloads.remove(uid);
+        self.doubts.terminating.remove(uid);
+    }
+
+    /// Records the previous owners of `addresses`. It must be called before a sandbox on this node gets them. `uid` is
+    /// empty outside Kubernetes.
     pub(super) fn hand_over_locally(&mut self, addresses: &[IpAddr], uid: &str) {
         for address in addresses {
             self.hand_over(*address, uid);
         }
     }
 
-    /// Call it for each notified sandbox, also of an unknown pod. The first packets can precede the notification, so an uncontested address
-    /// gets no time.
+    /// Records the handover of those `addresses` that another pod still claims. It must be called for each notified
+    /// sandbox, also of an unknown pod. The first packets can precede the notification, so an uncontested address gets
+    /// no time of handover.
     pub(super) fn hand_over_remotely(&mut self, addresses: &[IpAddr], uid: &str) {
         for address in addresses {
             let is_contested = self
@@ -142,7 +155,8 @@ impl Inventory {
         }
     }
 
-    /// Call it before a pod ends or is removed, so that its last connections keep their names.
+    /// Records a local pod as the previous owner of its addresses. It must be called before the pod ends or is removed,
+    /// so that its last connections keep their names.
     pub(super) fn retire(&mut self, uid: &str) {
         for address in self.admitted.pods.get(uid).cloned().unwrap_or_default() {
             if self
@@ -154,6 +168,7 @@ impl Inventory {
         }
     }
 
+    /// Records that `address` passes to the pod `uid` now: which local pod had it, and which other pods still claim it.
     fn hand_over(&mut self, address: IpAddr, uid: &str) {
         let owner = self.only_claimant(address).filter(|pod| pod.is_local);
         let retired = || self.doubts.handovers.get(&address)?.previous.clone();
@@ -163,12 +178,13 @@ impl Inventory {
             .filter(|other| ***other != *uid);
         let handover = Handover {
             time: Timestamp::now(),
-            previous: owner.map(|pod| self.names(pod)).or_else(retired),
+            previous: owner.map(|pod| self.flow_pod(pod)).or_else(retired),
             outdated: others.cloned().collect(),
         };
         self.doubts.handovers.insert(address, handover);
     }
 
+    /// Removes the handovers that no sighting can precede any more, unless an outdated status still has the address.
     pub(super) fn forget_handovers(&mut self) {
         let now = Timestamp::now();
         self.doubts.handovers.retain(|address, handover| {
