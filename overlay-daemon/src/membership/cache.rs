@@ -35,18 +35,26 @@ pub(super) fn open(
     let stored = Arc::new(Mutex::new(loaded.clone()));
     let mut membership = state.watch::<Membership>();
     let storing = async move {
+        // The channel closes only when the daemon exits.
         while membership.changed().await.is_ok() {
-            let (membership, stored) = (membership.clone(), Arc::clone(&stored));
+            let membership = membership.clone();
+            let stored = Arc::clone(&stored);
+            // The writing thread copies the nodes, and skips the write if they are the stored ones.
             cache.store_with(move || {
                 let current = complete(&membership.borrow())?;
                 let mut stored = stored.lock();
-                (stored.replace(current.clone()).as_ref() != Some(&current)).then_some(current)
+                if stored.as_ref() == Some(&current) {
+                    return None;
+                }
+                *stored = Some(current.clone());
+                Some(current)
             });
         }
     };
     (loaded, storing)
 }
 
+/// The content of the file for a membership; `None` while its set of nodes is incomplete.
 fn complete(membership: &Membership) -> Option<Cached> {
     membership.is_settled.then(|| Cached {
         own_cidrs: membership.own_cidrs.clone(),

@@ -9,8 +9,8 @@
 //!           └──────────────────────────────────────┘    └──┘
 //!          the watch ends or is silent, or a write shows a restore
 //! ```
-//! A watch is never resumed: after a restore from a backup, its revision can name another state, and no answer of etcd shows this.
-//! `docs/develop/internals.md` describes the guarantees.
+//! A watch is never resumed: after a restore from a backup, its revision can name another state, and no answer of etcd
+//! shows this. `docs/develop/internals.md` describes the guarantees.
 
 mod client;
 mod error;
@@ -40,14 +40,14 @@ use node_host::host_addresses;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
-use self::client::{Client, Update};
+use self::client::{ABSENT, Client, NO_LEASE, Update};
 use self::error::Error;
-use self::failure::Failure;
-use self::ownership::{Origin, Ownership, random_id};
+use self::failure::FailureStreak;
+use self::ownership::{Ownership, StateOrigin, random_id};
 use self::peers::Peers;
-use self::records::{NodeRecord, Records};
+use self::records::{EtcdRecords, NodeRecord};
 use self::refusal::Refusal;
-use self::registration::{Obstacle, Own, next_update, own_cidrs};
+use self::registration::{Obstacle, OwnRegistration, next_update, own_cidrs};
 use self::stranded::Stranded;
 use self::watch::{Changes, Watch};
 use super::cache;
@@ -61,8 +61,8 @@ const PRESENCE_TTL: Duration = Duration::from_secs(30);
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 /// The ownership of the CIDRs is renewed six times during the quarantine, but at least in this interval.
 const MAX_OWNERSHIP_INTERVAL: Duration = Duration::from_secs(600);
-/// A watch without a message for this time is tested by a write. Only one node of the cluster has to do this, because all others receive a
-/// message then. etcd's own progress notifications come every 10 minutes.
+/// A watch without a message for this time is tested by a write. Only one node of the cluster has to do this, because
+/// all others receive a message then. etcd's own progress notifications come every 10 minutes.
 const BEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a watch may take to report a change.
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(5);
@@ -85,6 +85,7 @@ pub fn check_tls(config: &Config) -> Result<(), Problem> {
     tls::client_config(config).map(drop)
 }
 
+/// Runs the source: waits for an underlay address and the stored ownership, and then follows etcd without end.
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
         config,
@@ -105,12 +106,12 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     };
     let ownership = wait_for_ownership(&config, &out).await;
     let identity = Identity::load(&config.state_dir);
-    let may_be_clone = identity.is_some_and(|it| it.is_elsewhere(&record.endpoints));
+    let may_be_clone = identity.is_some_and(|identity| identity.is_elsewhere(&record.endpoints));
     let (cached, caching) = cache::open(
         &state,
         node_api::state_files::ETCD_NODES.path(&config.state_dir),
     );
-    let mut driver = Driver {
+    let mut driver = EtcdDriver {
         record: NodeRecord {
             instance: ownership.instance().to_owned(),
             ..record
@@ -118,7 +119,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         ownership,
         client: Client::new(&config, etcd_requests),
         prefix: format!("{}/", config.etcd_prefix),
-        records: Records::default(),
+        records: EtcdRecords::default(),
         revision: 0,
         watch: None,
         watch_start: Duration::ZERO,
@@ -139,7 +140,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         config,
         out,
     };
-    let events = Events {
+    let events = EtcdEvents {
         endpoints,
         reachable,
         commands,
@@ -156,9 +157,9 @@ async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) 
     let path = node_api::state_files::ETCD.path(&config.state_dir);
     let quarantine = Duration::from_secs(config.quarantine_seconds);
     let origin = if is_copied(&config.state_dir, &config.node_name, host_addresses) {
-        Origin::OtherHost
+        StateOrigin::OtherHost
     } else {
-        Origin::ThisHost
+        StateOrigin::ThisHost
     };
     loop {
         match Ownership::load(path.clone(), quarantine, origin).await {
@@ -170,7 +171,7 @@ async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) 
 }
 
 /// Inputs that change while the source runs.
-struct Events {
+struct EtcdEvents {
     endpoints: channel::Receiver<Vec<IpAddr>>,
     reachable: channel::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
@@ -183,31 +184,36 @@ struct HeldLease {
     renewed: Duration,
 }
 
+/// The state of the source. All `Duration`s that are points in time count from the boot.
 #[derive(Debug)]
-struct Driver {
+struct EtcdDriver {
     config: Config,
     client: Client,
     /// `etcd_prefix` with a slash.
     prefix: String,
-    records: Records,
+    records: EtcdRecords,
     /// The revision up to which the watch has reported all changes.
     revision: i64,
     watch: Option<Watch>,
     watch_start: Duration,
     /// Why the last watches have ended.
-    watch_failure: Option<Failure>,
+    watch_failure: Option<FailureStreak>,
+    /// When the watch last received a message.
     last_message: Duration,
     /// When this node wrote `beat` to test the watch.
     beat_sent: Option<Duration>,
     record: NodeRecord,
     ownership: Ownership,
     stranded: Stranded,
+    /// The lease of `nodes/NAME`.
     presence: Option<HeldLease>,
+    /// The lease of `owners/INSTANCE`.
     owner_lease: Option<HeldLease>,
     /// Nodes that are still to be removed.
     forgotten: BTreeSet<String>,
     obstacle: Option<Obstacle>,
-    failure: Option<Failure>,
+    /// Why the last requests have failed.
+    failure: Option<FailureStreak>,
     retry_at: Duration,
     peers: Peers,
     reachability: Reachability,
@@ -218,23 +224,27 @@ struct Driver {
     out: channel::Sender<Membership>,
 }
 
-impl Driver {
-    async fn serve(&mut self, mut events: Events) {
+impl EtcdDriver {
+    /// The main loop. Each round publishes the membership, waits for a message, an input or a timer, and makes the
+    /// requests that are due.
+    async fn serve(&mut self, mut events: EtcdEvents) {
         let first = timeout(CACHE_FALLBACK_DELAY, self.advance()).await;
-        let first = first.unwrap_or_else(|_| {
+        let first = first.unwrap_or_else(|_elapsed| {
             let endpoint = self.client.session.endpoint().to_owned();
             self.client.session.next_endpoint();
             Err(Error::unreachable(&endpoint, "no answer"))
         });
-        self.finish(first);
+        self.record_result(first);
         loop {
             self.publish();
-            let (published, next_action) = (boot_time(), self.next_action());
+            let published = boot_time();
+            let next_action = self.next_action();
             tokio::select! {
                 message = next_message(&mut self.watch) => self.receive(message),
                 () = sleep(next_action) => {}
                 changed = events.endpoints.changed() => {
                     let current = events.endpoints.borrow_and_update().clone();
+                    // A short loss of the address is not published. The channel closes only when the daemon exits.
                     if changed.is_ok() && !current.is_empty() {
                         self.record.endpoints = current;
                     }
@@ -253,7 +263,7 @@ impl Driver {
             self.receive_backlog().await;
             if boot_time() >= self.retry_at {
                 let result = self.advance().await;
-                self.finish(result);
+                self.record_result(result);
             }
         }
     }
@@ -277,11 +287,13 @@ impl Driver {
         next.saturating_sub(now)
     }
 
+    /// The time between two renewals of the ownership.
     fn ownership_interval(&self) -> Duration {
         let sixth = Duration::from_secs(self.config.quarantine_seconds) / 6;
         sixth.min(MAX_OWNERSHIP_INTERVAL)
     }
 
+    /// Applies the messages that the watch has received already, without waiting for more.
     async fn receive_backlog(&mut self) {
         for _ in 0..MAX_MESSAGES {
             let Some(watch) = &mut self.watch else { return };
@@ -292,6 +304,7 @@ impl Driver {
         }
     }
 
+    /// Applies a message of the watch. An error ends the watch, and delays the next one.
     fn receive(&mut self, message: Result<Changes, Error>) {
         self.last_message = boot_time();
         self.beat_sent = None;
@@ -305,7 +318,7 @@ impl Driver {
             Err(error) => {
                 tracing::debug!("{error}");
                 self.leave_watch();
-                let failure = Failure::after(self.watch_failure.take(), error);
+                let failure = FailureStreak::after(self.watch_failure.take(), error);
                 self.retry_at = boot_time() + failure.delay();
                 self.watch_failure = Some(failure);
             }
@@ -314,12 +327,11 @@ impl Driver {
 
     /// Closes the watch, so that the next one uses another endpoint.
     fn leave_watch(&mut self) {
+        let Some(watch) = self.watch.take() else {
+            return;
+        };
         let session = &mut self.client.session;
-        if self
-            .watch
-            .take()
-            .is_some_and(|watch| watch.endpoint() == session.endpoint())
-        {
+        if watch.endpoint() == session.endpoint() {
             session.next_endpoint();
         }
     }
@@ -350,7 +362,7 @@ impl Driver {
             return Ok(());
         }
         let (keys, revision) = self.client.list(&self.prefix).await?;
-        self.records = Records::new(&self.prefix, keys);
+        self.records = EtcdRecords::new(&self.prefix, keys);
         self.revision = revision;
         self.is_settled = true;
         let from = revision.saturating_add(1);
@@ -374,7 +386,7 @@ impl Driver {
     /// Writes the record and the claims of this node.
     async fn register(&mut self, presence: HeldLease, ownership: HeldLease) -> Result<(), Error> {
         for _ in 0..MAX_UPDATES {
-            let own = Own {
+            let own = OwnRegistration {
                 record: &self.record,
                 cidrs: self.ownership.cidrs(),
                 last_name: self.ownership.last_name(),
@@ -399,8 +411,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Detects a watch that reports no changes, for example because its member hangs. It is tested after a time without messages, and when a
-    /// request has failed at `previous_endpoint`.
+    /// Detects a watch that reports no changes, for example because its member hangs. It is tested after a time without
+    /// messages, and when a request has failed at `previous_endpoint`.
     async fn test_watch(&mut self, previous_endpoint: &str) -> Result<(), Error> {
         let now = boot_time();
         let has_failed_over = previous_endpoint != self.client.session.endpoint();
@@ -412,10 +424,14 @@ impl Driver {
             }
             None if has_failed_over || now >= self.last_message + BEAT_INTERVAL => {
                 let key = format!("{}beat", self.prefix);
-                let known = self.records.beat.as_ref().map_or(0, |beat| beat.revision);
+                let known = self
+                    .records
+                    .beat
+                    .as_ref()
+                    .map_or(ABSENT, |beat| beat.revision);
                 let update = Update {
                     expected: vec![(key.clone(), known)],
-                    put: vec![(key, Vec::new(), 0)],
+                    put: vec![(key, Vec::new(), NO_LEASE)],
                     delete: Vec::new(),
                 };
                 self.write(&update).await?;
@@ -426,6 +442,8 @@ impl Driver {
         }
     }
 
+    /// Sends an update, and applies the keys in the answer: the written ones, or the current ones if the update was not
+    /// executed. A revision that has gone back shows a restore, and ends the watch.
     async fn write(&mut self, update: &Update) -> Result<(), Error> {
         let answer = self.client.update(update).await?;
         if answer.revision < self.revision {
@@ -453,9 +471,12 @@ impl Driver {
         Ok(())
     }
 
-    fn finish(&mut self, result: Result<(), Error>) {
+    /// Notes the result of [`Self::advance`]. A failure delays the next attempt, and is logged unless it repeats the
+    /// previous one.
+    fn record_result(&mut self, result: Result<(), Error>) {
         let Err(error) = result else {
-            if self.failure.take().is_some() {
+            let previous = self.failure.take();
+            if previous.is_some() {
                 tracing::info!(
                     endpoint = self.client.session.endpoint(),
                     "etcd answers again"
@@ -464,18 +485,20 @@ impl Driver {
             return;
         };
         if error.refusal() == Some(Refusal::MissingLease) {
-            (self.presence, self.owner_lease, self.watch) = (None, None, None);
+            self.presence = None;
+            self.owner_lease = None;
+            self.watch = None;
         }
         if self.failure.as_ref().map(|previous| &previous.error) != Some(&error) {
             tracing::warn!("etcd: {error}");
         }
-        let failure = Failure::after(self.failure.take(), error);
+        let failure = FailureStreak::after(self.failure.take(), error);
         self.retry_at = boot_time() + failure.delay();
         self.failure = Some(failure);
     }
 
     fn publish(&mut self) {
-        let membership = self.membership();
+        let membership = self.refresh_membership();
         crate::core::publish(&self.out, membership);
     }
 }
@@ -492,7 +515,8 @@ async fn renew(
         if renewed < lease.renewed + interval {
             return Ok(*lease);
         }
-        if client.keep_alive(lease.id).await? {
+        let is_alive = client.keep_alive(lease.id).await?;
+        if is_alive {
             lease.renewed = renewed;
             return Ok(*lease);
         }
@@ -501,7 +525,7 @@ async fn renew(
     Ok(*held.insert(HeldLease { id, renewed }))
 }
 
-/// Never completes without a watch.
+/// The next message of the watch. Never completes without a watch.
 async fn next_message(watch: &mut Option<Watch>) -> Result<Changes, Error> {
     match watch {
         Some(watch) => watch.next().await,

@@ -1,4 +1,8 @@
 //! `gossip` membership: runs the state machine of the crate [`gossip`] with a UDP socket, the clocks and a state file.
+//!
+//! Each datagram, timer, command and change of this node becomes an [`Input`] of the state machine. Its [`Output`]s are
+//! states to store and datagrams to send; `state_file` holds back a datagram until the state on which it depends is on
+//! disk. After each step, `report` translates the machine's state into the [`Membership`].
 
 pub(super) mod api;
 mod dns_names;
@@ -34,7 +38,7 @@ use self::api::Order;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
 pub use self::installation::{Standing, begin_installation, end_installation, standing};
-use self::state_file::{Datagram, RETRY_INTERVAL, StateFile};
+use self::state_file::{Datagram, GossipFile, RETRY_INTERVAL};
 use super::reachability::Reachability;
 use super::source::{
     Command, GossipInForce, Inputs, Membership, OwnNode, publish_problem, wait_for_endpoint,
@@ -63,7 +67,8 @@ pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
     Ok(keyring.keys().to_vec())
 }
 
-/// Whether CIDRs stay with their nodes. The files of earlier releases all contain the default, so only another value chooses expiry.
+/// Whether CIDRs stay with their nodes. The files of earlier releases all contain the default, so only another value
+/// chooses expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -73,6 +78,8 @@ fn configured_keys(config: &Config) -> Vec<Key> {
     secrets.map(Key::from_secret).collect()
 }
 
+/// Runs the source: waits for the stored state, an underlay address and the electors' addresses, and then gossips until
+/// the daemon exits.
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs {
         config,
@@ -112,14 +119,14 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     }
     let published_cidrs = settings.pod_cidrs.clone();
     let started = boot_time();
-    let state_file = StateFile::new(path, state.as_ref());
+    let state_file = GossipFile::new(path, state.as_ref());
     let (electors_out, electors) = watch::channel(settings.electors.clone());
     let (reach_out, reach) = watch::channel(settings.reach);
     let refresh = dns_names::refresh(config.clone(), electors_out, reach_out);
     let (gossip, outputs) = Gossip::new(settings, state, time_since(started));
     let own = daemon.shared::<OwnNode>();
     own.key.send_replace(Some(gossip.private_key().clone()));
-    let mut driver = Driver {
+    let mut driver = GossipDriver {
         gossip,
         state_file,
         socket,
@@ -129,10 +136,11 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         in_force: daemon.output(),
         lanes: own.lanes.subscribe(),
         config,
-        last_rejected_log: (Instant::now(), 0),
+        rejections_logged_at: Instant::now(),
+        rejections_logged: 0,
         reachability: Reachability::default(),
     };
-    let events = Events {
+    let events = GossipEvents {
         endpoints,
         tunnel_keys,
         electors,
@@ -171,6 +179,7 @@ async fn bind(port: u16) -> Result<UdpSocket, Problem> {
     })
 }
 
+/// The settings of the state machine, without pod CIDRs. Fails if a name in the configuration does not resolve.
 async fn settings(
     config: &Config,
     state: Option<&PersistentState>,
@@ -205,8 +214,8 @@ async fn settings(
     })
 }
 
-/// Reads the state of the previous process. Waits while the file is damaged or inaccessible: without it, this node does not know
-/// what it has claimed and granted.
+/// Reads the state of the previous process. Waits while the file is damaged or inaccessible: without it, this node does
+/// not know what it has claimed and granted.
 async fn wait_for_state(
     path: &std::path::Path,
     out: &watch::Sender<Membership>,
@@ -227,9 +236,10 @@ async fn wait_for_state(
     }
 }
 
-struct Driver {
+/// The state machine, with all that carries out its outputs.
+struct GossipDriver {
     gossip: Gossip,
-    state_file: StateFile,
+    state_file: GossipFile,
     socket: UdpSocket,
     /// [`boot_time`] at the start of the state machine.
     started: Duration,
@@ -238,13 +248,15 @@ struct Driver {
     in_force: watch::Sender<GossipInForce>,
     lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
-    /// When rejected datagrams were last logged, and their number then.
-    last_rejected_log: (Instant, u64),
+    /// When rejected datagrams were last logged.
+    rejections_logged_at: Instant,
+    /// The number of rejected datagrams at that time.
+    rejections_logged: u64,
     reachability: Reachability,
 }
 
 /// Sources of events, except the socket and the timer.
-struct Events {
+struct GossipEvents {
     endpoints: watch::Receiver<Vec<IpAddr>>,
     tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     electors: watch::Receiver<Vec<SocketAddr>>,
@@ -256,8 +268,10 @@ struct Events {
     exit: ExitGuard,
 }
 
-impl Driver {
-    async fn serve(&mut self, mut events: Events, mut published_cidrs: Vec<IpNetwork>) {
+impl GossipDriver {
+    /// The main loop: passes each event to the state machine, carries out its outputs, and publishes the result.
+    /// Returns at the daemon's exit, when the state is on disk. `published_cidrs` are those in this node's record.
+    async fn serve(&mut self, mut events: GossipEvents, mut published_cidrs: Vec<IpNetwork>) {
         let mut buffer = vec![0; BUFFER_SIZE];
         // Also a node without peers may rest.
         events.confirmed.mark_changed();
@@ -272,6 +286,7 @@ impl Driver {
                 () = tokio::time::sleep(due) => Input::Tick,
                 changed = events.endpoints.changed() => {
                     let current = events.endpoints.borrow_and_update().clone();
+                    // A short loss of the address is not published. The channel closes only when the daemon exits.
                     if changed.is_err() || current.is_empty() {
                         continue;
                     }
@@ -309,13 +324,7 @@ impl Driver {
             };
             let mut outputs = self.gossip.handle(input, self.now());
             // Process the datagrams that are already queued, so that a single write to disk covers all of them.
-            for _ in 1..MAX_BATCH {
-                let Ok((length, from)) = self.socket.try_recv_from(&mut buffer) else {
-                    break;
-                };
-                let input = datagram(from, &buffer[..length]);
-                outputs.extend(self.gossip.handle(input, self.now()));
-            }
+            self.handle_queued_datagrams(&mut buffer, &mut outputs);
             let cidrs = report::own_cidrs(&self.gossip, &self.config);
             if cidrs != published_cidrs {
                 published_cidrs.clone_from(&cidrs);
@@ -331,6 +340,19 @@ impl Driver {
         self.finish_writes().await;
     }
 
+    /// Passes the datagrams that wait at the socket to the state machine, up to the rest of a batch, and appends its
+    /// outputs.
+    fn handle_queued_datagrams(&mut self, buffer: &mut [u8], outputs: &mut Vec<Output>) {
+        for _ in 1..MAX_BATCH {
+            // The queue is empty, or there is an ICMP error for an earlier datagram, which failure detection handles.
+            let Ok((length, from)) = self.socket.try_recv_from(buffer) else {
+                break;
+            };
+            let input = datagram(from, &buffer[..length]);
+            outputs.extend(self.gossip.handle(input, self.now()));
+        }
+    }
+
     /// Starts to write the last state, and sends the datagrams that do not have to wait for it.
     async fn carry_out(&mut self, outputs: Vec<Output>) {
         let mut datagrams = Vec::new();
@@ -343,7 +365,11 @@ impl Driver {
                     requires_store,
                     ..
                 } => {
-                    datagrams.extend(self.state_file.admit((to, bytes), requires_store));
+                    if let Some(datagram) =
+                        self.state_file.pass_or_hold((to, bytes), requires_store)
+                    {
+                        datagrams.push(datagram);
+                    }
                 }
                 Output::Changed => {}
             }
@@ -367,6 +393,7 @@ impl Driver {
         }
     }
 
+    /// Sends datagrams, through a relay where necessary. Those without a path are dropped, like lost ones.
     async fn send(&self, datagrams: Vec<Datagram>) {
         for (to, bytes) in datagrams {
             let Some(to) = nat::destination(to, &self.gossip, &self.config, &self.lanes.borrow())
@@ -383,6 +410,7 @@ impl Driver {
 
     /// The address in the form that the socket requires: IPv4-mapped for an IPv6 socket.
     fn socket_address(&self, address: SocketAddr) -> SocketAddr {
+        // `local_addr` does not fail for a bound socket.
         let is_ipv6 = self.socket.local_addr().is_ok_and(|own| own.is_ipv6());
         match address.ip() {
             IpAddr::V4(v4) if is_ipv6 => {
@@ -405,11 +433,13 @@ impl Driver {
         publish(&self.out, membership);
     }
 
+    /// Publishes the counters, and logs new rejections at most once in [`REJECTED_LOG_INTERVAL`].
     fn publish_counters(&mut self) {
         let counters = self.gossip.counters();
         self.gossip_counters.send_replace(counters);
-        let (logged_at, logged) = self.last_rejected_log;
-        if counters.rejected() > logged && logged_at.elapsed() > REJECTED_LOG_INTERVAL {
+        if counters.rejected() > self.rejections_logged
+            && self.rejections_logged_at.elapsed() > REJECTED_LOG_INTERVAL
+        {
             tracing::warn!(
                 wrong_key = counters.wrong_key,
                 replay = counters.replay,
@@ -419,7 +449,8 @@ impl Driver {
                 wrong_sender = counters.wrong_sender,
                 "gossip datagrams were rejected"
             );
-            self.last_rejected_log = (Instant::now(), counters.rejected());
+            self.rejections_logged_at = Instant::now();
+            self.rejections_logged = counters.rejected();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Stores the name and the addresses of this node whenever it may use its CIDRs, and keeps a clone from using an entry of `nodes_file`.
+//! Stores the name and the addresses of this node whenever it may use its CIDRs, and keeps a clone from using an entry
+//! of `nodes_file`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use crate::core::{State, state_files};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Waits while `nodes_file` lists this node at an address that it had and has no more. The BGP announcements and WireGuard handshakes of
-/// a clone would divert the traffic of the original.
+/// Waits while `nodes_file` lists this node at an address that it had and has no more. The BGP announcements and
+/// WireGuard handshakes of a clone would divert the traffic of the original.
 pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs) {
     let name = &config.node_name;
     while let Some(address) =
@@ -34,8 +35,9 @@ pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs)
     }
 }
 
+/// Stores the name and the addresses of this node after each change, while it may assign addresses.
 pub(super) async fn record(config: Config, state: State) -> Infallible {
-    // There, kubelet determines the name.
+    // In Kubernetes, kubelet determines the name.
     if config.membership == MembershipKind::Kubernetes {
         return std::future::pending().await;
     }
@@ -52,6 +54,7 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
             let path = Identity::path(&config.state_dir);
             // The content is not needed: loading keeps a damaged file from being overwritten.
             state_file::load::<Identity>(&path, IfDamaged::SetAside);
+            // Serializing a name and addresses cannot fail.
             let bytes = serde_json::to_vec(&current).unwrap_or_default();
             if let Err(error) = state_files::write(path.clone(), bytes).await {
                 tracing::warn!(file = %path.display(), %error, "cannot store the node's name");

@@ -1,4 +1,5 @@
-//! The key pair with which this node signs the addresses of its new pods, and authenticates itself to other nodes. Gossip has its own.
+//! The key pair with which this node signs the addresses of its new pods, and authenticates itself to other nodes.
+//! Gossip has its own.
 
 use std::io;
 
@@ -12,7 +13,8 @@ use rand::rngs::SysRng;
 
 use crate::core::state_files;
 
-/// Reads the key, or creates it at the first start. A damaged file is set aside: peers get the new public key from the membership source.
+/// Reads the key, or creates it at the first start. A damaged file is set aside: peers get the new public key from the
+/// membership source.
 ///
 /// # Errors
 /// If the file cannot be read or written.

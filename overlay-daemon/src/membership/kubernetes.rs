@@ -1,4 +1,8 @@
 //! `kubernetes` membership: watches the Nodes of the API server, and publishes this node's data on its own Node.
+//!
+//! The [`NodeWatcher`] applies each event to the `node_set`, the `labels` and the `facts`, and publishes the resulting
+//! membership at most once in [`PUBLISH_INTERVAL`]. It also tells the task in `publish` what this node's own Node
+//! contains, so that this task writes only what differs.
 
 mod api;
 mod cluster_cidrs;
@@ -104,9 +108,9 @@ struct NodeWatcher<'a> {
     /// URL of the API server.
     server: &'a str,
     nodes: NodeSet,
-    /// `None` without `network_policy`.
+    /// The labels of all Nodes; `None` without `network_policy`.
     labels: Option<NodeLabels>,
-    /// `None` if no feature needs them.
+    /// Collects the facts about the Nodes; `None` if no feature needs them.
     facts: Option<FactCollector>,
     /// What this node has published on its Node.
     own: Option<Published>,
@@ -126,17 +130,20 @@ struct NodeWatcher<'a> {
 }
 
 impl NodeWatcher<'_> {
+    /// Processes the events of the watch without end, or until new cluster CIDRs make the daemon reload.
     async fn run(
         &mut self,
         state: &State,
         mut nodes: Subscription<KubeNode>,
         mut publish_error: watch::Receiver<Option<ApiError>>,
     ) -> Infallible {
-        let (mut publish_at, mut last_publish) = (None, Instant::now());
+        let mut publish_at = None;
+        let mut last_publish = Instant::now();
         loop {
             tokio::select! {
                 event = nodes.next() => {
-                    if self.process(event) {
+                    let has_changed = self.process(event);
+                    if has_changed {
                         publish_at.get_or_insert(last_publish + PUBLISH_INTERVAL);
                     }
                 }
@@ -145,9 +152,11 @@ impl NodeWatcher<'_> {
                 }
                 () = ticks::until(publish_at) => {}
             }
-            if publish_at.take_if(|time| *time <= Instant::now()).is_some() {
+            if publish_at.is_some_and(|time| time <= Instant::now()) {
+                publish_at = None;
                 last_publish = Instant::now();
-                if self.has_new_cluster_cidrs().await {
+                let has_new_cidrs = self.discover_cluster_cidrs().await;
+                if has_new_cidrs {
                     state.request_reload();
                     return pending().await;
                 }
@@ -159,8 +168,9 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// If so, the Nodes must not be published: the ranges in use would exclude some of them.
-    async fn has_new_cluster_cidrs(&mut self) -> bool {
+    /// Looks for cluster CIDRs that fit the Nodes, and stores them. Returns whether they differ from those in use. If
+    /// so, the Nodes must not be published: the ranges in use would exclude some of them.
+    async fn discover_cluster_cidrs(&mut self) -> bool {
         if self.is_listing {
             return false;
         }
@@ -170,18 +180,27 @@ impl NodeWatcher<'_> {
         result == Ok(true)
     }
 
-    /// Processes an event; returns whether the membership must be published.
+    /// Processes an event; returns whether the membership must be published. Changes within a list take effect at its
+    /// end.
     fn process(&mut self, event: Event<KubeNode>) -> bool {
         match event {
             Event::Set { key, object, .. } => {
                 self.update_published(&key, Some(&object));
                 let has_new_details = self.update_details(&key, Some(&object));
-                return self.nodes.insert(&object) && self.record_change(&key) || has_new_details;
+                let is_new = self.nodes.insert(&object);
+                if is_new {
+                    self.record_change(&key);
+                }
+                return (is_new || has_new_details) && !self.is_listing;
             }
             Event::Remove { key, .. } => {
                 self.update_published(&key, None);
                 self.update_details(&key, None);
-                return self.nodes.remove(&key) && self.record_change(&key);
+                let has_existed = self.nodes.remove(&key);
+                if has_existed {
+                    self.record_change(&key);
+                }
+                return has_existed && !self.is_listing;
             }
             Event::Listing { .. } | Event::Restored => {
                 self.is_listing = true;
@@ -204,25 +223,23 @@ impl NodeWatcher<'_> {
         true
     }
 
-    /// Returns whether the change takes effect now, and not at the end of a list.
-    fn record_change(&mut self, name: &str) -> bool {
+    /// Notes a changed Node for the next incremental evaluation. After a list, all Nodes are evaluated anyway.
+    fn record_change(&mut self, name: &str) {
         if !self.is_listing {
             self.changed.push(name.to_owned());
         }
-        !self.is_listing
     }
 
-    /// Returns whether there is a change that takes effect now.
+    /// Updates the labels and the facts of a Node, or removes them. Returns whether they have changed.
     fn update_details(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
-        let is_relabeled = self
-            .labels
-            .as_mut()
-            .is_some_and(|labels| labels.update(name, node));
-        let has_new_facts = self
-            .facts
-            .as_mut()
-            .is_some_and(|facts| facts.update(name, node));
-        (is_relabeled || has_new_facts) && !self.is_listing
+        let mut has_changed = false;
+        if let Some(labels) = &mut self.labels {
+            has_changed |= labels.update(name, node);
+        }
+        if let Some(facts) = &mut self.facts {
+            has_changed |= facts.update(name, node);
+        }
+        has_changed
     }
 
     /// Forwards this node's own Node to the publisher, unless it may come from the journal.
@@ -235,16 +252,20 @@ impl NodeWatcher<'_> {
         }
     }
 
+    /// Evaluates the changes, and publishes the membership if it is new. `publish_error` is why this node cannot write
+    /// its own Node.
     fn publish(&mut self, publish_error: Option<&ApiError>) {
-        let membership = self.membership(publish_error);
+        let membership = self.refresh_membership(publish_error);
         let current = match (&self.evaluation, &self.cached) {
             (Some(evaluation), _) => &evaluation.nodes[..],
             (None, Some(cached)) if self.origin > Origin::Pending => &cached.nodes,
             (None, _) => &[],
         };
         self.out.send_if_modified(|published| {
+            // The list of nodes is updated in place. Without it, the rest can be compared with `membership`.
             let mut nodes = std::mem::take(&mut published.nodes);
-            let is_new = node_lists::assign(&mut nodes, current) || *published != membership;
+            let has_new_nodes = node_lists::assign(&mut nodes, current);
+            let is_new = has_new_nodes || *published != membership;
             *published = Membership {
                 nodes,
                 ..membership
@@ -253,69 +274,50 @@ impl NodeWatcher<'_> {
         });
     }
 
-    /// The membership without its nodes.
-    fn membership(&mut self, publish_error: Option<&ApiError>) -> Membership {
+    /// Brings the evaluation up to date, and returns the membership without its nodes.
+    fn refresh_membership(&mut self, publish_error: Option<&ApiError>) -> Membership {
         let mut membership = Membership::default();
-        let cached = self
-            .cached
-            .as_ref()
-            .filter(|_| self.origin > Origin::Pending);
         if self.origin >= Origin::Disk {
             membership.labeled_nodes = self.labels.as_mut().map(NodeLabels::all);
         }
-        match (self.origin == Origin::ApiServer, cached) {
-            (true, _) => {
-                let evaluation = self.evaluate();
-                self.set_own_cidrs(evaluation.own_cidrs.as_deref(), &mut membership);
-                self.check_own_node(&mut membership);
-                membership.is_cordoned = evaluation.availability.is_cordoned;
-                membership.is_excluded_from_load_balancers = evaluation.availability.is_excluded;
-                membership.is_shutting_down = evaluation.availability.is_shutting_down;
-                membership.rejected.clone_from(&evaluation.rejected);
-                membership.notes.clone_from(&evaluation.notes);
-                membership.keys = Arc::clone(&evaluation.keys);
-                membership.is_known = true;
-                // A list without this node's own Node may be incomplete: do not remove anything because of it.
-                membership.is_settled = evaluation.own_cidrs.is_some();
-                self.evaluation = Some(evaluation);
-            }
-            (false, Some(cached)) => {
-                membership.own_cidrs.clone_from(&cached.own_cidrs);
-                membership.known_addresses = cached.known_addresses.clone();
-                membership.is_known = true;
-                membership.notes.push(
-                    "the API server has not answered since the start; the cached nodes are used"
-                        .into(),
-                );
-            }
-            (false, None) => {}
+        if self.origin == Origin::ApiServer {
+            let evaluation = self.take_evaluation();
+            self.add_evaluation(&evaluation, &mut membership);
+            self.evaluation = Some(evaluation);
+        } else if self.origin > Origin::Pending
+            && let Some(cached) = &self.cached
+        {
+            membership.own_cidrs.clone_from(&cached.own_cidrs);
+            membership.known_addresses = cached.known_addresses.clone();
+            membership.is_known = true;
+            let note = "the API server has not answered since the start; the cached nodes are used";
+            membership.notes.push(note.into());
         }
         own_record::remove_cidrs_without_range(self.config, &mut membership);
         membership.problems.extend(self.discovery_problem.clone());
         // Kubernetes assigns a CIDR to one Node only, and does not reassign it while the Node exists.
         membership.may_assign_addresses = true;
         if self.config.network_policy && !self.has_key {
-            membership.warnings.push(Warning::new(ABOUT_POLICY, Severity::Warning, "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored", format!(
-                    "make {} writable and restart the daemon",
-                    self.config.state_dir.display()
-                )));
+            let text = "other nodes allow new pods of this node up to a second late, because its key for notifications cannot be stored";
+            let remedy = format!(
+                "make {} writable and restart the daemon",
+                self.config.state_dir.display()
+            );
+            membership
+                .warnings
+                .push(Warning::new(ABOUT_POLICY, Severity::Warning, text, remedy));
         }
-        let watch_error = self
-            .failure
-            .as_ref()
-            .map(|failure| (&failure.error, Some(failure.since)));
-        let publish_error = publish_error.map(|error| (error, None));
-        for (error, since) in [watch_error, publish_error].into_iter().flatten() {
-            if error.is_rejection() {
-                membership.problems.push(error.problem.clone());
-            } else {
-                membership.warnings.push(self.unreachable(error, since));
-            }
+        if let Some(failure) = &self.failure {
+            self.add_api_error(&failure.error, Some(failure.since), &mut membership);
+        }
+        if let Some(error) = publish_error {
+            self.add_api_error(error, None, &mut membership);
         }
         membership
     }
 
-    fn evaluate(&mut self) -> Evaluation {
+    /// Takes the last evaluation, and applies the changes since then. During a list, it is returned unchanged.
+    fn take_evaluation(&mut self) -> Evaluation {
         let changed = std::mem::take(&mut self.changed);
         match self.evaluation.take() {
             Some(previous) if self.is_listing => previous,
@@ -323,7 +325,36 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// An unreachable API server does not affect known nodes, only changes.
+    /// Adds what the Nodes say, except for the list of peers.
+    fn add_evaluation(&self, evaluation: &Evaluation, membership: &mut Membership) {
+        self.add_own_cidrs(evaluation.own_cidrs.as_deref(), membership);
+        self.add_own_addresses(membership);
+        membership.is_cordoned = evaluation.availability.is_cordoned;
+        membership.is_excluded_from_load_balancers = evaluation.availability.is_excluded;
+        membership.is_shutting_down = evaluation.availability.is_shutting_down;
+        membership.rejected.clone_from(&evaluation.rejected);
+        membership.notes.clone_from(&evaluation.notes);
+        membership.keys = Arc::clone(&evaluation.keys);
+        membership.is_known = true;
+        // A list without this node's own Node may be incomplete: do not remove anything because of it.
+        membership.is_settled = evaluation.own_cidrs.is_some();
+    }
+
+    /// Adds a rejection by the API server as a problem, and any other error as a warning.
+    fn add_api_error(
+        &self,
+        error: &ApiError,
+        since: Option<Timestamp>,
+        membership: &mut Membership,
+    ) {
+        if error.is_rejection() {
+            membership.problems.push(error.problem.clone());
+        } else {
+            membership.warnings.push(self.unreachable(error, since));
+        }
+    }
+
+    /// The warning about an unreachable API server, which does not affect known nodes, only changes.
     fn unreachable(&self, error: &ApiError, since: Option<Timestamp>) -> Warning {
         let server = self.server;
         let cause = &error.problem.cause;
@@ -343,8 +374,9 @@ impl NodeWatcher<'_> {
         )
     }
 
-    /// This node's CIDRs. If they are missing or invalid, the previous ones stay in use for the running pods.
-    fn set_own_cidrs(&self, cidrs: Option<&[IpNetwork]>, membership: &mut Membership) {
+    /// Adds this node's CIDRs; `cidrs` is `None` without a Node. If they are missing or invalid, it adds a problem, and
+    /// the previous ones stay in use for the running pods.
+    fn add_own_cidrs(&self, cidrs: Option<&[IpNetwork]>, membership: &mut Membership) {
         let name = &self.config.node_name;
         let problem = match cidrs {
             Some([]) => Problem::new(format!("Node {name}"), "it has no pod CIDR").with_remedy(
@@ -375,8 +407,9 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// Applies the rules of the other nodes to this one. Without a Node, its previous addresses stay in use.
-    fn check_own_node(&self, membership: &mut Membership) {
+    /// Adds the addresses of this node, and a problem if the other nodes reject its Node. Without a Node, its previous
+    /// addresses stay in use.
+    fn add_own_addresses(&self, membership: &mut Membership) {
         let name = &self.config.node_name;
         membership.known_addresses = self.nodes.addresses_of(name);
         membership.translated = self.nodes.translated(self.config);
@@ -399,8 +432,8 @@ impl NodeWatcher<'_> {
     /// The CIDRs that were published last, by this process or an earlier one.
     fn previous_cidrs(&self) -> Vec<IpNetwork> {
         let published = self.out.borrow().own_cidrs.clone();
-        match (&self.cached, published.is_empty()) {
-            (Some(cached), true) => cached.own_cidrs.clone(),
+        match &self.cached {
+            Some(cached) if published.is_empty() => cached.own_cidrs.clone(),
             _ => published,
         }
     }

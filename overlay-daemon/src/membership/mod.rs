@@ -60,9 +60,11 @@ pub struct MembershipFeature;
 
 impl Feature for MembershipFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         context.track::<Membership>();
         if config.membership != MembershipKind::Gossip {
+            // Without a key the node works, but cannot authenticate itself to its peers.
             let key = key::load(&config).inspect_err(|problem| warn!("{problem}"));
             state.shared::<OwnNode>().key.send_replace(key.ok());
         }
@@ -114,6 +116,7 @@ pub async fn run(inputs: Inputs) -> Result<(), Problem> {
     }
 }
 
+/// Passes `heddle forget` to the source. Sending fails if the source takes no commands, as with a file or Kubernetes.
 async fn forget(
     extract::State(state): extract::State<State>,
     extract::Path(node): extract::Path<String>,

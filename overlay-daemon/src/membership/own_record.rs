@@ -18,19 +18,22 @@ pub(super) fn rejection(subject: impl ToString, reason: &InvalidNode) -> Problem
     }
 }
 
-/// Removes pod CIDRs of a family without a cluster CIDR, whose packets to other nodes would be masqueraded and bypass policies and
-/// encryption. If there is no cluster CIDR at all, they stay unless something relies on the addresses of pods.
+/// Removes pod CIDRs of a family without a cluster CIDR, whose packets to other nodes would be masqueraded and bypass
+/// policies and encryption. If there is no cluster CIDR at all, they stay unless something relies on the addresses of
+/// pods.
 pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membership) {
     let is_protected = config.network_policy || config.encryption == Encryption::Required;
     for cidr in std::mem::take(&mut membership.own_cidrs) {
         let has_range = same_family(&config.cluster_cidrs, cidr).is_some();
-        if has_range || !config.masquerades(cidr) && !is_protected {
+        if has_range || (!config.masquerades(cidr) && !is_protected) {
             membership.own_cidrs.push(cidr);
             continue;
         }
         let is_used =
             config.cluster_cidrs.is_empty() && !(is_protected && config.masquerades(cidr));
-        membership.own_cidrs.extend(is_used.then_some(cidr));
+        if is_used {
+            membership.own_cidrs.push(cidr);
+        }
         let effect = if !is_used {
             "pods get no addresses from it"
         } else if config.masquerades(cidr) {

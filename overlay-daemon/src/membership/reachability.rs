@@ -1,4 +1,4 @@
-//! Which peers answer probes through the overlay. They are kept even if the membership source does not.
+//! Which peers answer probes through the overlay. Such peers are kept even if the membership source has lost them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -15,7 +15,7 @@ pub struct Labels {
 pub struct RequestCounts(pub Family<Labels, Counter>);
 
 impl RequestCounts {
-    /// Counts one.
+    /// Counts one request, as successful or failed.
     pub fn count(&self, is_ok: bool) {
         let result = if is_ok { "ok" } else { "failed" };
         self.0.get_or_create(&Labels { result }).inc();

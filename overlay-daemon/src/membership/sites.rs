@@ -12,7 +12,7 @@ use itertools::Itertools;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transit {
     pub own: TransitNode,
-    /// By name. Nodes of an older version are missing.
+    /// The peers by name. Nodes of an older version are missing.
     pub peers: BTreeMap<String, TransitNode>,
     /// The electors, with their names.
     pub relays: BTreeMap<NodeId, String>,
@@ -28,7 +28,8 @@ pub struct TransitNode {
 }
 
 impl Transit {
-    /// The relays to a peer. Both nodes compute the same order, and different pairs different ones.
+    /// The relays that can reach both this node and the peer, in the order in which they are tried. Both nodes compute
+    /// the same order, and different pairs different ones.
     pub fn relays_to(&self, peer: NodeId) -> Vec<NodeId> {
         let others = self
             .relays

@@ -100,7 +100,7 @@ pub struct Membership {
 pub struct Outage {
     /// When this node noticed it.
     pub since: jiff::Timestamp,
-    /// Its last underlay address, unless another node has it.
+    /// The member's last underlay address, unless another node has it.
     pub endpoint: Option<IpAddr>,
     /// The CIDRs that are reserved for it.
     pub pod_cidrs: Vec<IpNetwork>,
@@ -118,13 +118,14 @@ pub enum PeerLiveness {
     Down,
 }
 
-/// The values of `electors` and `keys` that are in force: commands change them without the file. Empty until the gossip source has
-/// read its state, and with other sources.
+/// The values of `electors` and `keys` that are in force: commands change them without the file. Empty until the gossip
+/// source has read its state, and with other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GossipInForce {
     /// The value of `electors` for a new node.
     pub electors: Vec<String>,
-    /// The same in this node's site, whose router may not return packets to its own public address.
+    /// The value of `electors` for a new node in this node's site, whose router may not return packets to its own
+    /// public address.
     pub site_electors: Vec<String>,
     /// For each address of an elector with both families, that of the other family.
     pub other_addresses: BTreeMap<IpAddr, IpAddr>,
@@ -134,7 +135,7 @@ pub struct GossipInForce {
     pub has_sites: bool,
     /// The nodes whose version supports no NAT.
     pub older_nodes: Vec<String>,
-    /// The first one encrypts, all decrypt.
+    /// The gossip keys. The first one encrypts, all decrypt.
     pub keys: Vec<gossip::Key>,
     /// Whether this node is an elector.
     pub is_elector: bool,
@@ -143,11 +144,11 @@ pub struct GossipInForce {
 /// What the cluster knows about the key of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStanding {
-    /// It is that of the member with the host's name.
+    /// The key is that of the member with the host's name.
     Member,
-    /// Its node has left or was removed.
+    /// The key's node has left or was removed.
     Removed,
-    /// Nothing.
+    /// The cluster does not know the key.
     Unknown,
 }
 
@@ -163,15 +164,16 @@ pub enum Command {
 /// What other features know about this node. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct OwnNode {
-    /// Its underlay addresses.
+    /// This node's underlay addresses.
     pub endpoints: watch::Sender<Vec<IpAddr>>,
     /// The keys of its WireGuard devices; `None` if encryption is off.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
-    /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only when the source has started.
+    /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only when the source has
+    /// started.
     pub key: watch::Sender<Option<PrivateKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
-    /// Names of those whose last probe was answered in time, and that have no doubts about the path either.
+    /// Names of the peers whose last probe was answered in time, and that have no doubts about the path either.
     pub confirmed: watch::Sender<BTreeSet<String>>,
     /// The lanes to the peers that answer through a relay.
     pub lanes: watch::Sender<BTreeMap<NodeId, Lane>>,

@@ -4,6 +4,7 @@ mod entries;
 mod mistakes;
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use node_api::config::{Config, shorten};
 use node_api::host::access;
 use node_api::view::{validate_node, validate_pod_cidr};
 use node_api::{KnownAddresses, Node, Problem};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+use tracing::debug;
 
 use self::entries::{Entries, invalid};
 use super::own_record;
@@ -26,6 +28,7 @@ use super::source::{Inputs, Membership, publish_problem};
 /// How often the file's metadata are compared, in case inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Runs the source: reads the file at the start and after each change.
 pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     let Inputs { config, out, .. } = inputs;
     let changes = watch_directory(&config.nodes_file);
@@ -35,24 +38,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         let version = file_version(&config.nodes_file);
         if version.is_none() || version != last_version {
             last_version = version;
-            let path = &config.nodes_file;
-            match read(path).and_then(|text| parse(&text, path, &config)) {
-                // A file is empty while it is written in place, and remains so on a full disk.
-                Ok(new)
-                    if new.nodes.is_empty()
-                        && !new.may_assign_addresses
-                        && out.borrow().is_known =>
-                {
-                    let problem = invalid(path, "it contains no node");
-                    publish_problem(&out, problem.with_remedy("restore it"));
-                }
-                Ok(mut membership) => {
-                    reuse_unchanged(&mut membership.nodes, &out.borrow().nodes);
-                    out.send_replace(membership);
-                }
-                // Keep the nodes that were read before: a syntax error must not disconnect them.
-                Err(problem) => publish_problem(&out, problem),
-            }
+            reload(&config, &out);
         }
         tokio::select! {
             _ = poll.tick() => {}
@@ -61,29 +47,72 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
     }
 }
 
-/// Inode, size and change time of the file, which also follows its owner and mode; `None` if it does not exist.
-fn file_version(path: &Path) -> Option<(u64, u64, i64, i64)> {
-    let meta = fs::metadata(path).ok()?;
-    Some((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
+/// Reads the file and publishes its nodes. If it is invalid or empty, this publishes a problem and keeps the nodes that
+/// were read before: a syntax error must not disconnect them.
+fn reload(config: &Config, out: &watch::Sender<Membership>) {
+    let path = &config.nodes_file;
+    let mut membership = match read(path).and_then(|text| parse(&text, path, config)) {
+        Ok(membership) => membership,
+        Err(problem) => {
+            publish_problem(out, problem);
+            return;
+        }
+    };
+    // A file is empty while it is written in place, and remains so on a full disk.
+    let is_empty = membership.nodes.is_empty() && !membership.may_assign_addresses;
+    if is_empty && out.borrow().is_known {
+        let problem = invalid(path, "it contains no node");
+        publish_problem(out, problem.with_remedy("restore it"));
+        return;
+    }
+    reuse_unchanged(&mut membership.nodes, &out.borrow().nodes);
+    out.send_replace(membership);
 }
 
-/// Notifies about files that were written or renamed in the file's directory, if inotify is available.
+/// The metadata that change with the content of a file. The change time also follows its owner and mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    size: u64,
+    changed_seconds: i64,
+    changed_nanoseconds: i64,
+}
+
+/// `None` if the file cannot be examined. The caller then reads it, which reports the error.
+fn file_version(path: &Path) -> Option<FileVersion> {
+    let metadata = fs::metadata(path).ok()?;
+    Some(FileVersion {
+        inode: metadata.ino(),
+        size: metadata.len(),
+        changed_seconds: metadata.ctime(),
+        changed_nanoseconds: metadata.ctime_nsec(),
+    })
+}
+
+/// Notifies about files that were written or renamed in the file's directory. If inotify is not available, polling
+/// remains.
 fn watch_directory(file: &Path) -> Arc<Notify> {
     let changes = Arc::new(Notify::new());
-    let inotify = Inotify::init(InitFlags::IN_CLOEXEC);
-    let complete_files = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO;
-    let notify = Arc::clone(&changes);
-    if let (Ok(inotify), Some(directory)) = (inotify, file.parent())
-        && inotify.add_watch(directory, complete_files).is_ok()
+    if let Some(directory) = file.parent()
+        && let Err(error) = start_inotify(directory, Arc::clone(&changes))
     {
-        // If the thread cannot be started, polling remains.
-        let _ = base::spawn_thread("nodes-file", move || {
-            while inotify.read_events().is_ok() {
-                notify.notify_one();
-            }
-        });
+        debug!(%error, "cannot watch the directory of \"nodes_file\"; the file is polled");
     }
     changes
+}
+
+/// Starts the thread that notifies `changes` about complete files in `directory`.
+fn start_inotify(directory: &Path, changes: Arc<Notify>) -> io::Result<()> {
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
+    let complete_files = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO;
+    inotify.add_watch(directory, complete_files)?;
+    base::spawn_thread("nodes-file", move || {
+        // After an error the thread ends, and polling remains.
+        while inotify.read_events().is_ok() {
+            changes.notify_one();
+        }
+    })?;
+    Ok(())
 }
 
 /// Replaces unchanged nodes by the previous allocation, which later comparisons recognise by its address.
@@ -121,6 +150,8 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
     membership(entries::parse(text, path)?, path, config)
 }
 
+/// Divides the entries into this node and its peers. Invalid pod CIDRs of this node are an error; other defects of its
+/// entry are problems in the result.
 fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membership, Problem> {
     let Entries { nodes, keys } = entries;
     let own_name = &config.node_name;
@@ -133,26 +164,7 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
         .map(|cidr| validate_pod_cidr(*cidr, &config.cluster_cidrs))
         .collect::<Result<_, _>>()
         .map_err(|error| invalid(path, format!("{own_name}: {error}")))?;
-    let problems = match &own[..] {
-        [own] => validate_node(Arc::clone(own), &config.cluster_cidrs)
-            .err()
-            .map(|reason| {
-                own_record::rejection(
-                    format!("\"nodes_file\": {}: {own_name}", path.display()),
-                    &reason,
-                )
-            })
-            .into_iter()
-            .collect(),
-        [] => vec![
-            invalid(path, format!("it does not contain this node, {own_name}"))
-                .with_remedy("add it with its pod CIDRs, or set \"node_name\" to its name there"),
-        ],
-        _ => vec![
-            invalid(path, format!("it contains {own_name} more than once"))
-                .with_remedy("give each node its own name"),
-        ],
-    };
+    let problems = own_problem(&own, path, config).into_iter().collect();
     let endpoints = own.first().map(|node| node.endpoints.clone());
     let mut membership = Membership {
         known_addresses: KnownAddresses::new(endpoints.unwrap_or_default()),
@@ -167,4 +179,21 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
     };
     own_record::remove_cidrs_without_range(config, &mut membership);
     Ok(membership)
+}
+
+/// What is wrong with the entries that have this node's name: there must be exactly one, which the other nodes accept.
+fn own_problem(own: &[Arc<Node>], path: &Path, config: &Config) -> Option<Problem> {
+    let own_name = &config.node_name;
+    let problem = match own {
+        [own] => {
+            let reason = validate_node(Arc::clone(own), &config.cluster_cidrs).err()?;
+            let subject = format!("\"nodes_file\": {}: {own_name}", path.display());
+            own_record::rejection(subject, &reason)
+        }
+        [] => invalid(path, format!("it does not contain this node, {own_name}"))
+            .with_remedy("add it with its pod CIDRs, or set \"node_name\" to its name there"),
+        _ => invalid(path, format!("it contains {own_name} more than once"))
+            .with_remedy("give each node its own name"),
+    };
+    Some(problem)
 }

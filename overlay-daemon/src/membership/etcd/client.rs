@@ -20,10 +20,15 @@ const PAGE_SIZE: i64 = 1000;
 /// 5,000 nodes with two address families have 20 pages.
 const MAX_PAGES: usize = 200;
 
+/// In [`Update::expected`], the revision of a key that does not exist.
+pub(super) const ABSENT: i64 = 0;
+/// In [`Update::put`], the lease of a key that never expires.
+pub(super) const NO_LEASE: i64 = 0;
+
 /// Writes that take effect together, and only if no expected key has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Update {
-    /// Keys with the revision of their last known change; 0 if the key does not exist.
+    /// Keys with the revision of their last known change, or [`ABSENT`].
     pub expected: Vec<(String, i64)>,
     /// Keys with their values and leases.
     pub put: Vec<(String, Vec<u8>, i64)>,
@@ -32,7 +37,7 @@ pub(super) struct Update {
 
 /// The answer to an update.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct UpdateAnswer {
     /// The written keys or, if an expected key has changed, the current state of all expected keys.
     pub keys: Vec<KeyState>,
     /// The revision of the store.
@@ -54,7 +59,8 @@ impl Client {
 
     /// All keys that start with `prefix`, and the revision of this state.
     pub async fn list(&mut self, prefix: &str) -> Result<(Vec<KeyState>, i64), Error> {
-        let (mut keys, mut revision) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut revision = 0;
         let mut request = RangeRequest {
             key: prefix.into(),
             range_end: end_of_prefix(prefix),
@@ -63,6 +69,7 @@ impl Client {
         };
         for _ in 0..MAX_PAGES {
             let page: RangeResponse = self.call("kv/range", &request).await?;
+            // All further pages are read at the revision of the first.
             if revision == 0 {
                 revision = page.header.revision.0;
                 request.revision = Int64(revision);
@@ -80,52 +87,15 @@ impl Client {
     }
 
     /// Writes the keys of an update if none of its expected keys has changed.
-    pub async fn update(&mut self, update: &Update) -> Result<Answer, Error> {
-        let puts = update.put.iter().map(|(key, value, lease)| {
-            let (key, value) = (key.as_str().into(), Bytes(value.clone()));
-            let lease = Int64(*lease);
-            Operation::Put { key, value, lease }
-        });
-        let deletes = update.delete.iter().map(|key| {
-            let key = key.as_str().into();
-            Operation::Delete { key }
-        });
-        let expected = || update.expected.iter();
-        let request = TxnRequest {
-            compare: expected()
-                .map(|(key, revision)| Compare::new(key, *revision))
-                .collect(),
-            success: puts.chain(deletes).collect(),
-            failure: expected()
-                .map(|(key, _)| Operation::Range {
-                    key: key.as_str().into(),
-                })
-                .collect(),
-        };
-        let response: TxnResponse = self.call("kv/txn", &request).await?;
+    pub async fn update(&mut self, update: &Update) -> Result<UpdateAnswer, Error> {
+        let response: TxnResponse = self.call("kv/txn", &update.transaction()).await?;
         let revision = response.header.revision.0;
-        let state = |key: &String, value, lease| KeyState {
-            key: key.clone(),
-            value,
-            revision,
-            lease,
-        };
         let keys = if response.succeeded {
-            let put = update.put.iter();
-            let put = put.map(|(key, value, lease)| state(key, Some(value.clone()), *lease));
-            let deleted = update.delete.iter().map(|key| state(key, None, 0));
-            put.chain(deleted).collect()
+            update.written_keys(revision)
         } else {
-            let current = expected().zip(response.responses).map(|((key, _), found)| {
-                let found = found.response_range.kvs.into_iter().next();
-                let found = found.and_then(KeyState::new);
-                found
-                    .filter(|found| found.key == *key)
-                    .unwrap_or_else(|| state(key, None, 0))
-            });
-            current.collect()
+            update.current_keys(response)
         };
-        Ok(Answer { keys, revision })
+        Ok(UpdateAnswer { keys, revision })
     }
 
     /// Creates a lease and returns its id.
@@ -163,6 +133,68 @@ impl Client {
         request: &impl Serialize,
     ) -> Result<T, Error> {
         self.session.send(method, request, http::message).await
+    }
+}
+
+impl Update {
+    /// The request: it writes if all expected revisions match, and otherwise reads the expected keys.
+    fn transaction(&self) -> TxnRequest {
+        let puts = self.put.iter().map(|(key, value, lease)| Operation::Put {
+            key: key.as_str().into(),
+            value: Bytes(value.clone()),
+            lease: Int64(*lease),
+        });
+        let deletes = self.delete.iter().map(|key| Operation::Delete {
+            key: key.as_str().into(),
+        });
+        let comparisons = self
+            .expected
+            .iter()
+            .map(|(key, revision)| Compare::new(key, *revision));
+        let reads = self.expected.iter().map(|(key, _)| Operation::Range {
+            key: key.as_str().into(),
+        });
+        TxnRequest {
+            compare: comparisons.collect(),
+            success: puts.chain(deletes).collect(),
+            failure: reads.collect(),
+        }
+    }
+
+    /// The states of the written and deleted keys after etcd has executed the update at `revision`.
+    fn written_keys(&self, revision: i64) -> Vec<KeyState> {
+        let put = self.put.iter().map(|(key, value, lease)| KeyState {
+            key: key.clone(),
+            value: Some(value.clone()),
+            revision,
+            lease: *lease,
+        });
+        let deleted = self.delete.iter().map(|key| missing_key(key, revision));
+        put.chain(deleted).collect()
+    }
+
+    /// The states of the expected keys, from the response to an update that was not executed. The response has one read
+    /// for each key, in their order.
+    fn current_keys(&self, response: TxnResponse) -> Vec<KeyState> {
+        let revision = response.header.revision.0;
+        let mut keys = Vec::new();
+        for ((key, _), read) in self.expected.iter().zip(response.responses) {
+            let first = read.response_range.kvs.into_iter().next();
+            let found = first
+                .and_then(KeyState::new)
+                .filter(|found| found.key == *key);
+            keys.push(found.unwrap_or_else(|| missing_key(key, revision)));
+        }
+        keys
+    }
+}
+
+fn missing_key(key: &str, revision: i64) -> KeyState {
+    KeyState {
+        key: key.to_owned(),
+        value: None,
+        revision,
+        lease: NO_LEASE,
     }
 }
 

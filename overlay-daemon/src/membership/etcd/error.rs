@@ -92,7 +92,7 @@ impl Error {
         !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(Refusal::is_local)
     }
 
-    /// What the operator can do about it.
+    /// What the operator can do about the error.
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Configuration(_) => "the file is read again every few seconds",

@@ -8,10 +8,10 @@ use node_api::Problem;
 use node_api::config::Config;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Client, Update};
+use super::client::{ABSENT, Client, NO_LEASE, Update};
 use super::error::Error;
 use super::messages::KeyState;
-use super::records::{Claim, Records, Stored};
+use super::records::{Claim, EtcdRecords};
 use super::registration::{claim_key, create_cluster};
 use crate::membership::RequestCounts;
 
@@ -35,7 +35,8 @@ struct Attributes {
     v6: Option<IpAddr>,
 }
 
-/// Reserves all subnets below `flannel_prefix`. The node with the address of a subnet takes it over when its daemon starts. Can be repeated.
+/// Reserves all subnets below `flannel_prefix`. The node with the address of a subnet takes it over when its daemon
+/// starts. Can be repeated.
 ///
 /// # Errors
 /// If etcd does not answer, or if a subnet does not fit the configuration. Then nothing has changed.
@@ -44,7 +45,37 @@ pub async fn import_flannel(
     flannel_prefix: &str,
 ) -> Result<Vec<Imported>, Problem> {
     let mut client = Client::new(config, RequestCounts::default());
-    let failed = |error: Error| Problem::new("etcd", &error).with_remedy(error.remedy());
+    let subnets = read_subnets(&mut client, config, flannel_prefix).await?;
+    let mut records = read_own_cluster(&mut client, config).await?;
+    let mut result = Vec::new();
+    for (cidr, address) in subnets {
+        if !records.claims.contains_key(&cidr) {
+            write(&mut client, &reserve(config, cidr, address), &mut records).await?;
+        }
+        let claim = records
+            .claims
+            .get(&cidr)
+            .and_then(|claim| claim.value.as_ref());
+        // A reservation has the address in place of a node's name.
+        let owner = claim
+            .map(|claim| claim.node.clone())
+            .filter(|owner| *owner != address.to_string());
+        result.push(Imported {
+            cidr,
+            address,
+            owner,
+        });
+    }
+    Ok(result)
+}
+
+/// Reads flannel's subnets, each with the address of its node. Fails if there is none, or if one is no node CIDR of the
+/// configuration.
+async fn read_subnets(
+    client: &mut Client,
+    config: &Config,
+    flannel_prefix: &str,
+) -> Result<BTreeMap<IpNetwork, IpAddr>, Problem> {
     let flannel_prefix = format!("{}/subnets/", flannel_prefix.trim_end_matches('/'));
     let (subnets, _) = client.list(&flannel_prefix).await.map_err(failed)?;
     let mut imported = BTreeMap::new();
@@ -72,41 +103,47 @@ pub async fn import_flannel(
             .with_remedy("name flannel's prefix with --flannel-prefix"));
     }
 
+    Ok(imported)
+}
+
+/// Reads Heddle's keys, and creates the cluster if it is new. Fails if it has other CIDRs than the configuration.
+async fn read_own_cluster(client: &mut Client, config: &Config) -> Result<EtcdRecords, Problem> {
     let prefix = format!("{}/", config.etcd_prefix);
     let (keys, _) = client.list(&prefix).await.map_err(failed)?;
-    let mut records = Records::new(&prefix, keys);
+    let mut records = EtcdRecords::new(&prefix, keys);
     if records.cluster.is_none() {
-        let answer = client
-            .update(&create_cluster(config))
-            .await
-            .map_err(failed)?;
-        answer.keys.into_iter().for_each(|key| records.apply(key));
+        write(client, &create_cluster(config), &mut records).await?;
     }
-    let cluster = records.cluster.as_ref().and_then(|it| it.value.clone());
+    let cluster = records
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.value.clone());
     if cluster.as_ref() != Some(&config.cluster_identity()) {
         let cause = format!("the cluster in etcd has {:?}", cluster.unwrap_or_default());
         return Err(Problem::new("\"cluster_cidrs\"", cause)
             .with_remedy("use the configuration of the other nodes"));
     }
-    let mut result = Vec::new();
-    for (cidr, address) in imported {
-        if !records.claims.contains_key(&cidr) {
-            let reservation = reserve(config, cidr, address);
-            let answer = client.update(&reservation).await.map_err(failed)?;
-            answer.keys.into_iter().for_each(|key| records.apply(key));
-        }
-        let claim = records.claims.get(&cidr);
-        let owner = claim.and_then(|claim: &Stored<Claim>| claim.value.clone());
-        let owner = owner.map(|owner| owner.node);
-        result.push(Imported {
-            cidr,
-            address,
-            owner: owner.filter(|owner| *owner != address.to_string()),
-        });
-    }
-    Ok(result)
+    Ok(records)
 }
 
+/// Sends an update, and applies the keys in its answer to `records`.
+async fn write(
+    client: &mut Client,
+    update: &Update,
+    records: &mut EtcdRecords,
+) -> Result<(), Problem> {
+    let answer = client.update(update).await.map_err(failed)?;
+    for key in answer.keys {
+        records.apply(key);
+    }
+    Ok(())
+}
+
+fn failed(error: Error) -> Problem {
+    Problem::new("etcd", &error).with_remedy(error.remedy())
+}
+
+/// The update that reserves a free CIDR for the node with this address.
 fn reserve(config: &Config, cidr: IpNetwork, address: IpAddr) -> Update {
     let key = claim_key(&config.etcd_prefix, cidr);
     let claim = Claim {
@@ -114,14 +151,14 @@ fn reserve(config: &Config, cidr: IpNetwork, address: IpAddr) -> Update {
         instance: None,
     };
     Update {
-        expected: vec![(key.clone(), 0)],
-        put: vec![(key, serde_json::to_vec(&claim).unwrap_or_default(), 0)],
+        expected: vec![(key.clone(), ABSENT)],
+        put: vec![(key, claim.encode(), NO_LEASE)],
         delete: Vec::new(),
     }
 }
 
 /// The CIDRs of a subnet and the address of its node. The key ends with `10.5.34.0-24` or, with both address families,
-/// `10.5.34.0-24&fd00:5:0:22::-64`.
+/// `10.5.34.0-24&fd00:5:0:22::-64`. `None` if key or value is malformed, which the caller reports.
 fn parse(subnet: &KeyState, prefix: &str) -> Option<(Vec<IpNetwork>, IpAddr)> {
     let cidrs = subnet.key.strip_prefix(prefix)?.split('&');
     let cidrs = cidrs.map(|cidr| {

@@ -55,7 +55,7 @@ impl Http {
         Ok(Self(client))
     }
 
-    /// Waits for the header of a successful response.
+    /// Sends a request, and returns the body of a successful response as soon as its header has arrived.
     pub async fn post(
         &self,
         endpoint: &str,
@@ -118,7 +118,7 @@ async fn read(endpoint: &str, body: Incoming) -> Result<Bytes, Error> {
     }
 }
 
-/// Why an endpoint does not execute a request.
+/// The error for a response with a failure status. A body that is no gRPC status is judged by the HTTP status.
 fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     // If a stream fails before its first message, the body is an element of the stream.
     let parsed = match parse::<Element<IgnoredAny>>(body) {

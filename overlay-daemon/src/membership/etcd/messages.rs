@@ -1,6 +1,8 @@
-//! The messages of etcd's HTTP gateway: the JSON form of the v3 API, in which 64-bit integers are strings and keys are base64.
+//! The messages of etcd's HTTP gateway: the JSON form of the v3 API, in which 64-bit integers are strings and keys are
+//! base64.
 //!
-//! Source: `api/etcdserverpb/rpc.proto` of etcd. Only the used fields are declared; a missing field has its default value.
+//! Source: `api/etcdserverpb/rpc.proto` of etcd. Only the used fields are declared; a missing field has its default
+//! value.
 
 use std::fmt;
 

@@ -1,7 +1,9 @@
-//! What this node knows about its own claims without etcd: which CIDRs it owns, and until when it may assign their addresses.
+//! What this node knows about its own claims without etcd: which CIDRs it owns, and until when it may assign their
+//! addresses.
 //!
-//! Other nodes can take over a claim after `quarantine_seconds` without contact between its owner and etcd. The owner therefore assigns no new
-//! addresses after half of this time. After a restart only the wall clock shows how much time has passed, so the limit is a quarter.
+//! Other nodes can take over a claim after `quarantine_seconds` without contact between its owner and etcd. The owner
+//! therefore assigns no new addresses after half of this time. After a restart only the wall clock shows how much time
+//! has passed, so the limit is a quarter.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,15 +19,15 @@ use crate::system::random::random;
 
 /// Where the state directory was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum StateOrigin {
     ThisHost,
-    /// It was copied with the disk of another node, whose claims this one must not use.
+    /// The directory was copied with the disk of another node, whose claims this one must not use.
     OtherHost,
 }
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Content {
+struct OwnershipFile {
     /// Random number that identifies this installation of the node.
     instance: String,
     cidrs: Vec<IpNetwork>,
@@ -39,7 +41,7 @@ struct Content {
 pub(super) struct Ownership {
     path: PathBuf,
     quarantine: Duration,
-    stored: Content,
+    stored: OwnershipFile,
     /// When this node must stop to assign addresses, by the monotonic clock.
     valid_until: Duration,
     /// Why the file cannot be written.
@@ -54,9 +56,9 @@ impl Ownership {
     pub async fn load(
         path: PathBuf,
         quarantine: Duration,
-        origin: Origin,
+        origin: StateOrigin,
     ) -> Result<Self, Problem> {
-        let stored: Option<Content> = match files::read_json(&path, Limit::Default) {
+        let stored: Option<OwnershipFile> = match files::read_json(&path, Limit::Default) {
             Ok(stored) => stored,
             Err(JsonError::Damaged(error)) => {
                 let problem = Problem::new(path.display(), format!("the file is damaged: {error}"));
@@ -69,16 +71,17 @@ impl Ownership {
                 return Err(Problem::new(path.display(), cause));
             }
         };
-        let stored = if let Some(stored) = stored.filter(|_| origin == Origin::ThisHost) {
+        let stored = if let Some(stored) = stored.filter(|_| origin == StateOrigin::ThisHost) {
             stored
         } else {
-            let content = Content {
+            let content = OwnershipFile {
                 instance: random_id()?,
-                ..Content::default()
+                ..OwnershipFile::default()
             };
             write(&path, &content).await?;
             content
         };
+        // If the confirmation is in the future, the clock is wrong, and no time remains.
         let age = wall_time().checked_sub(Duration::from_secs(stored.confirmed));
         let remaining = age.and_then(|age| (quarantine / 4).checked_sub(age));
         Ok(Self {
@@ -112,7 +115,7 @@ impl Ownership {
             return;
         }
         let age = boot_time().saturating_sub(sent);
-        let content = Content {
+        let content = OwnershipFile {
             instance: self.stored.instance.clone(),
             cidrs,
             name: Some(name.to_owned()),
@@ -124,7 +127,8 @@ impl Ownership {
         {
             tracing::warn!("{problem}");
         }
-        // Without the file, this node would not know after a power failure which addresses it has assigned.
+        // New CIDRs count only when they are on disk: without the file, this node would not know after a power failure
+        // which addresses it has assigned.
         if written.is_ok() || content.cidrs == self.stored.cidrs {
             self.stored = content;
             self.valid_until = valid_until;
@@ -151,7 +155,7 @@ pub(super) fn random_id() -> Result<String, Problem> {
     Ok(format!("{:032x}", u128::from_be_bytes(random()?)))
 }
 
-async fn write(path: &std::path::Path, content: &Content) -> Result<(), Problem> {
+async fn write(path: &std::path::Path, content: &OwnershipFile) -> Result<(), Problem> {
     let written = async { state_files::write(path.to_owned(), serde_json::to_vec(content)?).await };
     written.await.map_err(|error| {
         let cause = format!("cannot write it: {error}");

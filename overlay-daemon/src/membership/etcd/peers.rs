@@ -1,4 +1,5 @@
-//! The other nodes, including those whose record has expired: they are kept while they answer probes, and for the grace period after that.
+//! The other nodes, including those whose record has expired: they are kept while they answer probes, and for the grace
+//! period after that.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -7,53 +8,59 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use node_api::Node;
 
-use super::records::Records;
+use super::records::EtcdRecords;
 use crate::membership::reachability::Reachability;
 use crate::membership::source::{Membership, PeerLiveness};
 
 #[derive(Debug)]
-struct Known {
+struct KnownPeer {
     node: Arc<Node>,
     /// When its record expired, by the monotonic clock.
     missing_since: Option<Duration>,
 }
 
+impl KnownPeer {
+    fn present(node: Arc<Node>) -> Self {
+        Self {
+            node,
+            missing_since: None,
+        }
+    }
+
+    /// Whether etcd has a claim in the peer's name for each of its CIDRs.
+    fn owns_its_cidrs(&self, records: &EtcdRecords) -> bool {
+        self.node.pod_cidrs.iter().all(|cidr| {
+            let claim = records
+                .claims
+                .get(cidr)
+                .and_then(|claim| claim.value.as_ref());
+            claim.is_some_and(|claim| claim.node == self.node.name)
+        })
+    }
+}
+
 /// The known peers by name.
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<String, Known>);
+pub(super) struct Peers(BTreeMap<String, KnownPeer>);
 
 impl Peers {
     /// Peers that an earlier process knew.
     pub fn new(nodes: Vec<Arc<Node>>) -> Self {
-        let known = nodes.into_iter().map(|node| {
-            let name = node.name.clone();
-            let missing_since = None;
-            (
-                name,
-                Known {
-                    node,
-                    missing_since,
-                },
-            )
-        });
+        let known = nodes
+            .into_iter()
+            .map(|node| (node.name.clone(), KnownPeer::present(node)));
         Self(known.collect())
     }
 
-    /// Replaces the data of the nodes with a record. `own_name` is the name of this node.
+    /// Replaces the data of the `nodes`, which have a record, and marks all other peers as missing. `own_name` is the
+    /// name of this node.
     pub fn update(&mut self, nodes: Vec<Arc<Node>>, own_name: &str, now: Duration) {
         let mut previous = std::mem::take(&mut self.0);
         for node in nodes.into_iter().filter(|node| node.name != own_name) {
             let known = previous.remove(&node.name).map(|known| known.node);
-            // Later comparisons recognise an unchanged node by its address.
+            // An unchanged node keeps its allocation, by whose address later comparisons recognise it.
             let node = known.filter(|known| *known == node).unwrap_or(node);
-            let missing_since = None;
-            self.0.insert(
-                node.name.clone(),
-                Known {
-                    node,
-                    missing_since,
-                },
-            );
+            self.0.insert(node.name.clone(), KnownPeer::present(node));
         }
         for (name, mut known) in previous {
             known.missing_since.get_or_insert(now);
@@ -64,7 +71,7 @@ impl Peers {
     /// Removes the missing peers that have been replaced, forgotten, or silent for the grace period.
     pub fn expire(
         &mut self,
-        records: &Records,
+        records: &EtcdRecords,
         own_cidrs: &[IpNetwork],
         reachability: &Reachability,
         grace: Duration,
@@ -92,7 +99,7 @@ impl Peers {
                 return true;
             }
             // The node has changed its name, and answers the probes under both.
-            let is_renamed = |other: &Known| {
+            let is_renamed = |other: &KnownPeer| {
                 other.node.endpoints == known.node.endpoints
                     && other.node.pod_cidrs == known.node.pod_cidrs
             };
@@ -103,16 +110,9 @@ impl Peers {
             if reachability.is_answering(name) {
                 return false;
             }
-            let owns = |cidr| {
-                let claim = records
-                    .claims
-                    .get(cidr)
-                    .and_then(|claim| claim.value.as_ref());
-                claim.is_some_and(|claim| claim.node == **name)
-            };
             let last_answer = reachability.last_answer(name, now).unwrap_or_default();
             is_replaced
-                || !known.node.pod_cidrs.iter().all(owns)
+                || !known.owns_its_cidrs(records)
                 || now.saturating_sub(since.max(last_answer)) > grace
         });
         let expired: Vec<String> = expired.map(|(name, _)| name.clone()).collect();
@@ -121,7 +121,8 @@ impl Peers {
         }
     }
 
-    /// Adds the peers with their states. Returns the names of those that answer probes although their record has expired.
+    /// Adds the peers with their states to `membership`. Returns the names of those that answer probes although their
+    /// record has expired.
     pub fn report(&self, reachability: &Reachability, membership: &mut Membership) -> Vec<&str> {
         let mut unregistered = Vec::new();
         for (name, known) in &self.0 {

@@ -1,4 +1,5 @@
-//! Heddle's keys in etcd, and the nodes that result from them. The result depends on the set of keys only, not on the order of changes.
+//! Heddle's keys in etcd, and the nodes that result from them. The result depends on the set of keys only, not on the
+//! order of changes.
 //!
 //! | key below `etcd_prefix` | value | expires |
 //! |---|---|---|
@@ -32,6 +33,14 @@ pub(super) struct Claim {
     pub instance: Option<String>,
 }
 
+impl Claim {
+    /// The value of the claim's key.
+    pub fn encode(&self) -> Vec<u8> {
+        // Serializing strings cannot fail.
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+}
+
 /// What a running node publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeRecord {
@@ -41,12 +50,12 @@ pub(super) struct NodeRecord {
     pub session: String,
     /// Underlay addresses.
     pub endpoints: Vec<IpAddr>,
-    /// The key with which it authenticates itself to other nodes. Older releases neither write nor read it.
+    /// The key with which the node authenticates itself to other nodes. Older releases neither write nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PublicKey>,
 }
 
-/// A key as known.
+/// The last known state of a key in etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stored<T> {
     /// Revision of its last change.
@@ -58,7 +67,7 @@ pub(super) struct Stored<T> {
 
 /// All keys below `etcd_prefix`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Records {
+pub(super) struct EtcdRecords {
     prefix: String,
     pub cluster: Option<Stored<String>>,
     pub beat: Option<Stored<String>>,
@@ -67,7 +76,7 @@ pub(super) struct Records {
     pub nodes: BTreeMap<String, Stored<NodeRecord>>,
 }
 
-impl Records {
+impl EtcdRecords {
     /// `prefix` ends with a slash.
     pub fn new(prefix: &str, keys: Vec<KeyState>) -> Self {
         let mut records = Self {
@@ -89,7 +98,8 @@ impl Records {
             None if key == "cluster" => apply(&mut self.cluster, &state, text),
             None if key == "beat" => apply(&mut self.beat, &state, text),
             Some(("claims", cidr)) => {
-                // A CIDR has one key only.
+                // A CIDR has one key only. Keys with another spelling, or with no CIDR, are not Heddle's and are
+                // ignored.
                 let is_canonical = |parsed: &IpNetwork| {
                     parsed.ip() == parsed.network() && parsed.to_string() == cidr
                 };
@@ -124,8 +134,8 @@ impl Records {
             .collect()
     }
 
-    /// The nodes whose record exists, sorted by name, each with the CIDRs of its claims. Nodes with malformed records are listed
-    /// separately.
+    /// The nodes whose record exists, sorted by name, each with the CIDRs of its claims. Nodes with malformed records
+    /// are listed separately.
     pub fn evaluate(&self) -> (Vec<Arc<Node>>, BTreeMap<String, InvalidNode>) {
         let mut claims: BTreeMap<(&str, &str), Vec<IpNetwork>> = BTreeMap::new();
         for (cidr, claim) in &self.claims {
@@ -137,7 +147,8 @@ impl Records {
                 claims.entry((node, instance)).or_default().push(*cidr);
             }
         }
-        let (mut nodes, mut rejected) = (Vec::new(), BTreeMap::new());
+        let mut nodes = Vec::new();
+        let mut rejected = BTreeMap::new();
         for (name, record) in &self.nodes {
             let Some(record) = &record.value else {
                 rejected.insert(printable_name(name), InvalidNode::MalformedRecord);
@@ -156,6 +167,7 @@ impl Records {
     }
 }
 
+/// Replaces what is known about a key by `state`, unless that is older.
 fn apply<T>(known: &mut Option<Stored<T>>, state: &KeyState, parse: fn(&[u8]) -> Option<T>) {
     let is_older = |known: &Stored<T>| state.revision < known.revision;
     if !known.as_ref().is_some_and(is_older) {
@@ -167,6 +179,7 @@ fn apply<T>(known: &mut Option<Stored<T>>, state: &KeyState, parse: fn(&[u8]) ->
     }
 }
 
+/// As [`apply`], for an entry of a map.
 fn apply_to<K: Ord, T>(
     entries: &mut BTreeMap<K, Stored<T>>,
     key: K,
@@ -180,10 +193,12 @@ fn apply_to<K: Ord, T>(
     }
 }
 
+/// `None` for a malformed value, which [`Stored::value`] records.
 fn text(value: &[u8]) -> Option<String> {
     String::from_utf8(value.to_vec()).ok()
 }
 
+/// `None` for a malformed value, which [`Stored::value`] records.
 fn json<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     serde_json::from_slice(value).ok()
 }

@@ -1,7 +1,8 @@
 //! Why etcd does not execute a request.
 //!
-//! The gRPC code does not tell: one code has several causes, it differs between versions, and a cancelled watch has none. The texts in
-//! `api/v3rpc/rpctypes/error.go` are the identifiers of the protocol, which etcd's own client compares too. Only this file reads them.
+//! The gRPC code does not tell: one code has several causes, it differs between versions, and a cancelled watch has
+//! none. The texts in `api/v3rpc/rpctypes/error.go` are the identifiers of the protocol, which etcd's own client
+//! compares too. Only this file reads them.
 
 use super::messages::Status;
 
@@ -59,14 +60,20 @@ const IDENTIFIERS: [(&str, Refusal); 16] = [
 ];
 
 impl Refusal {
+    /// Classifies a status by its text, or else by its code.
     pub fn new(status: &Status) -> Self {
         // The reason of a cancelled watch is `rpc error: code = NAME desc = TEXT`.
         let message = status.message.as_str();
-        let text = message.split_once(" desc = ").map_or(message, |(_, it)| it);
+        let text = message
+            .split_once(" desc = ")
+            .map_or(message, |(_, text)| text);
         let mut packages = ["etcdserver: ", "auth: "].into_iter();
         let of_etcd = packages.find_map(|package| text.strip_prefix(package));
         let text = of_etcd.unwrap_or(text);
-        match IDENTIFIERS.iter().find(|(it, _)| text.starts_with(it)) {
+        match IDENTIFIERS
+            .iter()
+            .find(|(beginning, _)| text.starts_with(beginning))
+        {
             Some((_, refusal)) => *refusal,
             None if status.code != UNAVAILABLE => Self::Other,
             None if of_etcd.is_some() => Self::NoQuorum,

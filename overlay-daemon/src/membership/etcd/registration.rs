@@ -1,5 +1,5 @@
-//! The next write that registers this node and claims its CIDRs. A pure function of the known keys: after each write, and after each change of
-//! another node, it is evaluated again.
+//! The next write that registers this node and claims its CIDRs. A pure function of the known keys: after each write,
+//! and after each change of another node, it is evaluated again.
 //!
 //! ```text
 //!            register: nodes/NAME and owners/INSTANCE          claim: claims/CIDR, one for each address family
@@ -7,8 +7,8 @@
 //!             ▲                                           ▲                                 │
 //!             └────────── a lease has expired ────────────┴──── a claim was deleted ────────┘
 //! ```
-//! Each write names all keys on which the decision depends, with the revisions of their last changes. etcd executes it only if none of them
-//! has changed, so two nodes never obtain the same CIDR.
+//! Each write names all keys on which the decision depends, with the revisions of their last changes. etcd executes it
+//! only if none of them has changed, so two nodes never obtain the same CIDR.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,16 +17,16 @@ use gossip::SlotOrder;
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
 
-use super::client::Update;
-use super::records::{Claim, NodeRecord, Records, Stored};
+use super::client::{ABSENT, NO_LEASE, Update};
+use super::records::{Claim, EtcdRecords, NodeRecord, Stored};
 
 /// This node as it registers itself.
 #[derive(Clone, Debug)]
-pub(super) struct Own<'a> {
+pub(super) struct OwnRegistration<'a> {
     pub record: &'a NodeRecord,
     /// The CIDRs that this node owned last. It claims them again if etcd has lost its data.
     pub cidrs: &'a [IpNetwork],
-    /// The name under which it owned them.
+    /// The name under which this node owned `cidrs`.
     pub last_name: Option<&'a str>,
     /// The lease of `nodes/NAME`.
     pub presence: i64,
@@ -47,11 +47,11 @@ pub(super) enum Obstacle {
 
 /// The next write; `None` if this node is registered and has a CIDR of each address family.
 pub(super) fn next_update(
-    records: &Records,
-    own: &Own<'_>,
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
     config: &Config,
 ) -> Result<Option<Update>, Obstacle> {
-    let names = Names::new(config, own);
+    let names = KeyNames::new(config, own);
     if let Some(update) = register(records, own, config, &names)? {
         return Ok(Some(update));
     }
@@ -79,14 +79,18 @@ pub(super) fn next_update(
 pub(super) fn create_cluster(config: &Config) -> Update {
     let key = format!("{}/cluster", config.etcd_prefix);
     Update {
-        expected: vec![(key.clone(), 0)],
-        put: vec![(key, config.cluster_identity().into_bytes(), 0)],
+        expected: vec![(key.clone(), ABSENT)],
+        put: vec![(key, config.cluster_identity().into_bytes(), NO_LEASE)],
         delete: Vec::new(),
     }
 }
 
 /// The CIDRs that this node owns and can use: one of each address family.
-pub(super) fn own_cidrs(records: &Records, own: &Own<'_>, config: &Config) -> Vec<IpNetwork> {
+pub(super) fn own_cidrs(
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
+    config: &Config,
+) -> Vec<IpNetwork> {
     let claims: Vec<IpNetwork> = records
         .claims_of(&config.node_name, &own.record.instance)
         .collect();
@@ -103,38 +107,56 @@ pub(super) fn own_cidrs(records: &Records, own: &Own<'_>, config: &Config) -> Ve
         .collect()
 }
 
-/// Deletes the record and the claims of a node, and the reservations for an address.
-pub(super) fn forget(records: &Records, name: &str, prefix: &str) -> Vec<Update> {
-    let record = records.nodes.get(name);
-    let record = record.map(|record| (format!("{prefix}/nodes/{name}"), record.revision));
-    let claims = || {
-        let claims = records.claims.iter();
-        claims.filter(|(_, claim)| claim.value.as_ref().is_some_and(|it| it.node == name))
-    };
-    let instances: BTreeSet<&str> = claims().filter_map(|(_, claim)| instance(claim)).collect();
-    let owners = instances.into_iter().filter_map(|instance| {
-        let owner = records.owners.get(instance)?;
-        Some((owner_key(prefix, instance), owner.revision))
-    });
-    let claims = claims().map(|(cidr, claim)| (claim_key(prefix, *cidr), claim.revision));
-    let keys = record.into_iter().chain(owners).chain(claims);
-    let delete = keys.map(|(key, revision)| Update {
+/// The updates that delete the record, the ownership and the claims of a node, in this order. If `name` is an address,
+/// they delete its reservations.
+pub(super) fn forget(records: &EtcdRecords, name: &str, prefix: &str) -> Vec<Update> {
+    let mut updates = Vec::new();
+    if let Some(record) = records.nodes.get(name) {
+        updates.push(deletion(format!("{prefix}/nodes/{name}"), record.revision));
+    }
+    let claims: Vec<_> = records
+        .claims
+        .iter()
+        .filter(|(_, stored)| {
+            stored
+                .value
+                .as_ref()
+                .is_some_and(|claim| claim.node == name)
+        })
+        .collect();
+    let instances: BTreeSet<&str> = claims
+        .iter()
+        .filter_map(|(_, claim)| instance(claim))
+        .collect();
+    for instance in instances {
+        if let Some(owner) = records.owners.get(instance) {
+            updates.push(deletion(owner_key(prefix, instance), owner.revision));
+        }
+    }
+    for (cidr, claim) in claims {
+        updates.push(deletion(claim_key(prefix, *cidr), claim.revision));
+    }
+    updates
+}
+
+/// The update that deletes a key unless it has changed since `revision`.
+fn deletion(key: String, revision: i64) -> Update {
+    Update {
         expected: vec![(key.clone(), revision)],
         put: Vec::new(),
         delete: vec![key],
-    });
-    delete.collect()
+    }
 }
 
-/// Names of keys.
-struct Names<'a> {
+/// The names of this node's keys in etcd.
+struct KeyNames<'a> {
     prefix: &'a str,
     node: String,
     owner: String,
 }
 
-impl<'a> Names<'a> {
-    fn new(config: &'a Config, own: &Own<'_>) -> Self {
+impl<'a> KeyNames<'a> {
+    fn new(config: &'a Config, own: &OwnRegistration<'_>) -> Self {
         let prefix = &config.etcd_prefix;
         Self {
             prefix,
@@ -158,15 +180,17 @@ pub(super) fn claim_key(prefix: &str, cidr: IpNetwork) -> String {
     format!("{prefix}/claims/{cidr}")
 }
 
+/// The revision to expect for a key, whether it exists or not.
 fn revision<T>(stored: Option<&Stored<T>>) -> i64 {
-    stored.map_or(0, |stored| stored.revision)
+    stored.map_or(ABSENT, |stored| stored.revision)
 }
 
+/// The update that writes `nodes/NAME` and `owners/INSTANCE`; `None` if both are current and have this node's leases.
 fn register(
-    records: &Records,
-    own: &Own<'_>,
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
     config: &Config,
-    names: &Names<'_>,
+    names: &KeyNames<'_>,
 ) -> Result<Option<Update>, Obstacle> {
     let known = records.nodes.get(&config.node_name);
     let owner = records.owners.get(&own.record.instance);
@@ -190,6 +214,7 @@ fn register(
         let claim = revision(records.claims.get(&cidr));
         expected.push((claim_key(names.prefix, cidr), claim));
     }
+    // Serializing strings, addresses and a key cannot fail.
     let record = serde_json::to_vec(own.record).unwrap_or_default();
     let name = config.node_name.clone().into_bytes();
     Ok(Some(Update {
@@ -202,15 +227,20 @@ fn register(
     }))
 }
 
-/// Whether a record is that of an earlier process of this node, or of this process. A copy of the node's disk in another host has another
-/// address; it has to wait until the record of the running node expires.
+/// Whether a record is that of an earlier process of this node, or of this process. A copy of the node's disk in
+/// another host has another address; it has to wait until the record of the running node expires.
 fn is_same_node(known: &NodeRecord, own: &NodeRecord) -> bool {
     let has_own_address = known.endpoints.iter().any(|ip| own.endpoints.contains(ip));
     known.session == own.session || (known.instance == own.instance && has_own_address)
 }
 
 /// After a change of this node's name, deletes the record of the previous name and transfers its claims.
-fn rename(records: &Records, own: &Own<'_>, config: &Config, names: &Names<'_>) -> Option<Update> {
+fn rename(
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
+    config: &Config,
+    names: &KeyNames<'_>,
+) -> Option<Update> {
     let previous = own.last_name.filter(|name| *name != config.node_name)?;
     let mut update = Update::default();
     let record = records.nodes.get(previous);
@@ -225,41 +255,41 @@ fn rename(records: &Records, own: &Own<'_>, config: &Config, names: &Names<'_>) 
         update
             .expected
             .push((key.clone(), revision(records.claims.get(&cidr))));
-        update.put.push((key, own_claim(own, config), 0));
+        update.put.push((key, own_claim(own, config), NO_LEASE));
     }
     (!update.expected.is_empty()).then_some(update)
 }
 
 /// The value of this node's claims.
-fn own_claim(own: &Own<'_>, config: &Config) -> Vec<u8> {
+fn own_claim(own: &OwnRegistration<'_>, config: &Config) -> Vec<u8> {
     let claim = Claim {
         node: config.node_name.clone(),
         instance: Some(own.record.instance.clone()),
     };
-    serde_json::to_vec(&claim).unwrap_or_default()
+    claim.encode()
 }
 
 /// Deletes the claims that this node does not use: after an interrupted claim, or after a change of the cluster CIDRs.
 fn release_surplus(
-    records: &Records,
-    own: &Own<'_>,
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
     config: &Config,
-    names: &Names<'_>,
+    names: &KeyNames<'_>,
 ) -> Option<Update> {
     let used = own_cidrs(records, own, config);
     let surplus = records
         .claims_of(&config.node_name, &own.record.instance)
         .find(|cidr| !used.contains(cidr))?;
     let key = claim_key(names.prefix, surplus);
-    Some(Update {
-        expected: vec![(key.clone(), revision(records.claims.get(&surplus)))],
-        put: Vec::new(),
-        delete: vec![key],
-    })
+    Some(deletion(key, revision(records.claims.get(&surplus))))
 }
 
 /// The cluster CIDRs of which this node owns no part.
-fn missing_ranges(records: &Records, own: &Own<'_>, config: &Config) -> Vec<IpNetwork> {
+fn missing_ranges(
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
+    config: &Config,
+) -> Vec<IpNetwork> {
     let owned = own_cidrs(records, own, config);
     let is_missing =
         |range: &&IpNetwork| !owned.iter().any(|cidr| config.is_node_cidr(*cidr, **range));
@@ -273,17 +303,15 @@ fn missing_ranges(records: &Records, own: &Own<'_>, config: &Config) -> Vec<IpNe
 
 /// Claims a node CIDR in each of the ranges.
 fn claim(
-    records: &Records,
-    own: &Own<'_>,
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
     config: &Config,
-    names: &Names<'_>,
+    names: &KeyNames<'_>,
     ranges: &[IpNetwork],
     cluster_revision: i64,
 ) -> Result<Update, Obstacle> {
-    let mut cidrs = choose(records, own, config, ranges, false);
-    if cidrs.is_none() {
-        cidrs = choose(records, own, config, ranges, true);
-    }
+    let cidrs = choose(records, own, config, ranges, Candidates::Free)
+        .or_else(|| choose(records, own, config, ranges, Candidates::FreeOrAbandoned));
     let owner = revision(records.owners.get(&own.record.instance));
     let mut update = Update {
         expected: vec![
@@ -297,9 +325,12 @@ fn claim(
         let key = claim_key(names.prefix, cidr);
         update.expected.push((key.clone(), revision(known)));
         if let Some(previous) = known.and_then(instance) {
-            update.expected.push((owner_key(names.prefix, previous), 0));
+            // The previous owner must not have returned meanwhile.
+            update
+                .expected
+                .push((owner_key(names.prefix, previous), ABSENT));
         }
-        update.put.push((key, own_claim(own, config), 0));
+        update.put.push((key, own_claim(own, config), NO_LEASE));
     }
     // With two address families, both claims can have had the same owner.
     update.expected.sort();
@@ -307,46 +338,31 @@ fn claim(
     Ok(update)
 }
 
-/// Chooses a node CIDR in each of the ranges: the one that this node had, one that is reserved for it, or that of the first slot which is
-/// available in all remaining ranges. `take_over` also allows those whose owner had no contact to etcd during the quarantine.
+/// The CIDRs that a search may choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Candidates {
+    Free,
+    /// Also those whose owner had no contact to etcd during the quarantine.
+    FreeOrAbandoned,
+}
+
+/// Chooses a node CIDR in each of the ranges: the one that this node had, one that is reserved for it, or that of the
+/// first slot which is available in all remaining ranges. `None` if a range has no such CIDR.
 fn choose(
-    records: &Records,
-    own: &Own<'_>,
+    records: &EtcdRecords,
+    own: &OwnRegistration<'_>,
     config: &Config,
     ranges: &[IpNetwork],
-    take_over: bool,
+    candidates: Candidates,
 ) -> Option<Vec<IpNetwork>> {
-    let is_free = |cidr: &IpNetwork| !records.claims.contains_key(cidr);
-    let is_abandoned = |cidr: &IpNetwork| {
-        let owner = records.claims.get(cidr).and_then(instance);
-        owner.is_some_and(|owner| !records.owners.contains_key(owner))
-    };
-    let is_available = |cidr: &IpNetwork| is_free(cidr) || (take_over && is_abandoned(cidr));
-    let own_addresses: Vec<String> = own
-        .record
-        .endpoints
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let reserved = records.claims.iter().filter(|(_, claim)| {
-        let claim = claim.value.as_ref();
-        claim.is_some_and(|claim| claim.instance.is_none() && own_addresses.contains(&claim.node))
-    });
-    let reserved = reserved.map(|(cidr, _)| *cidr);
-    // A restore can bring back the claim of an earlier owner.
-    let previous = own
-        .cidrs
-        .iter()
-        .copied()
-        .filter(|cidr| is_free(cidr) || is_abandoned(cidr));
-    let preferred: Vec<IpNetwork> = previous.chain(reserved).collect();
-
-    let (mut chosen, mut remaining) = (Vec::new(), Vec::new());
+    let preferred = preferred_cidrs(records, own);
+    let mut chosen = Vec::new();
+    let mut remaining = Vec::new();
     for range in ranges {
-        let preferred = preferred
+        match preferred
             .iter()
-            .find(|cidr| config.is_node_cidr(**cidr, *range));
-        match preferred {
+            .find(|cidr| config.is_node_cidr(**cidr, *range))
+        {
             Some(cidr) => chosen.push(*cidr),
             None => remaining.push(*range),
         }
@@ -354,27 +370,73 @@ fn choose(
     if remaining.is_empty() {
         return Some(chosen);
     }
+    if let Some(cidrs) = search_slot(records, config, &remaining, candidates) {
+        chosen.extend(cidrs);
+        return Some(chosen);
+    }
+    // If nodes own CIDRs of different slots, for example those of another network plugin, there may be no slot that is
+    // available in all ranges.
+    for range in remaining {
+        chosen.extend(search_slot(records, config, &[range], candidates)?);
+    }
+    Some(chosen)
+}
+
+/// The CIDRs that this node had and can get again, and then those that are reserved for one of its addresses.
+fn preferred_cidrs(records: &EtcdRecords, own: &OwnRegistration<'_>) -> Vec<IpNetwork> {
+    // A restore can bring back the claim of an earlier owner.
+    let previous = own
+        .cidrs
+        .iter()
+        .filter(|cidr| is_available(records, cidr, Candidates::FreeOrAbandoned));
+    let addresses: Vec<String> = own
+        .record
+        .endpoints
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let is_own_reservation =
+        |claim: &Claim| claim.instance.is_none() && addresses.contains(&claim.node);
+    let reserved = records
+        .claims
+        .iter()
+        .filter(|(_, claim)| claim.value.as_ref().is_some_and(is_own_reservation))
+        .map(|(cidr, _)| cidr);
+    previous.chain(reserved).copied().collect()
+}
+
+/// The CIDRs in `ranges` of the first slot, in this node's order of slots, for which all of them are available.
+fn search_slot(
+    records: &EtcdRecords,
+    config: &Config,
+    ranges: &[IpNetwork],
+    candidates: Candidates,
+) -> Option<Vec<IpNetwork>> {
     let slots = u64::from(config.slots());
     let order = SlotOrder::new(&config.node_name, slots)?;
-    let search = |ranges: &[IpNetwork]| {
-        let mut candidates = (0..slots).map(|position| {
-            let cidrs = config.cidrs_of_slot(order.slot(position)).into_iter();
-            cidrs.filter(|cidr| {
-                ranges
-                    .iter()
-                    .any(|range| config.is_node_cidr(*cidr, *range))
-            })
+    for position in 0..slots {
+        let mut cidrs = config.cidrs_of_slot(order.slot(position));
+        cidrs.retain(|cidr| {
+            ranges
+                .iter()
+                .any(|range| config.is_node_cidr(*cidr, *range))
         });
-        let found = candidates.find(|cidrs| cidrs.clone().all(|cidr| is_available(&cidr)));
-        found.map(Iterator::collect::<Vec<_>>)
+        if cidrs
+            .iter()
+            .all(|cidr| is_available(records, cidr, candidates))
+        {
+            return Some(cidrs);
+        }
+    }
+    None
+}
+
+fn is_available(records: &EtcdRecords, cidr: &IpNetwork, candidates: Candidates) -> bool {
+    let Some(claim) = records.claims.get(cidr) else {
+        return true;
     };
-    // If nodes own CIDRs of different slots, for example those of another network plugin, there may be no slot that is available in all ranges.
-    let separate = || remaining.iter().map(|range| search(&[*range])).collect();
-    let found: Option<Vec<Vec<_>>> = search(&remaining)
-        .map(|cidrs| vec![cidrs])
-        .or_else(separate);
-    chosen.extend(found?.into_iter().flatten());
-    Some(chosen)
+    let is_abandoned = instance(claim).is_some_and(|owner| !records.owners.contains_key(owner));
+    candidates == Candidates::FreeOrAbandoned && is_abandoned
 }
 
 /// The installation that owns a claim.

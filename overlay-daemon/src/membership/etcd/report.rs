@@ -5,8 +5,8 @@ use std::time::Duration;
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
 
-use super::Driver;
-use super::failure::Failure;
+use super::EtcdDriver;
+use super::failure::FailureStreak;
 use super::registration::Obstacle;
 use crate::membership::ABOUT_ETCD;
 use crate::membership::source::Membership;
@@ -16,9 +16,9 @@ use crate::system::name_conflict;
 /// Single watches end whenever a member is restarted.
 const MIN_REPORTED_WATCH_FAILURES: u32 = 4;
 
-impl Driver {
-    /// Everything that is known at present.
-    pub(super) fn membership(&mut self) -> Membership {
+impl EtcdDriver {
+    /// Updates the peers from the known keys, and returns everything that is known at present.
+    pub(super) fn refresh_membership(&mut self) -> Membership {
         // A clone that used the CIDRs would attract the traffic of the original.
         if self.may_be_clone || self.is_clone() {
             return Membership {
@@ -50,8 +50,9 @@ impl Driver {
             membership.notes.push(note.into());
         }
         let unregistered = self.peers.report(&self.reachability, &mut membership);
-        let unregistered = (!unregistered.is_empty()).then(|| no_record(&unregistered));
-        membership.warnings.extend(unregistered);
+        if !unregistered.is_empty() {
+            membership.warnings.push(no_record(&unregistered));
+        }
         // A working peer is kept, whatever its record contains.
         let states = &membership.states;
         membership
@@ -64,7 +65,7 @@ impl Driver {
         let watch_failure = self
             .watch_failure
             .as_ref()
-            .filter(|it| it.count >= MIN_REPORTED_WATCH_FAILURES);
+            .filter(|failure| failure.count >= MIN_REPORTED_WATCH_FAILURES);
         let failure = self.failure.as_ref().or(watch_failure);
         membership.warnings.extend(failure.map(unreachable));
         membership
@@ -81,6 +82,7 @@ impl Driver {
             && record.is_some_and(|record| record.instance == self.record.instance)
     }
 
+    /// Why this node has no pod CIDR, or may not assign its addresses.
     fn claim_problem(&self) -> Option<Problem> {
         let name = &self.config.node_name;
         let has_cidrs = !self.may_be_clone && !self.ownership.cidrs().is_empty();
@@ -109,11 +111,11 @@ impl Driver {
                     "widen the range, or run `heddle forget` for nodes that will never return";
                 Problem::new("\"cluster_cidrs\"", cause).with_remedy(remedy)
             }
-            (None, Some(Failure { error, .. })) if !has_cidrs => {
+            (None, Some(FailureStreak { error, .. })) if !has_cidrs => {
                 Problem::new("this node", format!("it has no pod CIDR yet: {error}"))
                     .with_remedy(error.remedy())
             }
-            (None, Some(Failure { error, .. })) if !self.ownership.is_valid() => {
+            (None, Some(FailureStreak { error, .. })) if !self.ownership.is_valid() => {
                 let cause = format!(
                     "it assigns no new pod addresses, because etcd has not confirmed its pod CIDR for too long: {error}"
                 );
@@ -126,8 +128,9 @@ impl Driver {
     }
 }
 
-/// An unreachable store does not affect known nodes, only changes.
-fn unreachable(Failure { error, since, .. }: &Failure) -> Warning {
+/// The warning about failing requests. It is no problem, because an unreachable store does not affect known nodes, only
+/// changes.
+fn unreachable(FailureStreak { error, since, .. }: &FailureStreak) -> Warning {
     Warning::new(
         ABOUT_ETCD,
         Severity::Error,
@@ -138,15 +141,13 @@ fn unreachable(Failure { error, since, .. }: &Failure) -> Warning {
     )
 }
 
-/// Peers answer probes through the overlay, but their records in etcd have expired.
+/// The warning about peers that answer probes through the overlay, but whose records in etcd have expired.
 fn no_record(names: &[&str]) -> Warning {
-    let (peers, example) = match names {
-        [name] => ((*name).to_owned(), *name),
-        _ => (
-            format!("{} peers", names.len()),
-            names.first().copied().unwrap_or_default(),
-        ),
+    let peers = match names {
+        [name] => (*name).to_owned(),
+        _ => format!("{} peers", names.len()),
     };
+    let example = names.first().copied().unwrap_or_default();
     Warning::new(
         ABOUT_ETCD,
         Severity::Warning,

@@ -1,7 +1,7 @@
 //! The choice of the endpoint, and the login.
 //!
-//! A request that fails at one endpoint is repeated at the next one. All writes compare revisions, so a repetition has no effect if the first
-//! request succeeded.
+//! A request that fails at one endpoint is repeated at the next one. All writes compare revisions, so a repetition has
+//! no effect if the first request succeeded.
 
 use hyper::body::{Bytes, Incoming};
 use node_api::Problem;
@@ -26,7 +26,7 @@ enum Login {
 
 #[derive(Debug)]
 pub(super) struct Session {
-    /// Or why the certificates cannot be read.
+    /// The HTTP client, or why the certificates cannot be read.
     http: Result<Http, Problem>,
     endpoints: Vec<String>,
     /// Index of the endpoint in use.
@@ -43,7 +43,8 @@ impl Session {
         let endpoints: Vec<String> = endpoints
             .map(|endpoint| endpoint.trim_end_matches('/').to_owned())
             .collect();
-        // The nodes choose different endpoints, which distributes the load.
+        // The nodes choose different endpoints, which distributes the load. Without random numbers, the first one does
+        // as well.
         let random = SysRng.try_next_u32().unwrap_or_default() as usize;
         Self {
             http: Http::new(config),
@@ -65,8 +66,8 @@ impl Session {
         self.endpoints.get(self.current).map_or("", String::as_str)
     }
 
-    /// Uses the next endpoint from now on, with a new token. A simple token contains a Raft index, and a member that has not reached it, for
-    /// example after a restore, blocks the request instead of rejecting it.
+    /// Uses the next endpoint from now on, with a new token. A simple token contains a Raft index, and a member that
+    /// has not reached it, for example after a restore, blocks the request instead of rejecting it.
     pub fn next_endpoint(&mut self) {
         self.current = (self.current + 1) % self.endpoints.len().max(1);
         self.login = Login::Pending;
@@ -88,22 +89,20 @@ impl Session {
             }
             self.next_endpoint();
         }
-        // The most specific error, and the same one at each attempt.
+        // The most specific error, and the same one at each attempt. `false` sorts first.
         let error = errors.into_iter().min_by_key(|(index, error)| {
             let is_learner = error.refusal() == Some(Refusal::Learner);
-            (
-                is_learner,
-                matches!(error, Error::Unreachable { .. }),
-                *index,
-            )
+            let is_unreachable = matches!(error, Error::Unreachable { .. });
+            (is_learner, is_unreachable, *index)
         });
-        Err(error.map_or_else(
-            || Problem::new("\"etcd_endpoints\"", "the list is empty").into(),
-            |(_, error)| error,
-        ))
+        match error {
+            Some((_, error)) => Err(error),
+            None => Err(Problem::new("\"etcd_endpoints\"", "the list is empty").into()),
+        }
     }
 
-    /// Repeats the request once after a new login, if the previous login may be the cause of its failure.
+    /// Sends a request to the current endpoint, after a login if one is pending. Repeats the request once after a new
+    /// login, if the previous login may be the cause of its failure.
     async fn send_logged_in<T, F: Future<Output = Result<T, Error>>>(
         &mut self,
         method: &str,
@@ -140,6 +139,7 @@ impl Session {
         }
     }
 
+    /// Makes one request at the current endpoint with the current token, and counts its result.
     async fn exchange<T, F: Future<Output = Result<T, Error>>>(
         &self,
         method: &str,

@@ -1,7 +1,7 @@
 //! Pods with addresses of a CIDR that this node no longer owns.
 //!
-//! A claim is lost after the quarantine, by `heddle forget`, or in a restore of etcd. If another node claims the CIDR first, this one gets
-//! another, but its pods keep their addresses, which the new owner assigns too.
+//! A claim is lost after the quarantine, by `heddle forget`, or in a restore of etcd. If another node claims the CIDR
+//! first, this one gets another, but its pods keep their addresses, which the new owner assigns too.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use node_api::view::printable_name;
 use node_host::leases::leases;
 use tokio::task::spawn_blocking;
 
-use super::records::Records;
+use super::records::EtcdRecords;
 use crate::membership::ABOUT_ETCD;
 use crate::system::clocks::boot_time;
 
@@ -29,17 +29,24 @@ pub(super) struct Stranded {
 }
 
 impl Stranded {
-    /// Reads the leases after each change of this node's CIDRs, once more for pods that were being added, and until none is stranded.
+    /// Reads the leases after each change of this node's CIDRs, once more for pods that were being added, and until
+    /// none is stranded.
     pub async fn update(&mut self, cidrs: &[IpNetwork], config: &Config) {
         let has_changed = self.cidrs.as_deref() != Some(cidrs);
         if !has_changed && self.next_check.is_none_or(|next| boot_time() < next) {
             return;
         }
         let network = config.network.clone();
-        let Ok(Ok(leases)) = spawn_blocking(move || leases(&network)).await else {
-            return;
+        // After a failure, the next call reads the leases again.
+        let leases = match spawn_blocking(move || leases(&network)).await {
+            Ok(Ok(leases)) => leases,
+            failure => {
+                tracing::debug!(?failure, "cannot look for stranded pods");
+                return;
+            }
         };
-        let within = |networks: &[IpNetwork], ip| networks.iter().any(|it| it.contains(ip));
+        let within =
+            |networks: &[IpNetwork], ip| networks.iter().any(|network| network.contains(ip));
         self.addresses = leases
             .into_iter()
             .map(|lease| lease.address)
@@ -51,22 +58,21 @@ impl Stranded {
             (has_changed || !self.addresses.is_empty()).then(|| boot_time() + CHECK_INTERVAL);
     }
 
-    pub fn warning(&self, records: &Records) -> Option<Warning> {
+    /// The warning that names the first stranded address, and the new owner of its CIDR.
+    pub fn warning(&self, records: &EtcdRecords) -> Option<Warning> {
         let address = *self.addresses.first()?;
         let claim = records
             .claims
             .iter()
             .find(|(cidr, _)| cidr.contains(address));
         let owner = claim.and_then(|(cidr, claim)| Some((cidr, &claim.value.as_ref()?.node)));
-        let cidr = owner.map_or_else(
-            || "a pod CIDR that this node no longer owns".to_owned(),
-            |(cidr, node)| {
-                format!(
-                    "the pod CIDR {cidr}, which now belongs to {}",
-                    printable_name(node)
-                )
-            },
-        );
+        let cidr = match owner {
+            Some((cidr, node)) => format!(
+                "the pod CIDR {cidr}, which now belongs to {}",
+                printable_name(node)
+            ),
+            None => "a pod CIDR that this node no longer owns".to_owned(),
+        };
         Some(Warning::new(
             ABOUT_ETCD,
             Severity::Error,

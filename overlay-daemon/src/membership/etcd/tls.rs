@@ -23,7 +23,7 @@ pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut verifier = Authorities::default();
     if let Some(path) = &config.etcd_ca {
-        let file = File {
+        let file = PemFile {
             key: "etcd_ca",
             path,
         };
@@ -47,11 +47,11 @@ pub(super) fn client_config(config: &Config) -> Result<ClientConfig, Problem> {
 
 /// Reads the client's certificate and its private key.
 fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, Problem> {
-    let certificate_file = File {
+    let certificate_file = PemFile {
         key: "etcd_certificate",
         path: certificate,
     };
-    let key_file = File {
+    let key_file = PemFile {
         key: "etcd_key",
         path: key,
     };
@@ -74,25 +74,27 @@ fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, Problem> {
 }
 
 /// A file, and the key of the configuration that names it.
-struct File<'a> {
+struct PemFile<'a> {
     key: &'static str,
     path: &'a Path,
 }
 
-impl File<'_> {
+impl PemFile<'_> {
+    /// The certificates in the file, of which there must be at least one.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Problem> {
         let certificates: Result<Vec<_>, _> =
             CertificateDer::pem_slice_iter(&self.read()?).collect();
-        certificates
-            .ok()
-            .filter(|it| !it.is_empty())
-            .ok_or_else(|| {
+        match certificates {
+            Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+            // The remedy is the same for a file without certificates and for malformed PEM.
+            Ok(_) | Err(_) => {
                 let path = self.path.display();
                 let remedy = format!(
                     "name the certificate, or convert it: `openssl x509 -in {path} -out NEW`"
                 );
-                self.invalid("it contains no certificate in PEM format", &remedy)
-            })
+                Err(self.invalid("it contains no certificate in PEM format", &remedy))
+            }
+        }
     }
 
     fn read(&self) -> Result<Vec<u8>, Problem> {

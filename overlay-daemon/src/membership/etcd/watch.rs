@@ -45,7 +45,7 @@ impl Watch {
         }
     }
 
-    /// Waits until etcd confirms the watch. It refuses one in the first message, with the HTTP status 200.
+    /// Waits until etcd confirms the watch. etcd refuses a watch in the first message, with the HTTP status 200.
     pub async fn open(endpoint: String, body: Incoming) -> Result<Self, Error> {
         let mut watch = Self {
             endpoint: endpoint.clone(),
@@ -53,7 +53,8 @@ impl Watch {
             buffer: Vec::new(),
             searched: 0,
         };
-        if in_time(&endpoint, watch.response()).await??.created {
+        let first = in_time(&endpoint, watch.response()).await??;
+        if first.created {
             Ok(watch)
         } else {
             Err(Error::malformed(&endpoint, "the watch is not confirmed"))
@@ -80,11 +81,14 @@ impl Watch {
 
     /// As [`Watch::next`], but `None` instead of waiting for etcd.
     pub async fn next_if_received(&mut self) -> Option<Result<Changes, Error>> {
-        // etcd sends each message as an HTTP chunk, and hyper's task for the connection passes on one chunk each time that it runs.
+        // etcd sends each message as an HTTP chunk, and hyper's task for the connection passes on one chunk each time
+        // that it runs.
         yield_now().await;
         self.next().now_or_never()
     }
 
+    /// Reads the next line of the body, and decodes it. Can be cancelled, because all received bytes stay in the
+    /// buffer.
     async fn response(&mut self) -> Result<WatchResponse, Error> {
         loop {
             let new = &self.buffer[self.searched..];
@@ -115,6 +119,7 @@ impl Watch {
     }
 }
 
+/// Decodes a line. A message that ends the watch becomes an error.
 fn interpret(endpoint: &str, line: &[u8]) -> Result<WatchResponse, Error> {
     let element = parse::<Element<WatchResponse>>(line);
     match element.map_err(|error| Error::malformed(endpoint, error))? {
@@ -130,6 +135,7 @@ fn interpret(endpoint: &str, line: &[u8]) -> Result<WatchResponse, Error> {
     }
 }
 
+/// The state of a key after an event; `None` for a key that is not Heddle's.
 fn change(event: Event) -> Option<KeyState> {
     let state = KeyState::new(event.kv)?;
     Some(match event.kind {

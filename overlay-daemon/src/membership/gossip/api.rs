@@ -1,4 +1,5 @@
-//! The requests of `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`, which only the daemon's Unix socket accepts.
+//! The requests of `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`, which only the daemon's Unix
+//! socket accepts.
 
 use std::net::SocketAddr;
 
@@ -52,6 +53,7 @@ pub(in crate::membership) fn routes() -> Router<State> {
         .route("/gossip-key/rotation", get(rotation).post(rotate_key))
 }
 
+/// The values of the query are the nodes, by name or address.
 async fn change_electors(
     extract::State(state): extract::State<State>,
     Path(verb): Path<Verb>,
@@ -62,6 +64,7 @@ async fn change_electors(
     order(state, |to| Order::ChangeElectors(verb, nodes, to)).await
 }
 
+/// The query says what happens to nodes that do not answer.
 async fn rotate_key(extract::State(state): extract::State<State>, uri: Uri) -> Response<()> {
     let absent = match uri.query() {
         Some("force") => AbsentNodes::Exclude,
@@ -71,6 +74,7 @@ async fn rotate_key(extract::State(state): extract::State<State>, uri: Uri) -> R
     order(state, |to| Order::RotateKey(absent, to)).await
 }
 
+/// Submits an order, and turns its result into the HTTP response.
 async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Response<T> {
     match submit(&state, new).await {
         Some(Ok(value)) => Ok(Json(value)),
@@ -88,7 +92,8 @@ pub(super) async fn ask<T>(
     result.unwrap_or_else(|| Err(Problem::new("this node", NOT_STARTED)))
 }
 
-/// `None` if no task takes the order.
+/// Queues an order, and waits for its result. `None` if no task takes the order, which is the only cause of errors on
+/// the channels.
 async fn submit<T>(
     state: &State,
     new: impl FnOnce(Responder<T>) -> Order,

@@ -8,6 +8,7 @@ use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
 use node_api::view::is_host;
 use tokio::sync::watch;
+use tracing::debug;
 
 use crate::core::publish;
 
@@ -21,12 +22,19 @@ pub(super) async fn refresh(
 ) {
     loop {
         async_util::ticks::next(RESOLVE_INTERVAL).await;
-        let (known, public) = (electors.borrow().clone(), reach.borrow().public());
-        if let Ok(resolved) = resolve_electors(&config, &known).await {
-            publish(&electors, resolved);
+        let known = electors.borrow().clone();
+        let public = reach.borrow().public();
+        match resolve_electors(&config, &known).await {
+            Ok(resolved) => {
+                publish(&electors, resolved);
+            }
+            Err(problem) => debug!("{problem}"),
         }
-        if let Ok(resolved) = resolve_reach(&config, public).await {
-            publish(&reach, resolved);
+        match resolve_reach(&config, public).await {
+            Ok(resolved) => {
+                publish(&reach, resolved);
+            }
+            Err(problem) => debug!("{problem}"),
         }
     }
 }
@@ -41,19 +49,27 @@ pub(super) async fn electors_at_start(
         .map(|state| state.election.list.addresses.clone())
         .unwrap_or_default();
     match resolve_electors(config, &stored).await {
-        Err(_) if !stored.is_empty() => Ok(stored),
+        Err(problem) if !stored.is_empty() => {
+            debug!("the stored electors are used: {problem}");
+            Ok(stored)
+        }
         resolved => resolved,
     }
 }
 
-/// The same for `public_address`.
+/// The meaning of `public_address`. A host without a name server starts with the stored address.
 pub(super) async fn reach_at_start(
     config: &Config,
     state: Option<&PersistentState>,
 ) -> Result<Reach, Problem> {
     let stored = state.and_then(|state| state.discovered_address);
-    let resolved = resolve_reach(config, stored).await;
-    resolved.or_else(|problem| stored.map(Reach::Public).ok_or(problem))
+    match (resolve_reach(config, stored).await, stored) {
+        (Err(problem), Some(address)) => {
+            debug!("the stored public address is used: {problem}");
+            Ok(Reach::Public(address))
+        }
+        (resolved, _) => resolved,
+    }
 }
 
 /// The meaning of `public_address` at a start. Of several addresses of a name, `current` is preferred, then IPv4.
@@ -84,8 +100,8 @@ pub async fn resolve_reach(config: &Config, current: Option<IpAddr>) -> Result<R
     }
 }
 
-/// The addresses of the electors, in the order of the configuration. If a name has several addresses, one in `current` is preferred,
-/// because name servers return them in changing order.
+/// The addresses of the electors, in the order of the configuration. If a name has several addresses, one in `current`
+/// is preferred, because name servers return them in changing order.
 async fn resolve_electors(
     config: &Config,
     current: &[SocketAddr],
@@ -104,7 +120,8 @@ async fn resolve_electors(
     Ok(electors)
 }
 
-/// The addresses for `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`.
+/// The addresses for `ADDRESS`, `ADDRESS:PORT`, `NAME` or `NAME:PORT`; none if the lookup fails, which the callers
+/// report.
 async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
     if let Ok(ip) = elector.parse::<IpAddr>() {
         return vec![(ip, port).into()];
@@ -118,5 +135,11 @@ async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
         format!("{elector}:{port}")
     };
     let resolved = tokio::net::lookup_host(&with_port).await;
-    resolved.map(Iterator::collect).unwrap_or_default()
+    match resolved {
+        Ok(addresses) => addresses.collect(),
+        Err(error) => {
+            debug!(%error, "cannot resolve {elector}");
+            Vec::new()
+        }
+    }
 }

@@ -1,5 +1,5 @@
-//! Messages about keys, ports and clocks. Each names a cause only if something that this node has seen points to it: silence alone may be a
-//! host that is off.
+//! Messages about keys, ports and clocks. Each names a cause only if something that this node has seen points to it:
+//! silence alone may be a host that is off.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::membership::{ABOUT_CLOCK, ABOUT_KEYS};
 /// Clocks without a time server differ by this much.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
 
-/// Datagrams that cannot be opened, and a clock that is behind.
+/// The warnings about datagrams that cannot be decrypted, and about a clock that is behind.
 pub(super) fn warnings(gossip: &Gossip, now: Time) -> Vec<Warning> {
     let sessions = gossip.nodes().map(|member| member.session).collect_vec();
     gossip
@@ -24,9 +24,11 @@ pub(super) fn warnings(gossip: &Gossip, now: Time) -> Vec<Warning> {
         .collect()
 }
 
+/// The warning about a sender whose datagrams cannot be decrypted.
 fn unreadable_gossip(gossip: &Gossip, from: IpAddr, mismatch: Mismatch) -> Warning {
-    let mut nodes = gossip.nodes();
-    let member = nodes.find(|it| it.address.ip() == from || it.node.endpoints.contains(&from));
+    let member = gossip
+        .nodes()
+        .find(|member| member.address.ip() == from || member.node.endpoints.contains(&from));
     // An unknown host may be a new node, or not belong to the cluster at all.
     let (sender, verdict) = match member {
         Some(member) => (format!("{} at {from}", member.node.name), Severity::Error),
@@ -47,7 +49,8 @@ fn unreadable_gossip(gossip: &Gossip, from: IpAddr, mismatch: Mismatch) -> Warni
     Warning::new(ABOUT_KEYS, verdict, text, remedy)
 }
 
-/// A session number is at least the start of its process. A single one in the future does not tell which clock is wrong.
+/// Warns if most nodes have started in this node's future. A session number is at least the start of its process, in
+/// microseconds since the epoch. A single one in the future does not tell which clock is wrong.
 fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
     let is_ahead = |session: &&u64| Duration::from_micros(**session) > wall + CLOCK_TOLERANCE;
     let ahead = sessions.iter().filter(is_ahead).count();

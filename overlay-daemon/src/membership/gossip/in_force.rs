@@ -7,8 +7,11 @@ use node_api::config::{Config, PublicAddress};
 
 use crate::membership::source::GossipInForce;
 
-/// During a handover, a new node gets the previous list. It takes its list for number 0, under which an elector that has not heard of
-/// the change would still grant; a majority of the previous list has heard of it, or is that list.
+/// The values that are in force at `now`.
+///
+/// During a handover, a new node gets the previous list. The new node takes its list for number 0, under which an
+/// elector that has not heard of the change would still grant; a majority of the previous list has heard of it, or is
+/// that list.
 pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     let state = gossip.electors(now);
     let list = &state.list;
@@ -17,12 +20,15 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     } else {
         &list.addresses
     };
-    let written = |index: usize| config.electors.get(index).filter(|_| list.number == 0);
-    let entries = seats
-        .iter()
-        .enumerate()
-        .map(|(index, seat)| entries(gossip, config, *seat, written(index)));
-    let (electors, site_electors) = entries.unzip();
+    let mut electors = Vec::new();
+    let mut site_electors = Vec::new();
+    for (index, seat) in seats.iter().enumerate() {
+        // Only list number 0 is the one in the configuration.
+        let written = config.electors.get(index).filter(|_| list.number == 0);
+        let (remote, local) = entries(gossip, config, *seat, written);
+        electors.push(remote);
+        site_electors.push(local);
+    }
     let older = gossip.nodes().filter(|member| !member.supports_roaming);
     GossipInForce {
         electors,
@@ -42,7 +48,8 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     }
 }
 
-/// The text for an elector in other sites, and in this one. A name is preferred, because it outlasts the address.
+/// The entry in `electors` for the elector with this `seat`: first for new nodes in other sites, then for those in this
+/// one. `written` is its entry in this node's configuration. A name is preferred, because it outlasts the address.
 fn entries(
     gossip: &Gossip,
     config: &Config,
@@ -60,13 +67,15 @@ fn entries(
         }
     };
     let is_at_seat = current == seat
-        || member
-            .is_some_and(|it| it.reach == Reach::Local && it.node.endpoints.contains(&seat.ip()));
+        || member.is_some_and(|member| {
+            member.reach == Reach::Local && member.node.endpoints.contains(&seat.ip())
+        });
     let remote = match (&config.public_address, written) {
         (Some(PublicAddress::Name(name)), _) if is_own => name.clone(),
         (_, Some(written)) if is_at_seat => written.clone(),
         _ => text(current.ip()),
     };
+    // An elector behind the same router as this node is dialed at its LAN address.
     let near =
         member.filter(|member| member.reach != Reach::Local && (is_own || member.is_in_site));
     let local = near

@@ -20,13 +20,13 @@ use crate::system::random::random;
 /// The part of a configured host in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It has not met the cluster yet.
+    /// The host has not met the cluster yet.
     New,
-    /// It is the node with this key, as far as it knows.
+    /// The host is the node with this key, as far as it knows.
     Member(PublicKey),
-    /// It was removed, or its state is damaged.
+    /// The host was removed, or its state is damaged.
     Ended,
-    /// It has lost its state, and has not got a CIDR since.
+    /// The host has lost its state, and has not got a CIDR since.
     Lost,
 }
 
@@ -36,6 +36,7 @@ pub fn standing(config: &Config) -> Standing {
         Ok(Some(state)) => state,
         Ok(None) if was_node(config) => return Standing::Lost,
         Ok(None) => return Standing::New,
+        // The daemon does not start with such a file either, and reports the cause.
         Err(_) => return Standing::Ended,
     };
     match state.private_key.as_ref().map(PrivateKey::public) {
@@ -107,7 +108,11 @@ pub(super) fn forget_other_source(config: &Config) {
 
 /// Whether this host has had a CIDR by gossip. The conflist outlasts the loss of all of `state_dir`.
 fn was_node(config: &Config) -> bool {
-    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_file());
+    // A path that cannot be examined counts as missing.
+    let is_file = |path: &Path| {
+        path.symlink_metadata()
+            .is_ok_and(|metadata| metadata.is_file())
+    };
     let traces = [
         NODE.path(&config.state_dir),
         config.conflist_path(),
@@ -116,6 +121,7 @@ fn was_node(config: &Config) -> bool {
     traces.iter().any(|path| is_file(path)) && !is_file(&NODE_KEY.path(&config.state_dir))
 }
 
+/// The state of a new installation, with a random instance number.
 fn first_state(config: &Config, arrival: Arrival) -> Result<PersistentState, Problem> {
     Ok(PersistentState {
         instance: u64::from_be_bytes(random()?),
@@ -131,7 +137,12 @@ fn first_state(config: &Config, arrival: Arrival) -> Result<PersistentState, Pro
 
 /// The slot in which this host has leases. Without readable leases, the node gets another one.
 fn slot_with_pods(config: &Config) -> Option<u32> {
-    let address = leases(&config.network).ok()?.first()?.address;
+    let leases = leases(&config.network)
+        .inspect_err(|problem| {
+            tracing::warn!("cannot look for this host's former pod CIDR: {problem}")
+        })
+        .ok()?;
+    let address = leases.first()?.address;
     (0..config.slots()).find(|slot| {
         let cidrs = config.cidrs_of_slot(*slot);
         cidrs.iter().any(|cidr| cidr.contains(address))

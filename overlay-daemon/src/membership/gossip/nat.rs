@@ -33,27 +33,28 @@ pub(super) fn destination(
     if lanes.is_empty() {
         return Some(to);
     }
-    let ids = gossip
+    // A peer with an ordinary address may still answer only through a relay.
+    let relayed = gossip
         .nodes()
         .filter(|member| member.address == to || gossip.dialed_address(member) == to)
-        .filter_map(|member| member.key);
-    Some(
-        ids.map(NodeId::of)
-            .find_map(|id| Some(on_lane(id, lanes.get(&id)?)))
-            .unwrap_or(to),
-    )
+        .filter_map(|member| member.key)
+        .map(NodeId::of)
+        .find_map(|id| Some(on_lane(id, lanes.get(&id)?)));
+    Some(relayed.unwrap_or(to))
 }
 
-/// Sends a datagram, or loses it, which the protocol tolerates. Peers accept this node's record only from the addresses in it, but the
-/// kernel may prefer another IPv6 address as the source, such as a temporary one (RFC 8981).
+/// Sends a datagram, or loses it, which the protocol tolerates. Peers accept this node's record only from the addresses
+/// in it, but the kernel may prefer another IPv6 address as the source, such as a temporary one (RFC 8981).
 pub(super) async fn send(socket: &UdpSocket, gossip: &Gossip, to: SocketAddr, bytes: &[u8]) {
     let own = gossip.record();
     let destination = to.ip().to_canonical();
     let is_direct_ipv6 = destination.is_ipv6() && !transit::PREFIX.contains(destination);
-    let mut endpoints = own.node.endpoints.iter().copied();
-    let source = endpoints
-        .find(|ip| ip.is_ipv6() && is_private(*ip) == is_private(destination))
-        .filter(|_| is_direct_ipv6 && own.reach() != Reach::Hidden);
+    let source = if is_direct_ipv6 && own.reach() != Reach::Hidden {
+        let mut endpoints = own.node.endpoints.iter().copied();
+        endpoints.find(|ip| ip.is_ipv6() && is_private(*ip) == is_private(destination))
+    } else {
+        None
+    };
     let sent = socket.async_io(Interest::WRITABLE, || send_from(socket, source, to, bytes));
     if let Err(error) = sent.await {
         tracing::trace!(%to, %error, "datagram not sent");
@@ -62,7 +63,8 @@ pub(super) async fn send(socket: &UdpSocket, gossip: &Gossip, to: SocketAddr, by
 
 /// The underlay addresses of a member that this node can dial.
 pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> {
-    let (local, own) = (&member.node.endpoints, gossip.record());
+    let local = &member.node.endpoints;
+    let own = gossip.record();
     let is_private_ipv4 = |ip: &IpAddr| ip.is_ipv4() && is_private(*ip);
     let dialed = gossip.dialed_address(member).ip();
     let has_private_ipv4 = local.iter().chain(&own.node.endpoints).any(is_private_ipv4);
@@ -85,7 +87,10 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
 /// For each address of an elector, that of the other family.
 pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<IpAddr, IpAddr> {
     let mut others = BTreeMap::new();
-    for member in gossip.nodes().filter(|it| electors.includes(&it.node.name)) {
+    for member in gossip
+        .nodes()
+        .filter(|member| electors.includes(&member.node.name))
+    {
         let Some(other) = member.other_address() else {
             continue;
         };
@@ -97,14 +102,12 @@ pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<
     others
 }
 
-/// For the peers that are in `membership`.
+/// The transit ids of this node and of the peers in `membership`, and which of them can relay.
 pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Membership) -> Transit {
     let mut transit = Transit::default();
     for member in gossip.nodes().filter(|member| member.supports_roaming) {
-        let (name, id) = (
-            &member.node.name,
-            NodeId::of(member.key.unwrap_or_default()),
-        );
+        let name = &member.node.name;
+        let id = NodeId::of(member.key.unwrap_or_default());
         let node = TransitNode {
             id,
             is_hidden: member.reach == Reach::Hidden,
@@ -126,7 +129,7 @@ pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Members
     transit
 }
 
-/// How other sites reach this node.
+/// The note for the operator on how other sites reach this node.
 pub(super) fn note(gossip: &Gossip, config: &Config) -> Option<String> {
     match gossip.record().reach() {
         Reach::Local => None,
@@ -141,20 +144,35 @@ pub(super) fn note(gossip: &Gossip, config: &Config) -> Option<String> {
     }
 }
 
-/// A router translates this node's address, and the configuration does not say so.
+/// Warns if a router translates this node's address, and the configuration does not say so.
 pub(super) fn unexpected_translation(
     gossip: &Gossip,
     config: &Config,
     now: Time,
 ) -> Option<Warning> {
-    let (seen, own) = (gossip.seen_at(now)?, gossip.record());
-    (own.reach() != Reach::Hidden).then(|| Warning::new(About::ADDRESSES, Severity::Error, format!("other nodes see this node at {seen} instead of {}, as behind NAT", own.address.ip()), format!(
-            "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
-            config.public_ports().iter().join(", ")
-        )))
+    let seen = gossip.seen_at(now)?;
+    let own = gossip.record();
+    if own.reach() == Reach::Hidden {
+        return None;
+    }
+    let text = format!(
+        "other nodes see this node at {seen} instead of {}, as behind NAT",
+        own.address.ip()
+    );
+    let remedy = format!(
+        "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
+        config.public_ports().iter().join(", ")
+    );
+    Some(Warning::new(
+        About::ADDRESSES,
+        Severity::Error,
+        text,
+        remedy,
+    ))
 }
 
-/// Nodes of an older version would send to the private addresses of those behind NAT.
+/// Warns if the cluster has both a node behind NAT and one of an older version, which would send to its private
+/// address.
 pub(super) fn older_nodes(gossip: &Gossip) -> Option<Warning> {
     let translated = &gossip
         .nodes()

@@ -11,7 +11,7 @@ use crate::membership::source::KeyStanding;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the key of a host that calls itself this node stands for.
+/// What the cluster knows about the key of a host that presents itself as the node `name`.
 ///
 /// # Errors
 /// If gossip does not run.

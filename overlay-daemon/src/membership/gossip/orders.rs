@@ -12,7 +12,8 @@ use super::api::{Order, Responder};
 use crate::membership::source::KeyStanding;
 use crate::system::random::random;
 
-/// Responds to an order. `obstacle` is the reason why this node cannot store a change.
+/// Responds to an order, and returns the input that carries it out; [`Input::Tick`] if nothing is to change. `obstacle`
+/// is the reason why this node cannot store a change.
 pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, now: Time) -> Input {
     let can_store = obstacle.cloned().map_or(Ok(()), Err);
     match order {
@@ -40,13 +41,17 @@ pub(super) fn input(order: Order, gossip: &Gossip, obstacle: Option<&Problem>, n
     }
 }
 
-/// An order whose client has given up is not carried out.
+/// Sends the response in `result`, and returns its input. An order that has failed, or whose client has given up, is
+/// not carried out.
 fn respond<T>(to: Responder<T>, result: Result<(T, Input), Problem>) -> Input {
     let (response, input) = match result {
         Ok((value, input)) => (Ok(value), input),
         Err(problem) => (Err(problem), Input::Tick),
     };
-    to.send(response).map_or(Input::Tick, |()| input)
+    match to.send(response) {
+        Ok(()) => input,
+        Err(_unsent) => Input::Tick,
+    }
 }
 
 fn status(gossip: &Gossip, now: Time) -> ElectorsStatus {
@@ -70,66 +75,82 @@ fn status(gossip: &Gossip, now: Time) -> ElectorsStatus {
     }
 }
 
-/// A running member may have the address of one that is gone.
+/// The member with this address. Several can have it: one that is not hidden is preferred, and then one that is not
+/// down.
 fn member_at(gossip: &Gossip, ip: IpAddr) -> Option<&Member> {
-    let members = gossip
+    gossip
         .nodes()
-        .filter(|it| it.address.ip() == ip || it.node.endpoints.contains(&ip));
-    members.min_by_key(|member| {
-        (
-            member.reach == Reach::Hidden,
-            member.state == Liveness::Down,
-        )
-    })
+        .filter(|member| member.address.ip() == ip || member.node.endpoints.contains(&ip))
+        .min_by_key(|member| {
+            [
+                member.reach == Reach::Hidden,
+                member.state == Liveness::Down,
+            ]
+        })
 }
 
+/// Checks a change of the electors. Returns the new list, and the input that proposes or forces it.
 fn change_electors(
     gossip: &Gossip,
     verb: Verb,
     nodes: &[String],
     now: Time,
 ) -> Result<(Vec<SocketAddr>, Input), Problem> {
+    let refused = |refusal| Problem::new("cannot change the electors", refusal);
     let current = gossip.electors(now);
+    let wanted = wanted_electors(gossip, &current, verb, nodes)?;
+    let is_stuck = !current.have_majority() || current.is_handing_over;
+    if verb == Verb::Force && is_stuck {
+        gossip.check_forced_electors(&wanted).map_err(refused)?;
+        return Ok((wanted.clone(), Input::ForceElectors(wanted)));
+    }
+    let checked = gossip.check_electors(&wanted, now);
+    // Only the first node knows whether a single configured elector would add others.
+    let may_be_automatic = current.are_automatic
+        || (current.list.number == 0 && current.nodes.len() == 1 && !current.includes_this_node);
+    // Setting the current list is a change too if it ends the automatic choice.
+    let ends_automatic_choice = may_be_automatic
+        && matches!(verb, Verb::Set | Verb::Force)
+        && matches!(checked, Ok(()) | Err(Refusal::InProgress));
+    if gossip.has_electors(&wanted) && !ends_automatic_choice {
+        return Ok((wanted, Input::Tick));
+    }
+    checked.map_err(refused)?;
+    Ok((wanted.clone(), Input::ChangeElectors(wanted)))
+}
+
+/// The list that results from applying `verb` with these nodes to the current electors.
+fn wanted_electors(
+    gossip: &Gossip,
+    current: &Electors,
+    verb: Verb,
+    nodes: &[String],
+) -> Result<Vec<SocketAddr>, Problem> {
     let mut wanted = match verb {
         Verb::Set | Verb::Force => Vec::new(),
         Verb::Add | Verb::Remove => current.nodes.iter().map(|(address, _)| *address).collect(),
     };
     for node in nodes {
-        let address = address_of(gossip, &current, node)?;
+        let address = address_of(gossip, current, node)?;
         match verb {
             Verb::Remove => wanted.retain(|elector| *elector != address),
             Verb::Add if wanted.contains(&address) => {}
             Verb::Add | Verb::Set | Verb::Force => wanted.push(address),
         }
     }
-    let checked = gossip.check_electors(&wanted, now);
-    let is_stuck = !current.have_majority() || current.is_handing_over;
-    // Only the first node knows whether a single configured elector would add others.
-    let may_be_automatic = current.are_automatic
-        || current.list.number == 0 && current.nodes.len() == 1 && !current.includes_this_node;
-    let is_choice = may_be_automatic
-        && matches!(verb, Verb::Set | Verb::Force)
-        && matches!(checked, Ok(()) | Err(Refusal::InProgress));
-    let (checked, input) = if verb == Verb::Force && is_stuck {
-        (
-            gossip.check_forced_electors(&wanted),
-            Input::ForceElectors(wanted.clone()),
-        )
-    } else if gossip.has_electors(&wanted) && !is_choice {
-        (Ok(()), Input::Tick)
-    } else {
-        (checked, Input::ChangeElectors(wanted.clone()))
-    };
-    checked.map_err(|refusal| Problem::new("cannot change the electors", refusal))?;
-    Ok((wanted, input))
+    Ok(wanted)
 }
 
 /// The current gossip address of a node. `node` is its name or one of its addresses.
 fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<SocketAddr, Problem> {
+    // A text that is no address is a name.
     let with_port = node.parse::<SocketAddr>().ok();
-    let ip = with_port.map(|it| it.ip()).or_else(|| node.parse().ok());
+    let ip = with_port
+        .map(|written| written.ip())
+        .or_else(|| node.parse().ok());
     let named = gossip.nodes().find(|member| member.node.name == node);
     let member = named.or_else(|| member_at(gossip, ip?));
+    // An elector keeps the address in the list, also if it is no member any more.
     let elector = electors.nodes.iter().find(|(address, name)| match member {
         Some(member) => name.as_ref() == Some(&member.node.name),
         None => Some(address.ip()) == ip,
@@ -137,7 +158,8 @@ fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<Socket
     let address = elector
         .map(|(address, _)| *address)
         .or(member.map(|member| member.address));
-    let address = address.filter(|address| with_port.is_none_or(|it| it.port() == address.port()));
+    let address =
+        address.filter(|address| with_port.is_none_or(|written| written.port() == address.port()));
     address.ok_or_else(|| {
         let cause = format!("{node:?} is not a node of this cluster");
         Problem::new("cannot change the electors", cause)
@@ -145,6 +167,7 @@ fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<Socket
     })
 }
 
+/// Checks that this node may remove `node`, and returns the input that does it.
 fn expel(gossip: &Gossip, node: String) -> Result<((), Input), Problem> {
     let refusal = |cause: &str| Problem::new(format!("cannot remove {node}"), cause);
     if gossip.is_removed(gossip.record().key) {
@@ -169,6 +192,7 @@ fn identify(gossip: &Gossip, node: &str, key: PublicKey) -> KeyStanding {
     }
 }
 
+/// Checks that a rotation can begin, and returns the input that begins it with a new random key.
 fn rotate_key(gossip: &Gossip, absent: AbsentNodes) -> Result<((), Input), Problem> {
     let checked = gossip.check_rotation(absent);
     checked.map_err(|refusal| Problem::new("cannot replace the gossip key", refusal))?;

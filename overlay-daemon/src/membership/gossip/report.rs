@@ -14,7 +14,7 @@ use node_api::status::Warning;
 use node_api::view::InvalidNode;
 use node_api::{Node, Problem, Severity};
 
-use super::state_file::StateFile;
+use super::state_file::GossipFile;
 use super::warnings::{
     ignored_edit, missing_electors, no_gossip, older_version, scarce_cidrs, warnings,
 };
@@ -30,7 +30,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Everything that is known at `now`.
 pub(super) fn membership(
     gossip: &Gossip,
-    state_file: &StateFile,
+    state_file: &GossipFile,
     config: &Config,
     reachability: &Reachability,
     now: Time,
@@ -67,20 +67,10 @@ pub(super) fn membership(
         let warning = missing_electors(&electors, config);
         membership.warnings.extend(warning);
     }
-    membership
-        .warnings
-        .extend(electors.is_edit_ignored.then(ignored_edit));
-    let mut dialable = gossip
-        .nodes()
-        .filter(|member| member.reach != Reach::Hidden);
-    if electors.list.addresses.len() == 1 && dialable.nth(2).is_some() {
-        let hint = "no node can join while the only elector is down; `heddle electors set` with three nodes avoids that";
-        membership.notes.push(hint.to_owned());
+    if electors.is_edit_ignored {
+        membership.warnings.push(ignored_edit());
     }
-    if (gossip.keyring().step()).is_some_and(|step| step.phase != Phase::Complete) {
-        let hint = "the gossip key is being replaced; if this was interrupted, `heddle gossip-key rotate` finishes it";
-        membership.notes.push(hint.to_owned());
-    }
+    membership.notes.extend(hints(gossip, &electors));
     add_peers(
         gossip,
         &electors,
@@ -95,7 +85,26 @@ pub(super) fn membership(
     membership
 }
 
-/// Without CIDRs and peers: BGP announcements and WireGuard handshakes would divert the traffic of the other node.
+/// The notes about a single elector and an unfinished rotation of the key.
+fn hints(gossip: &Gossip, electors: &Electors) -> Vec<String> {
+    let mut hints = Vec::new();
+    let dialable = gossip
+        .nodes()
+        .filter(|member| member.reach != Reach::Hidden);
+    if electors.list.addresses.len() == 1 && dialable.count() >= 3 {
+        let hint = "no node can join while the only elector is down; `heddle electors set` with three nodes avoids that";
+        hints.push(hint.to_owned());
+    }
+    let rotation = gossip.keyring().step();
+    if rotation.is_some_and(|step| step.phase != Phase::Complete) {
+        let hint = "the gossip key is being replaced; if this was interrupted, `heddle gossip-key rotate` finishes it";
+        hints.push(hint.to_owned());
+    }
+    hints
+}
+
+/// The membership of a node that was removed, or whose name another node has. It has no CIDRs and no peers: BGP
+/// announcements and WireGuard handshakes would divert the traffic of the other node.
 fn excluded(problem: Problem) -> Membership {
     Membership {
         is_known: true,
@@ -111,6 +120,9 @@ fn removed() -> Problem {
     )
 }
 
+/// Adds the other members to `membership`, with their keys, states and outages, and the warnings about them. A member
+/// that is down stays a peer for the grace period, or while it answers probes or may relay, unless another node has its
+/// address.
 fn add_peers(
     gossip: &Gossip,
     electors: &Electors,
@@ -129,7 +141,9 @@ fn add_peers(
         .collect();
     let older = gossip.older_peers(now);
     let has_hidden_nodes = gossip.nodes().any(|member| member.reach == Reach::Hidden);
-    let (mut known, mut silent) = (0, Vec::new());
+    let mut known = 0;
+    // The peers that answer probes, but whose gossip is missing.
+    let mut silent = Vec::new();
     let keys = Arc::make_mut(&mut membership.keys);
     for member in gossip
         .nodes()
@@ -143,18 +157,11 @@ fn add_peers(
             continue;
         }
         let endpoints = nat::dialed_endpoints(member, gossip);
-        // Its address belongs to another node now.
+        // For a member that is not alive: whether its address belongs to a live node.
         let is_replaced = || endpoints.iter().any(|ip| live_endpoints.contains(ip));
         // Only probes can show whether a peer of an older version works.
         let is_older = older.binary_search(&name.as_str()).is_ok() && !is_replaced();
-        let mut state = match member.state {
-            Liveness::Alive => PeerLiveness::Up,
-            // Restored from the state file of an older version, and not heard yet.
-            Liveness::Suspect if member.key.is_none() => PeerLiveness::Up,
-            _ if is_older => PeerLiveness::Up,
-            Liveness::Suspect => PeerLiveness::Suspect,
-            Liveness::Down => PeerLiveness::Down,
-        };
+        let mut state = liveness(member, is_older);
         if state == PeerLiveness::Down {
             let last_answer = reachability.last_answer(name, now.monotonic);
             let silence = now
@@ -167,7 +174,7 @@ fn add_peers(
                 let outage = outage(member, endpoint, now);
                 membership.outages.insert(name.clone(), outage);
             }
-            if is_replaced() || silence > grace && !may_relay {
+            if is_replaced() || (silence > grace && !may_relay) {
                 continue;
             }
             if reachability.is_answering(name) {
@@ -175,24 +182,24 @@ fn add_peers(
                 silent.push(name.as_str());
             }
         }
-        keys.extend(member.key.map(|key| (name.clone(), key)));
+        if let Some(key) = member.key {
+            keys.insert(name.clone(), key);
+        }
         membership.states.insert(name.clone(), state);
         membership.translated.extend(member.reach.public());
-        membership.nodes.push(
-            Node {
-                endpoints,
-                ..member.node.clone()
-            }
-            .into(),
-        );
+        let node = Node {
+            endpoints,
+            ..member.node.clone()
+        };
+        membership.nodes.push(node.into());
     }
     if !silent.is_empty() {
         let remedy = evidence::no_gossip_remedy(gossip, config.gossip_port, now);
         membership.warnings.push(no_gossip(&silent, remedy));
     }
-    membership
-        .warnings
-        .extend((!older.is_empty()).then(|| older_version(&older)));
+    if !older.is_empty() {
+        membership.warnings.push(older_version(&older));
+    }
     if known > 0 && membership.nodes.is_empty() {
         // Only a warning: the others may have failed, and this node still works.
         membership.warnings.push(Warning::new(
@@ -204,9 +211,24 @@ fn add_peers(
     }
 }
 
+/// The liveness of a member according to gossip. `is_older` means that its version does not gossip with this node.
+fn liveness(member: &Member, is_older: bool) -> PeerLiveness {
+    match member.state {
+        Liveness::Alive => PeerLiveness::Up,
+        // Restored from the state file of an older version, and not heard yet.
+        Liveness::Suspect if member.key.is_none() => PeerLiveness::Up,
+        _ if is_older => PeerLiveness::Up,
+        Liveness::Suspect => PeerLiveness::Suspect,
+        Liveness::Down => PeerLiveness::Down,
+    }
+}
+
 fn outage(member: &Member, endpoint: Option<IpAddr>, now: Time) -> Outage {
     let seconds = i64::try_from(member.down_since.unwrap_or(now.wall.as_secs()));
-    let since = seconds.ok().and_then(|it| Timestamp::from_second(it).ok());
+    // The time is only displayed, so one that is out of range becomes 1970.
+    let since = seconds
+        .ok()
+        .and_then(|seconds| Timestamp::from_second(seconds).ok());
     Outage {
         since: since.unwrap_or_default(),
         endpoint,
@@ -230,6 +252,8 @@ pub(super) fn own_cidrs(gossip: &Gossip, config: &Config) -> Vec<IpNetwork> {
     }
 }
 
+/// Why this node has no pod CIDR, or may not assign its addresses. `translation` is the warning about unexpected NAT,
+/// which is then the likely cause.
 fn claim_problem(
     gossip: &Gossip,
     config: &Config,

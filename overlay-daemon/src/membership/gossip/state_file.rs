@@ -21,9 +21,10 @@ const MAX_WAITING: usize = 1024;
 /// A datagram with its destination.
 pub(super) type Datagram = (SocketAddr, Vec<u8>);
 
-/// Writes the state in the background, so that probes are answered while the disk is slow. Holds back the datagrams that depend on it.
+/// Writes the state in the background, so that probes are answered while the disk is slow. Holds back the datagrams
+/// that depend on it.
 #[derive(Debug)]
-pub(super) struct StateFile {
+pub(super) struct GossipFile {
     path: PathBuf,
     writer: StateWriter,
     /// The running write, and the datagrams that wait for it.
@@ -35,7 +36,7 @@ pub(super) struct StateFile {
     problem: Option<Problem>,
 }
 
-impl StateFile {
+impl GossipFile {
     /// `state` is the file's current content.
     pub fn new(path: PathBuf, state: Option<&PersistentState>) -> Self {
         Self {
@@ -53,8 +54,9 @@ impl StateFile {
         self.writer.set(state);
     }
 
-    /// Returns the datagram if it may be sent at once.
-    pub fn admit(&mut self, datagram: Datagram, requires_store: bool) -> Option<Datagram> {
+    /// Returns the datagram if it may be sent at once. Otherwise it is held until the state on which it depends is on
+    /// disk, and [`Self::written`] returns it.
+    pub fn pass_or_hold(&mut self, datagram: Datagram, requires_store: bool) -> Option<Datagram> {
         if self.writer.may_send(requires_store) {
             return Some(datagram);
         }
@@ -74,7 +76,8 @@ impl StateFile {
             return;
         }
         if let Some(state) = self.writer.begin() {
-            let (path, bytes) = (self.path.clone(), serde_json::to_vec(state));
+            let path = self.path.clone();
+            let bytes = serde_json::to_vec(state);
             let write = tokio::spawn(async move { state_files::write(path, bytes?).await });
             self.writing = Some((write, std::mem::take(&mut self.waiting)));
             self.last_attempt = Instant::now();
@@ -91,13 +94,19 @@ impl StateFile {
         self.writer.has_claim_changed()
     }
 
-    /// Waits for the running write, and returns the datagrams that may be sent now. Never returns without a write. Cancel safe.
+    /// Waits for the running write, and returns the datagrams that may be sent now. Never returns without a write.
+    /// Cancel safe.
     pub async fn written(&mut self) -> Vec<Datagram> {
         let Some((write, waiting)) = &mut self.writing else {
             return std::future::pending().await;
         };
         let written = write.await.unwrap_or_else(|panic| Err(panic.into()));
-        let released = written.is_ok().then(|| std::mem::take(waiting));
+        // After a failure the datagrams are dropped, like lost ones.
+        let released = if written.is_ok() {
+            std::mem::take(waiting)
+        } else {
+            Vec::new()
+        };
         self.writing = None;
         self.writer.finish(&written);
         let problem = written.err().map(|error| {
@@ -112,7 +121,7 @@ impl StateFile {
             tracing::warn!("{problem}");
         }
         self.problem = problem;
-        released.unwrap_or_default()
+        released
     }
 
     /// Whether the current claim is on disk.

@@ -14,6 +14,7 @@ use crate::membership::ABOUT_GOSSIP;
 /// The number of nodes that a warning names.
 const LISTED: usize = 5;
 
+/// The warnings about keys, clocks, and a host that has the name of this node.
 pub(super) fn warnings(gossip: &Gossip, now: Time) -> Vec<Warning> {
     let duplicate = match gossip.name_conflict() {
         Some(NameConflict::KeptAgainst(other)) => Some(same_name(other.ip())),
@@ -33,14 +34,19 @@ fn same_name(other: IpAddr) -> Warning {
     )
 }
 
-/// Electors are down, or do not confirm this node's claim.
+/// Warns if electors are down, or do not confirm this node's claim.
 pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<Warning> {
     let down = format!(
         "no gossip from {} of {} electors ({})",
         electors.missing.len(),
         electors.list.addresses.len(),
-        electors.missing.iter().map(|it| it.ip()).join(", ")
+        electors
+            .missing
+            .iter()
+            .map(|elector| elector.ip())
+            .join(", ")
     );
+    // A claim that can expire is valid for half of the quarantine after its last confirmation.
     let limit = config.quarantine_seconds / 2;
     let limit = match limit / 3600 {
         0 | 1 => format!("{limit} seconds"),
@@ -80,7 +86,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
     Some(Warning::new(ABOUT_GOSSIP, verdict, text, remedy))
 }
 
-/// Three quarters of the CIDRs have an owner.
+/// Warns if at least three quarters of the CIDRs have an owner.
 pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> {
     let owners = || gossip.nodes().filter(|member| member.slot.is_some());
     let owned = owners().count();
@@ -88,7 +94,9 @@ pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> 
     if 4 * owned < 3 * all {
         return None;
     }
-    let down = owners().filter(|it| it.state == Liveness::Down).count();
+    let down = owners()
+        .filter(|member| member.state == Liveness::Down)
+        .count();
     let remedy = if down > 0 {
         format!(
             "run `heddle forget NODE` for nodes that will never return: `heddle nodes` lists {down} as down"
@@ -104,7 +112,7 @@ pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> 
     ))
 }
 
-/// The configuration was edited after a command, by more than a step of the manual procedure.
+/// The warning that the configuration was edited after a command, by more than a step of the manual procedure.
 pub(super) fn ignored_edit() -> Warning {
     Warning::new(
         ABOUT_GOSSIP,
@@ -114,7 +122,7 @@ pub(super) fn ignored_edit() -> Warning {
     )
 }
 
-/// Peers answer probes through the overlay, but no gossip is received from them.
+/// The warning about peers that answer probes through the overlay, but from which no gossip is received.
 pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
     let peers = match names {
         [name] => (*name).to_owned(),
@@ -128,7 +136,7 @@ pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
     )
 }
 
-/// Peers use version 1 of the protocol.
+/// The warning about peers that use version 1 of the protocol.
 pub(super) fn older_version(names: &[&str]) -> Warning {
     let (listed, others) = names.split_at(names.len().min(LISTED));
     let mut peers = listed.join(", ");

@@ -1,4 +1,5 @@
-//! A host that boots without any network, such as a laptop on a train. Gossip cannot start without an address, but a kept CIDR needs none.
+//! A host that boots without any network, such as a laptop on a train. Gossip cannot start without an address, but a
+//! kept CIDR needs none.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use tokio::sync::watch;
 
 use crate::membership::source::Membership;
 
-/// DHCP takes less. A clone is recognized only by its address, and must not use the CIDR of its original until it has one.
+/// How long the node waits for an address before it uses the kept CIDRs. DHCP takes less. A clone is recognized only by
+/// its address, and must not use the CIDR of its original until it has one.
 const UPLINK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Lets pods start in the stored CIDRs if the wait for an uplink lasts.

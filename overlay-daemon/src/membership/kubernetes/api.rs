@@ -22,10 +22,11 @@ pub(super) const CONDITION: &str = "NetworkUnavailable";
 const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Label of a Node. With `public_address`, the Nodes of one region use their InternalIPs.
 pub(super) const REGION: &str = "topology.kubernetes.io/region";
-/// In the message of the condition `Ready` during a graceful node shutdown. Its reason, `KubeletNotReady`, has other causes too.
+/// In the message of the condition `Ready` during a graceful node shutdown. Its reason, `KubeletNotReady`, has other
+/// causes too.
 const SHUTTING_DOWN: &str = "node is shutting down";
 
-/// A few hundred bytes of at least 16 KB.
+/// The used fields of a Node: a few hundred bytes of its 16 KB or more.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KubeNode {
     pub metadata: NodeMetadata,
@@ -43,13 +44,13 @@ impl Resource for KubeNode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Availability {
     pub is_cordoned: bool,
-    /// From external load balancers.
+    /// Whether the Node is excluded from external load balancers.
     pub is_excluded: bool,
     pub is_shutting_down: bool,
 }
 
 impl KubeNode {
-    /// The IP addresses in the status, with their types.
+    /// The IP addresses in the status, with their types. Entries that do not parse are left out.
     pub fn addresses(&self) -> impl Iterator<Item = (&str, IpAddr)> {
         let entries = self
             .status
@@ -129,6 +130,7 @@ pub(super) struct Condition {
     pub message: String,
 }
 
+/// Deserializes the annotations, and keeps only Heddle's.
 fn own_annotations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {

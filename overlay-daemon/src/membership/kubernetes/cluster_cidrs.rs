@@ -1,13 +1,15 @@
 //! Finds the cluster CIDR of each family for which none is configured. No API reports it, so there are two sources:
 //!
 //! 1. the configuration of kubeadm or of kube-proxy
-//! 2. the smallest range that contains the pod CIDRs of all Nodes, which grows with the cluster and is never larger than the real one
+//! 2. the smallest range that contains the pod CIDRs of all Nodes, which grows with the cluster and is never larger
+//!    than the real one
 //!
 //! All features depend on the ranges, so new ones are stored, and the daemon reloads itself with them.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use base::IpFamily;
 use futures_util::future::join_all;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -31,6 +33,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_PREFIX_V4: u8 = 8;
 const MIN_PREFIX_V6: u8 = 32;
 
+/// The search for the cluster CIDRs, which is repeated after each change of the Nodes.
 pub(super) struct Discovery<'a> {
     config: &'a Config,
     client: &'a Client,
@@ -119,10 +122,12 @@ impl Evidence<'_> {
         })
     }
 
+    /// Whether `range` contains all pod CIDRs of its family.
     fn covers(&self, range: IpNetwork) -> bool {
         self.of_family(range).all(|cidr| contains(range, cidr))
     }
 
+    /// The pod CIDRs that have the address family of `other`.
     fn of_family(&self, other: IpNetwork) -> impl Iterator<Item = IpNetwork> {
         self.all_cidrs
             .iter()
@@ -130,6 +135,8 @@ impl Evidence<'_> {
             .filter(move |cidr| cidr.is_ipv4() == other.is_ipv4())
     }
 
+    /// The range for each of this node's pod CIDRs whose family has no configured one. `declared` are those in the
+    /// ConfigMaps.
     fn ranges(&self, config: &Config, declared: &[IpNetwork]) -> Vec<IpNetwork> {
         let unconfigured = self
             .own_cidrs
@@ -140,6 +147,8 @@ impl Evidence<'_> {
             .collect()
     }
 
+    /// The range for the pod CIDR `own`: a declared one, or else the current one, widened to the pod CIDRs of all Nodes
+    /// as far as that is plausible.
     fn range(&self, config: &Config, own: IpNetwork, declared: &[IpNetwork]) -> Option<IpNetwork> {
         let fits = |range: &IpNetwork| contains(*range, own) && self.is_plausible(*range);
         let current = same_family(&config.discovered_cidrs, own).filter(fits);
@@ -150,39 +159,45 @@ impl Evidence<'_> {
             return declared.or(current);
         }
         let start = current.or_else(|| widened(own, own.prefix()).filter(fits))?;
-        let range = self.of_family(own).fold(start, |range, cidr| {
-            let prefixes = (0..=range.prefix().min(cidr.prefix())).rev();
-            let common = prefixes
-                .filter_map(|prefix| widened(range, prefix))
-                .find(|wider| contains(*wider, cidr));
-            common.filter(fits).unwrap_or(range)
-        });
+        let mut range = start;
+        for cidr in self.of_family(own) {
+            if let Some(wider) = common_range(range, cidr).filter(fits) {
+                range = wider;
+            }
+        }
         // Pod CIDRs that fit into no range work without one, unless they are masqueraded.
         (self.covers(range) || current.is_some() || config.masquerades(own)).then_some(range)
     }
 
+    /// Whether a range can be a cluster CIDR: it is not huge, and contains no address of this node.
     fn is_plausible(&self, range: IpNetwork) -> bool {
-        let minimum = if range.is_ipv4() {
-            MIN_PREFIX_V4
-        } else {
-            MIN_PREFIX_V6
-        };
+        let minimum = IpFamily::of(range.ip()).choose(MIN_PREFIX_V4, MIN_PREFIX_V6);
         range.prefix() >= minimum && !self.own_addresses.iter().any(|ip| range.contains(*ip))
     }
 }
 
+/// Whether the operator has configured the range for the family of `cidr`, as opposed to a discovered one.
 fn is_configured(config: &Config, cidr: IpNetwork) -> bool {
     same_family(&config.cluster_cidrs, cidr)
         .is_some_and(|range| !config.discovered_cidrs.contains(&range))
 }
 
-/// The network with this prefix length that contains `cidr`.
+/// The smallest network that contains both.
+fn common_range(range: IpNetwork, cidr: IpNetwork) -> Option<IpNetwork> {
+    let longest = range.prefix().min(cidr.prefix());
+    (0..=longest)
+        .rev()
+        .filter_map(|prefix| widened(range, prefix))
+        .find(|wider| contains(*wider, cidr))
+}
+
+/// The network with this prefix length that contains `cidr`; `None` if the length is too large for its family.
 fn widened(cidr: IpNetwork, prefix: u8) -> Option<IpNetwork> {
     let with_host_bits = IpNetwork::new(cidr.ip(), prefix).ok()?;
     IpNetwork::new(with_host_bits.network(), prefix).ok()
 }
 
-/// Many distributions have neither ConfigMap, so an error is not reported.
+/// The ranges in the ConfigMaps. Many distributions have neither ConfigMap, so an error is not reported.
 async fn declared_ranges(client: &Client) -> Vec<IpNetwork> {
     let lookups = CONFIG_MAPS.map(async |(name, key, field)| {
         match timeout(
@@ -201,7 +216,8 @@ async fn declared_ranges(client: &Client) -> Vec<IpNetwork> {
     join_all(lookups).await.concat()
 }
 
-/// Both programs write their documents in block style, with the ranges separated by commas.
+/// The ranges in `field` of a YAML document; words that are no range are skipped. kubeadm and kube-proxy write their
+/// documents in block style, with the ranges separated by commas.
 fn ranges_in(document: &str, field: &str) -> Vec<IpNetwork> {
     let value = document
         .lines()
@@ -214,12 +230,12 @@ fn ranges_in(document: &str, field: &str) -> Vec<IpNetwork> {
         .collect()
 }
 
-/// Reads the file back, because a daemon that does not find the ranges would reload itself again.
+/// Writes the ranges to their file. Reads the file back, because a daemon that does not find the ranges would reload
+/// itself again.
 async fn store(config: &Config, ranges: &[IpNetwork]) -> Result<(), Problem> {
     let file = config.discovered_cidrs_file();
-    let cause = match state_files::write(file.clone(), serde_json::json!(ranges).to_string().into())
-        .await
-    {
+    let json = serde_json::json!(ranges).to_string();
+    let cause = match state_files::write(file.clone(), json.into()).await {
         Ok(()) if config.stored_cidrs() == ranges => return Ok(()),
         Ok(()) => "it cannot be read".to_owned(),
         Err(error) => error.to_string(),

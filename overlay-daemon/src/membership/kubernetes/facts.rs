@@ -1,8 +1,9 @@
 //! Derives the [`NodeFacts`] from the Nodes, including those that are no peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use itertools::Itertools;
 use k8s_client::{Key, stored_objects};
 use node_api::config::Config;
 
@@ -11,20 +12,20 @@ use super::node_set::pod_cidrs;
 use crate::kube::progress::Origin;
 use crate::membership::source::{NodeFacts, OwnFacts};
 
-/// The cluster autoscaler sets it before it deletes a Node.
+/// The cluster autoscaler sets this taint before it deletes a Node.
 const DELETION_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
-/// More than one, because the daemon of a ready Node can be down.
+/// The number of nodes that create Events for all. It is more than one, because the daemon of a ready Node can be down.
 const REPORTERS: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct FactCollector {
     node: String,
-    nodes: BTreeMap<Key, Summary>,
+    nodes: BTreeMap<Key, NodeSummary>,
     own: OwnFacts,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Summary {
+struct NodeSummary {
     addresses: Box<[IpAddr]>,
     can_report: bool,
 }
@@ -62,13 +63,15 @@ impl FactCollector {
             .conditions
             .iter()
             .any(|condition| condition.kind == "Ready" && condition.status != "True");
-        let summary = Summary {
+        let summary = NodeSummary {
             addresses: node.addresses().map(|(_, address)| address).collect(),
             can_report: !is_unready && node.metadata.annotations.contains_key(ENDPOINTS),
         };
-        self.nodes.insert(key.clone(), summary.clone()) != Some(summary) || is_own
+        let previous = self.nodes.insert(key.clone(), summary.clone());
+        is_own || previous != Some(summary)
     }
 
+    /// The current facts. The reporters are the first nodes by name that can report.
     pub fn facts(&self, origin: Origin) -> NodeFacts {
         let earlier = self
             .nodes
@@ -90,10 +93,9 @@ impl FactCollector {
 }
 
 fn own_facts(node: &KubeNode) -> OwnFacts {
-    let mut seen = BTreeSet::new();
     let primary = node
         .addresses()
-        .filter(|(kind, address)| seen.insert((*kind, address.is_ipv4())));
+        .unique_by(|(kind, address)| (*kind, address.is_ipv4()));
     OwnFacts {
         labels: node.metadata.labels.clone(),
         primary_addresses: primary.map(|(_, address)| address).collect(),

@@ -21,6 +21,7 @@ pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {
         .collect();
     let mut set = NodeSet::default();
     for node in &listed {
+        // Only a panic is a finding.
         let _ = Published::of(node);
         set.insert(node);
     }

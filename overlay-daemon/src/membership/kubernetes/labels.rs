@@ -1,5 +1,5 @@
-//! The labels and addresses of all Nodes, for the `nodes` peers of ClusterNetworkPolicies. It includes the Nodes that are no peers: a
-//! rule that denies a node must not depend on that node's daemon.
+//! The labels and addresses of all Nodes, for the `nodes` peers of ClusterNetworkPolicies. They include the Nodes that
+//! are no peers: a rule that denies a node must not depend on that node's daemon.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,11 +35,13 @@ impl NodeLabels {
         true
     }
 
+    /// All Nodes. The list is cached until one changes.
     pub fn all(&mut self) -> LabeledNodes {
         let collect = || self.nodes.values().cloned().collect();
         self.all.get_or_insert_with(collect).clone()
     }
 
+    /// The labels of a Node, as shared `key=value` strings, and its reported and overlay addresses.
     fn convert(&mut self, object: &KubeNode) -> LabeledNode {
         let labels = object.metadata.labels.iter().map(|(key, value)| {
             let mut label = format!("{key}={value}").into();
@@ -47,6 +49,7 @@ impl NodeLabels {
             label
         });
         let reported = object.status.addresses.iter();
+        // Host names are among the reported addresses, and are skipped.
         let reported = reported.filter_map(|address| address.address.parse().ok());
         let overlay = pod_cidrs(object).into_iter().flat_map(overlay_addresses);
         LabeledNode {

@@ -1,5 +1,5 @@
-//! The Nodes of the API server, and the peers that result from them. The result depends on the set only, not on the order of
-//! events.
+//! The Nodes of the API server, and the peers that result from them. The result depends on the set only, not on the
+//! order of events.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ mod update;
 
 /// The used data of a Node object.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct NodeEntry {
+pub(super) struct NodeData {
     node: Arc<Node>,
     /// `status.addresses`, of which the InternalIPs are the preferred ones.
     addresses: KnownAddresses,
@@ -35,7 +35,8 @@ pub(super) struct NodeEntry {
     region: Option<Box<str>>,
     /// Why the annotations are rejected.
     invalid: Option<InvalidNode>,
-    /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or CIDR.
+    /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or
+    /// CIDR.
     is_gone: bool,
     availability: Availability,
     capabilities: Option<String>,
@@ -44,7 +45,7 @@ pub(super) struct NodeEntry {
 
 /// The Nodes, by name.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct NodeSet(BTreeMap<String, NodeEntry>);
+pub(super) struct NodeSet(BTreeMap<String, NodeData>);
 
 /// The result for this node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -65,7 +66,9 @@ pub(super) struct Evaluation {
     gone: BTreeSet<String>,
 }
 
-impl NodeEntry {
+impl NodeData {
+    /// Extracts the data. An annotation that does not parse counts as missing, as for a Node whose daemon has not
+    /// written it.
     fn new(name: &str, object: &KubeNode) -> Self {
         let annotation = |key: &str| object.metadata.annotations.get(key).cloned();
         let published = annotation(ENDPOINTS).unwrap_or_default();
@@ -73,19 +76,9 @@ impl NodeEntry {
             .split(',')
             .filter_map(|ip| ip.trim().parse().ok())
             .collect();
-        // Anybody who can write the annotation could otherwise redirect the traffic of other nodes. `status.addresses` comes from
-        // kubelet or the cloud provider.
-        let of_type = |is_internal: bool| {
-            let addresses = object.status.addresses.iter();
-            addresses
-                .filter(|address| (address.kind == "InternalIP") == is_internal)
-                .filter_map(|address| address.address.parse().ok())
-                .collect()
-        };
-        let addresses = KnownAddresses {
-            preferred: of_type(true),
-            other: of_type(false),
-        };
+        // Only published addresses that are also in the status count: anybody who can write the annotation could
+        // otherwise redirect the traffic of other nodes. `status.addresses` comes from kubelet or the cloud provider.
+        let addresses = status_addresses(object);
         let mut endpoints = published.clone();
         endpoints.retain(|ip| addresses.iter().any(|known| known == *ip));
         let invalid = match published.first() {
@@ -143,6 +136,23 @@ impl NodeEntry {
     }
 }
 
+/// The IP addresses in a Node's status, with the InternalIPs as the preferred ones. Host names are skipped.
+fn status_addresses(object: &KubeNode) -> KnownAddresses {
+    let mut preferred = Vec::new();
+    let mut other = Vec::new();
+    for address in &object.status.addresses {
+        let Ok(ip) = address.address.parse::<IpAddr>() else {
+            continue;
+        };
+        if address.kind == "InternalIP" {
+            preferred.push(ip);
+        } else {
+            other.push(ip);
+        }
+    }
+    KnownAddresses { preferred, other }
+}
+
 /// Values that only one node can have, and that a later Node can take over.
 fn unique_values(node: &Node) -> impl Iterator<Item = UniqueValue> + Clone + use<'_> {
     let cidrs = node
@@ -157,6 +167,7 @@ pub(super) fn pod_cidrs(object: &KubeNode) -> Vec<IpNetwork> {
     let listed = object.spec.pod_cidrs.iter();
     let all = listed.chain([&object.spec.pod_cidr]);
     let mut cidrs: Vec<IpNetwork> = Vec::with_capacity(object.spec.pod_cidrs.len().min(2));
+    // An empty `podCIDR` does not parse. The API server has validated the others.
     for cidr in all.filter_map(|cidr| cidr.parse::<IpNetwork>().ok()) {
         if !cidrs.iter().any(|other| other.is_ipv4() == cidr.is_ipv4()) {
             cidrs.push(cidr);
@@ -169,8 +180,9 @@ impl NodeSet {
     /// Adds or replaces a Node; returns whether the used data changed.
     pub fn insert(&mut self, object: &KubeNode) -> bool {
         let name = object.metadata.name.clone();
-        let entry = NodeEntry::new(&name, object);
-        self.0.insert(name, entry.clone()) != Some(entry)
+        let entry = NodeData::new(&name, object);
+        let previous = self.0.insert(name, entry.clone());
+        previous != Some(entry)
     }
 
     /// Removes a Node; returns whether it existed.
@@ -191,22 +203,23 @@ impl NodeSet {
         self.0.get(name).map_or(&[], |entry| &entry.node.pod_cidrs)
     }
 
-    /// The addresses of a Node. InternalIPs are preferred, unless most Nodes with both types use the other one: nodes may not reach
-    /// each other between the two networks.
+    /// The addresses of a Node. InternalIPs are preferred, unless most Nodes with both types use the other one: nodes
+    /// may not reach each other between the two networks.
     pub fn addresses_of(&self, name: &str) -> KnownAddresses {
         let mut known = self
             .0
             .get(name)
             .map(|entry| entry.addresses.clone())
             .unwrap_or_default();
-        let uses_internal = |entry: &NodeEntry| {
+        let uses_internal = |entry: &NodeData| {
             let KnownAddresses { preferred, other } = &entry.addresses;
             let endpoint = entry.node.endpoints.first()?;
             (!preferred.is_empty() && !other.is_empty()).then(|| preferred.contains(endpoint))
         };
         if !known.other.is_empty() {
             let choices = || self.0.values().filter_map(uses_internal);
-            if 2 * choices().filter(|is_internal| *is_internal).count() < choices().count() {
+            let internal = choices().filter(|is_internal| *is_internal).count();
+            if 2 * internal < choices().count() {
                 std::mem::swap(&mut known.preferred, &mut known.other);
             }
         }
@@ -215,14 +228,16 @@ impl NodeSet {
 
     /// The ExternalIPs that this node may dial.
     pub fn translated(&self, config: &Config) -> BTreeSet<IpAddr> {
-        let entries = config.public_address.iter().flat_map(|_| self.0.values());
-        entries.filter_map(|entry| entry.public).collect()
+        if config.public_address.is_none() {
+            return BTreeSet::new();
+        }
+        self.0.values().filter_map(|entry| entry.public).collect()
     }
 
     /// A Node with the underlay addresses that this node dials.
-    fn as_dialed(&self, entry: &NodeEntry, config: &Config) -> Arc<Node> {
-        let is_in_site = |own: &NodeEntry| {
-            own.public == entry.public || own.region.is_some() && own.region == entry.region
+    fn as_dialed(&self, entry: &NodeData, config: &Config) -> Arc<Node> {
+        let is_in_site = |own: &NodeData| {
+            own.public == entry.public || (own.region.is_some() && own.region == entry.region)
         };
         let mut node = entry.published();
         if config.public_address == Some(PublicAddress::ExternalIp)
@@ -243,8 +258,9 @@ impl NodeSet {
             .or_else(|| validate_node(entry.published(), cluster_cidrs).err())
     }
 
-    /// Determines the peers of the node to which `config` belongs. Each Node is validated alone. Conflicts between valid Nodes are left to
-    /// [`node_api::view::ViewTracker`], except that a Node that is gone is excluded if another one has its address or CIDR.
+    /// Determines the peers of the node to which `config` belongs. Each Node is validated alone. Conflicts between
+    /// valid Nodes are left to [`node_api::view::ViewTracker`], except that a Node that is gone is excluded if another
+    /// one has its address or CIDR.
     pub fn evaluate(&self, config: &Config) -> Evaluation {
         let mut evaluation = Evaluation::default();
         let valid = self.0.values().filter(|entry| entry.invalid.is_none());
@@ -255,9 +271,9 @@ impl NodeSet {
         let mut keys = BTreeMap::new();
         for entry in self.0.values() {
             let node = &entry.node;
-            evaluation
-                .gone
-                .extend(entry.is_gone.then(|| node.name.clone()));
+            if entry.is_gone {
+                evaluation.gone.insert(node.name.clone());
+            }
             let successor = unique_values(node)
                 .find_map(|value| Some((*owners.get(&value)?, value)))
                 .filter(|_| entry.is_gone);
@@ -276,7 +292,9 @@ impl NodeSet {
             } else {
                 evaluation.notes.extend(different_settings(entry, config));
                 evaluation.nodes.push(self.as_dialed(entry, config));
-                keys.extend(entry.key.map(|key| (node.name.clone(), key)));
+                if let Some(key) = entry.key {
+                    keys.insert(node.name.clone(), key);
+                }
             }
         }
         evaluation.keys = Arc::new(keys);
@@ -289,7 +307,8 @@ pub(super) fn capabilities(config: &Config) -> String {
     format!("vni={},vxlan-port={}", config.vni, config.vxlan_port)
 }
 
-fn different_settings(entry: &NodeEntry, config: &Config) -> Option<String> {
+/// The note about a Node whose VNI or VXLAN port differs from that of this node.
+fn different_settings(entry: &NodeData, config: &Config) -> Option<String> {
     let own = capabilities(config);
     let theirs = entry.capabilities.as_ref()?;
     // Later versions may add settings.

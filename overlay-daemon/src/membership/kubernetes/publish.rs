@@ -34,7 +34,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Annotations = BTreeMap<String, String>;
 
-/// Our annotations and condition on the Node.
+/// Heddle's annotations and condition on the Node, as the watch reports them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Published {
     annotations: Annotations,
@@ -49,6 +49,7 @@ impl Published {
         Self {
             annotations: object.metadata.annotations.clone(),
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
+            // A Node from the journal has no version.
             version: object.metadata.resource_version.parse().ok(),
         }
     }
@@ -126,6 +127,7 @@ struct NodeCondition {
 }
 
 impl Publisher<'_> {
+    /// Writes after each change of an input, and repeats a failed write with a back-off.
     async fn follow(&mut self, error: &watch::Sender<Option<ApiError>>) -> Infallible {
         let mut backoff = Backoff::default();
         loop {
@@ -166,6 +168,7 @@ impl Publisher<'_> {
         }
     }
 
+    /// At the exit: writes the condition only if it marks the network as unavailable.
     async fn write_last_condition(&mut self) -> Result<(), ApiError> {
         let published = self.inputs.published.borrow().clone();
         match (published, self.wanted_condition()) {
@@ -176,6 +179,7 @@ impl Publisher<'_> {
         }
     }
 
+    /// Patches the annotations, unless the Node has the wanted values.
     async fn write_annotations(&mut self, published: &Published) -> Result<(), ApiError> {
         let key = self.inputs.key.as_ref();
         let mut wanted = annotations(self.config, key, &self.inputs.endpoints.borrow_and_update());
@@ -195,7 +199,8 @@ impl Publisher<'_> {
         {
             return Ok(());
         }
-        // The subresource also accepts metadata. The permission for it does not include the Node's specification, for example taints.
+        // The subresource also accepts metadata. The permission for it does not include the Node's specification, for
+        // example taints.
         let version = self
             .patch(&json!({"metadata": {"annotations": wanted}}))
             .await?;
@@ -208,7 +213,7 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    /// `None` while the value of an earlier daemon stays valid.
+    /// The condition that this node's health calls for; `None` while the value of an earlier daemon stays valid.
     fn wanted_condition(&mut self) -> Option<NodeCondition> {
         let verdict = self.health.borrow_and_update().new_pods.clone();
         let failing = match verdict {
@@ -243,6 +248,7 @@ impl Publisher<'_> {
         })
     }
 
+    /// Patches the condition, unless the Node is known to have this status and message.
     async fn write_condition(
         &mut self,
         published: &Published,
@@ -273,7 +279,8 @@ impl Publisher<'_> {
         self.is_condition_in_flight = true;
         let result = self.patch(&json!({"status": {"conditions": [body]}})).await;
         self.is_condition_in_flight = result.as_ref().is_err_and(|error| !error.is_rejection());
-        self.condition.record(&published.condition, wanted, result?);
+        let version = result?;
+        self.condition.record(&published.condition, wanted, version);
         tracing::info!(
             status,
             reason,
@@ -283,6 +290,7 @@ impl Publisher<'_> {
         Ok(())
     }
 
+    /// Patches the status of this node's Node, and returns its new resource version.
     async fn patch(&self, patch: &Value) -> Result<Option<u64>, ApiError> {
         let name = &self.config.node_name;
         self.client.patch_status::<KubeNode>(name, patch).await
@@ -301,17 +309,22 @@ struct Write<T> {
 }
 
 impl<T: Clone + PartialEq> LastWrite<T> {
-    /// The value that the API server has, given the last report of the watch. A report with a later version counts even if it has the
-    /// value from before the write: somebody has written that again.
+    /// The value that the API server has, given the last report of the watch. A report with a later version counts even
+    /// if it has the value from before the write: somebody has written that again. Forgets the write once a report
+    /// supersedes it.
     fn current<'a>(&'a mut self, reported: &'a T, version: Option<u64>) -> &'a T {
-        self.0.take_if(|write| {
+        let is_superseded = self.0.as_ref().is_some_and(|write| {
             write.before != *reported
                 || write.version.is_some_and(|written| Some(written) < version)
                 || write.expiry <= Instant::now()
         });
+        if is_superseded {
+            self.0 = None;
+        }
         self.0.as_ref().map_or(reported, |write| &write.after)
     }
 
+    /// Notes a write that has changed the value from `reported` to `after`.
     fn record(&mut self, reported: &T, after: T, version: Option<u64>) {
         self.0 = Some(Write {
             before: reported.clone(),
@@ -321,12 +334,14 @@ impl<T: Clone + PartialEq> LastWrite<T> {
         });
     }
 
+    /// When the write stops counting without a report; `None` if that time has passed.
     fn expiry(&self) -> Option<Instant> {
         let expiry = self.0.as_ref()?.expiry;
         (expiry > Instant::now()).then_some(expiry)
     }
 }
 
+/// The annotations that this node publishes, except for the WireGuard keys; none while it has no address.
 fn annotations(config: &Config, key: Option<&PublicKey>, endpoints: &[IpAddr]) -> Annotations {
     // A short loss of the address is not published.
     if endpoints.is_empty() {

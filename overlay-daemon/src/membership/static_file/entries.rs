@@ -1,4 +1,4 @@
-//! The format of the file.
+//! The format of `nodes_file`: TOML with one table `[[node]]` for each node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -59,9 +59,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Result<Entries, Problem> {
     let mut entries = Entries::default();
     for entry in file.node {
         let key = entry.public_key(path).map_err(shorten)?;
-        entries
-            .keys
-            .extend(key.map(|key| (entry.name.clone(), key)));
+        if let Some(key) = key {
+            entries.keys.insert(entry.name.clone(), key);
+        }
         let node = entry.into_node(path).map_err(shorten)?;
         entries.nodes.push(Arc::new(node));
     }
@@ -77,6 +77,7 @@ impl NodeEntry {
         })
     }
 
+    /// Parses the values. The first invalid one is the error, which names its key and quotes it.
     fn into_node(self, path: &Path) -> Result<Node, Problem> {
         let wrong = |key: &str, cause: String, remedy: &str| {
             invalid_key(path, &self.name, key, cause).with_remedy(remedy)
@@ -88,6 +89,7 @@ impl NodeEntry {
             })
         });
         let pod_cidrs = self.pod_cidrs.iter().map(|text| {
+            // The parser would take a bare address for a network with one host.
             let cidr = text
                 .parse::<IpNetwork>()
                 .ok()
@@ -134,12 +136,15 @@ fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     invalid(path, format!("line {number}: {key}{cause}")).with_remedy(EXAMPLE)
 }
 
+/// The problem with one key of a node's entry.
 pub(super) fn invalid_key(path: &Path, node: &str, key: &str, cause: impl ToString) -> Problem {
-    let (node, cause) = (printable_name(node), cause.to_string());
+    let node = printable_name(node);
+    let cause = cause.to_string();
     let node = if node.is_empty() { "\"\"" } else { &node };
     invalid(path, format!("{node}: \"{key}\": {cause}"))
 }
 
+/// A problem with the file.
 pub(super) fn invalid(path: &Path, cause: impl ToString) -> Problem {
     Problem::new(format!("\"nodes_file\": {}", path.display()), cause)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::view::{Conflict, InvalidNode, UniqueValue, View};
@@ -14,7 +15,8 @@ use super::entries::{EXAMPLE, invalid_key};
 /// A pod CIDR needs addresses for the network, the gateway and a pod.
 const MIN_HOST_BITS: u8 = 2;
 
-/// Returns the first such entry as an error.
+/// Returns the first mistake as an error: a duplicate name, a conflict between nodes, an empty list, a pod CIDR that is
+/// too small, or one that contains an underlay address.
 pub(super) fn check(
     nodes: &[Arc<Node>],
     path: &Path,
@@ -35,6 +37,7 @@ pub(super) fn check(
             .iter()
             .map(move |cidr| (cidr.network(), (cidr, &node.name)))
     });
+    // Sorted by the first address, so that the CIDR which may contain an address is the last one up to it.
     let cidrs: BTreeMap<_, _> = cidrs.collect();
     for node in view.nodes() {
         for (key, is_empty) in [
@@ -45,7 +48,7 @@ pub(super) fn check(
                 return Err(wrong(&node.name, key, "the list is empty".into()).with_remedy(EXAMPLE));
             }
         }
-        let bits = |cidr: &IpNetwork| if cidr.is_ipv4() { 32 } else { 128 };
+        let bits = |cidr: &IpNetwork| IpFamily::of(cidr.ip()).bits();
         if let Some(cidr) = node
             .pod_cidrs
             .iter()
@@ -71,6 +74,7 @@ pub(super) fn check(
     Ok(())
 }
 
+/// The key of an entry that causes this conflict.
 fn key_of(conflict: &Conflict) -> &'static str {
     match conflict {
         Conflict::Invalid(InvalidNode::Name | InvalidNode::VtepMac(_))

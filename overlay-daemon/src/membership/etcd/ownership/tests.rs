@@ -9,7 +9,7 @@ const QUARANTINE: Duration = Duration::from_secs(86_400);
 async fn restarted(age: i64) -> (tempfile::TempDir, Ownership) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.json");
-    let mut first = Ownership::load(path.clone(), QUARANTINE, Origin::ThisHost)
+    let mut first = Ownership::load(path.clone(), QUARANTINE, StateOrigin::ThisHost)
         .await
         .unwrap();
     first
@@ -17,12 +17,12 @@ async fn restarted(age: i64) -> (tempfile::TempDir, Ownership) {
         .await;
     assert!(first.is_valid());
     let confirmed = first.stored.confirmed.checked_add_signed(-age).unwrap();
-    let stored = Content {
+    let stored = OwnershipFile {
         confirmed,
         ..first.stored
     };
     write(&path, &stored).await.unwrap();
-    let restarted = Ownership::load(path, QUARANTINE, Origin::ThisHost)
+    let restarted = Ownership::load(path, QUARANTINE, StateOrigin::ThisHost)
         .await
         .unwrap();
     assert_eq!(restarted.cidrs(), stored.cidrs);
@@ -70,7 +70,7 @@ async fn ownership_ends_after_half_of_the_quarantine() {
 #[tokio::test]
 async fn copied_file_gives_no_ownership_to_another_host() {
     let (_directory, original) = restarted(0).await;
-    let copy = Ownership::load(original.path.clone(), QUARANTINE, Origin::OtherHost)
+    let copy = Ownership::load(original.path.clone(), QUARANTINE, StateOrigin::OtherHost)
         .await
         .unwrap();
     assert_ne!(copy.instance(), original.instance());

@@ -20,7 +20,7 @@ fn state(key: &str, value: Option<&str>, revision: i64) -> KeyState {
 #[test]
 fn node_has_the_cidrs_of_its_claims_only() {
     let own = r#"{"node":"n1","instance":"a"}"#;
-    let records = Records::new(
+    let records = EtcdRecords::new(
         PREFIX,
         vec![
             state("claims/10.32.1.0/24", Some(own), 1),
@@ -57,7 +57,7 @@ fn node_has_the_cidrs_of_its_claims_only() {
 
 #[test]
 fn malformed_keys_and_values_have_no_effect() {
-    let mut records = Records::new(PREFIX, Vec::new());
+    let mut records = EtcdRecords::new(PREFIX, Vec::new());
     let values = [
         "",
         "null",
@@ -86,10 +86,10 @@ fn malformed_keys_and_values_have_no_effect() {
         ..state("", Some("{}"), 1)
     };
     records.apply(other_prefix);
-    assert_eq!(records, Records::new(PREFIX, Vec::new()));
+    assert_eq!(records, EtcdRecords::new(PREFIX, Vec::new()));
 
     // A malformed claim still occupies its CIDR, and a malformed record is reported under a printable name.
-    let mut records = Records::new(PREFIX, Vec::new());
+    let mut records = EtcdRecords::new(PREFIX, Vec::new());
     for value in values {
         records.apply(state("claims/10.32.1.0/24", Some(value), 1));
         records.apply(state("nodes/n\u{1b}[2J", Some(value), 1));
@@ -117,7 +117,7 @@ proptest! {
             let value = value.map(|value| value.to_string());
             state(&format!("owners/{key}"), value.as_deref(), revision)
         }).collect();
-        let mut records = Records::new(PREFIX, Vec::new());
+        let mut records = EtcdRecords::new(PREFIX, Vec::new());
         for (position, change) in changes.iter().enumerate() {
             for (_, later) in early.iter().filter(|(at, _)| *at == position) {
                 if let Some(later) = changes.get(*later).filter(|later| later.revision > change.revision) {
@@ -130,7 +130,7 @@ proptest! {
         for change in changes {
             last.insert(change.key.clone(), change);
         }
-        prop_assert_eq!(records, Records::new(PREFIX, last.into_values().collect()));
+        prop_assert_eq!(records, EtcdRecords::new(PREFIX, last.into_values().collect()));
     }
 
     #[test]
@@ -141,6 +141,6 @@ proptest! {
             revision,
             lease: revision,
         });
-        Records::new(PREFIX, keys.collect()).evaluate();
+        EtcdRecords::new(PREFIX, keys.collect()).evaluate();
     }
 }

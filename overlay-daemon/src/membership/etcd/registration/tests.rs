@@ -88,7 +88,7 @@ struct SimulatedNode {
     config: Config,
     first_name: String,
     record: NodeRecord,
-    records: Records,
+    records: EtcdRecords,
     /// Number of changes that the watch has reported.
     seen: usize,
     lease: i64,
@@ -110,7 +110,7 @@ impl SimulatedNode {
                 endpoints: vec![[192, 0, 2, index].into()],
                 key: None,
             },
-            records: Records::new("/heddle/", Vec::new()),
+            records: EtcdRecords::new("/heddle/", Vec::new()),
             seen: 0,
             lease: 1 + i64::from(index),
             cidrs: Vec::new(),
@@ -128,7 +128,7 @@ impl SimulatedNode {
 
     /// Evaluates the known keys once. Returns whether the registration is complete, or why it cannot be completed.
     fn step(&mut self, store: &mut Store) -> Result<bool, Obstacle> {
-        let own = Own {
+        let own = OwnRegistration {
             record: &self.record,
             cidrs: &self.cidrs,
             last_name: Some(&self.first_name),
@@ -230,7 +230,7 @@ fn lost_claims_are_claimed_again() {
     assert_eq!(cidrs.len(), 2);
     // etcd has lost its data, and another node comes first.
     let mut store = Store::default();
-    node.records = Records::new("/heddle/", Vec::new());
+    node.records = EtcdRecords::new("/heddle/", Vec::new());
     node.seen = 0;
     SimulatedNode::new(2).settle(&mut store).unwrap();
     node.settle(&mut store).unwrap();

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use itertools::Either;
+use gossip::PublicKey;
+use node_api::Node;
 use node_api::config::Config;
 
-use super::{Evaluation, NodeSet, different_settings};
+use super::{Evaluation, NodeData, NodeSet, different_settings};
 
 /// Up to this many changed Nodes are compared with all others one by one.
 const MAX_CHANGES: usize = 16;
@@ -23,7 +24,8 @@ impl NodeSet {
             .unwrap_or_else(|| self.evaluate(config))
     }
 
-    /// `None` if a full evaluation is necessary, because Nodes conflict or there are notes.
+    /// Applies the changes one by one. `None` if a full evaluation is necessary, because Nodes conflict or there are
+    /// notes.
     fn updated(
         &self,
         mut evaluation: Evaluation,
@@ -38,46 +40,72 @@ impl NodeSet {
             return None;
         }
         for name in changed {
-            let index = evaluation
-                .nodes
-                .binary_search_by(|node| node.name.cmp(name));
             let entry = self.0.get(name);
-            match entry.is_some_and(|entry| entry.is_gone) {
-                true => evaluation.gone.insert(name.clone()),
-                false => evaluation.gone.remove(name),
-            };
-            if let Some(entry) = entry {
-                // A conflict changes the result only if one of the Nodes is gone.
-                let others = match entry.is_gone {
-                    true => Either::Left(self.0.values()),
-                    false => {
-                        Either::Right(evaluation.gone.iter().filter_map(|name| self.0.get(name)))
-                    }
-                };
-                let mut others = others.filter(|other| other.node.name != *name);
-                if entry.invalid.is_some()
-                    || others.any(|other| entry.conflicts_with(other))
-                    || different_settings(entry, config).is_some()
-                {
-                    return None;
-                }
+            if entry.is_some_and(|entry| entry.is_gone) {
+                evaluation.gone.insert(name.clone());
+            } else {
+                evaluation.gone.remove(name);
             }
-            let key = entry.and_then(|entry| entry.key);
-            if evaluation.keys.get(name) != key.as_ref() {
-                // Copies all keys, because the last membership shares them. They change rarely.
-                let keys = Arc::make_mut(&mut evaluation.keys);
-                match key {
-                    Some(key) => drop(keys.insert(name.clone(), key)),
-                    None => drop(keys.remove(name)),
-                }
+            if let Some(entry) = entry
+                && self.needs_full_evaluation(entry, &evaluation, config)
+            {
+                return None;
             }
-            match (index, entry.map(|entry| self.as_dialed(entry, config))) {
-                (Ok(index), Some(node)) => evaluation.nodes[index] = node,
-                (Err(index), Some(node)) => evaluation.nodes.insert(index, node),
-                (Ok(index), None) => drop(evaluation.nodes.remove(index)),
-                (Err(_), None) => {}
-            }
+            evaluation.set_key(name, entry.and_then(|entry| entry.key));
+            evaluation.set_node(name, entry.map(|entry| self.as_dialed(entry, config)));
         }
         Some(evaluation)
+    }
+
+    /// Whether a changed Node is rejected, causes a note, or has a conflict that changes the result.
+    fn needs_full_evaluation(
+        &self,
+        entry: &NodeData,
+        evaluation: &Evaluation,
+        config: &Config,
+    ) -> bool {
+        let conflicts =
+            |other: &NodeData| other.node.name != entry.node.name && entry.conflicts_with(other);
+        // A conflict changes the result only if one of the Nodes is gone.
+        let has_conflict = if entry.is_gone {
+            self.0.values().any(conflicts)
+        } else {
+            evaluation
+                .gone
+                .iter()
+                .filter_map(|name| self.0.get(name))
+                .any(conflicts)
+        };
+        entry.invalid.is_some() || has_conflict || different_settings(entry, config).is_some()
+    }
+}
+
+impl Evaluation {
+    /// Sets or removes the key of a peer.
+    fn set_key(&mut self, name: &str, key: Option<PublicKey>) {
+        if self.keys.get(name) == key.as_ref() {
+            return;
+        }
+        // Copies all keys, because the last membership shares them. Keys change rarely.
+        let keys = Arc::make_mut(&mut self.keys);
+        match key {
+            Some(key) => keys.insert(name.to_owned(), key),
+            None => keys.remove(name),
+        };
+    }
+
+    /// Adds, replaces or removes a peer, and keeps the list sorted.
+    fn set_node(&mut self, name: &str, node: Option<Arc<Node>>) {
+        let position = self
+            .nodes
+            .binary_search_by(|node| node.name.as_str().cmp(name));
+        match (position, node) {
+            (Ok(index), Some(node)) => self.nodes[index] = node,
+            (Err(index), Some(node)) => self.nodes.insert(index, node),
+            (Ok(index), None) => {
+                self.nodes.remove(index);
+            }
+            (Err(_), None) => {}
+        }
     }
 }
