@@ -8,7 +8,7 @@ use nix::errno::Errno;
 
 use super::{ManagedTable, replacement};
 
-/// Clones share the table. As the kernel does, it rejects the deletion of a missing element, and a patch of a missing table.
+/// Clones share the table. As the kernel does, the fake rejects the deletion of a missing element, and a patch of a missing table.
 #[derive(Clone, Debug)]
 pub struct FakeTable {
     table: Table,
@@ -55,7 +55,8 @@ impl FakeTable {
     /// Another program deletes the table, and the monitor notices it.
     pub fn drift(&self) {
         let mut state = self.lock();
-        (state.content, state.is_intact) = (None, false);
+        state.content = None;
+        state.is_intact = false;
     }
 
     /// Another program changes the table, and the monitor notices it. An empty change equals a restart of the daemon.
@@ -72,7 +73,7 @@ impl FakeTable {
         self.fail_writes_with(count, Errno::ENOMEM);
     }
 
-    /// The same with this error.
+    /// Makes the next writes fail with this error.
     pub fn fail_writes_with(&self, count: usize, errno: Errno) {
         self.lock().failures = vec![errno; count];
     }
@@ -170,13 +171,17 @@ impl ManagedTable for FakeTable {
 }
 
 impl Content {
-    /// `None` if the transaction deletes a missing element.
+    /// The content after a transaction. `None` if the transaction deletes a missing element.
     fn with(mut self, transaction: &Transaction) -> Option<Self> {
         for (name, change) in transaction.set_changes() {
             let set = self.sets.entry(name.to_owned()).or_default();
             match change {
                 SetChange::Add(keys) => set.extend(keys),
-                SetChange::Delete(keys) => keys.iter().all(|key| set.remove(key)).then_some(())?,
+                SetChange::Delete(keys) => {
+                    for key in &keys {
+                        set.take(key)?;
+                    }
+                }
                 SetChange::DeleteSet => set.clear(),
             }
         }

@@ -1,5 +1,5 @@
-//! The netfilter queue of the daemon. The kernel drops all held packets when a base chain of any table is deleted, and when the process
-//! ends, so they pass before that.
+//! The netfilter queue of the daemon. The kernel drops all held packets when a base chain of any table is deleted,
+//! and when the process ends. This module lets them pass before either happens.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -7,22 +7,25 @@ use base::sync::Mutex;
 use netlink::nfqueue::Queue;
 use tracing::warn;
 
-/// All writers of tables share it, as they share the kernel's hooks.
-static SHARED: Mutex<Shared> = Mutex::new(Shared {
+/// The writers of all tables share the queue, as they share the kernel's hooks.
+static SHARED: Mutex<SharedQueue> = Mutex::new(SharedQueue {
     queue: None,
     is_stopped: false,
 });
 
-struct Shared {
+struct SharedQueue {
+    /// `None` while there is no reader.
     queue: Option<Queue>,
+    /// Whether the process is about to end, so that no packet may be held any more.
     is_stopped: bool,
 }
 
-/// The reader's side of the queue; there is at most one. When it is dropped, all packets pass.
+/// The reader's side of the queue; there is at most one. It has a duplicate of the queue's socket, to wait for packets
+/// without the lock. When the reader is dropped, all packets pass.
 pub(crate) struct HeldPackets(OwnedFd);
 
 impl HeldPackets {
-    /// See [`Queue::bind`].
+    /// Becomes the reader of the queue with this number: see [`Queue::bind`].
     pub fn bind(number: u16) -> netlink::Result<Self> {
         let mut shared = SHARED.lock();
         let queue = Queue::bind(number)?;
@@ -45,22 +48,21 @@ impl HeldPackets {
         shared.send(Queue::release_all);
     }
 
-    /// See [`Queue::drain`]. A packet may have passed already.
+    /// Calls `each` with the id and the content of each waiting packet: see [`Queue::drain`]. A packet may have passed
+    /// already.
     pub fn drain(&mut self, each: impl FnMut(u32, &[u8])) -> netlink::Result<()> {
-        SHARED
-            .lock()
-            .queue
-            .as_mut()
-            .map_or(Ok(()), |queue| queue.drain(each))
+        match &mut SHARED.lock().queue {
+            Some(queue) => queue.drain(each),
+            None => Ok(()),
+        }
     }
 
-    /// See [`Queue::release`].
+    /// Lets a held packet pass: see [`Queue::release`].
     pub fn release(&mut self, id: u32) -> netlink::Result<()> {
-        SHARED
-            .lock()
-            .queue
-            .as_mut()
-            .map_or(Ok(()), |queue| queue.release(id))
+        match &mut SHARED.lock().queue {
+            Some(queue) => queue.release(id),
+            None => Ok(()),
+        }
     }
 }
 
@@ -78,9 +80,13 @@ impl Drop for HeldPackets {
     }
 }
 
-impl Shared {
+impl SharedQueue {
+    /// Sends a request to the queue, if there is one, and logs a failure.
     fn send(&mut self, request: fn(&mut Queue) -> netlink::Result<()>) {
-        if let Some(Err(error)) = self.queue.as_mut().map(request) {
+        let Some(queue) = &mut self.queue else {
+            return;
+        };
+        if let Err(error) = request(queue) {
             warn!(%error, "cannot control the netfilter queue");
         }
     }

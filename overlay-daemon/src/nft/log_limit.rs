@@ -15,9 +15,12 @@ use node_api::names::{DEVICE, TUNNEL};
 /// The chain for [`rules`].
 pub const CHAIN: &str = "report";
 
-/// A number of packets per second, and at once.
+/// The parameters of a token bucket, in packets.
 #[derive(Clone, Copy)]
-struct Rate(u32, u32);
+struct Rate {
+    per_second: u32,
+    burst: u32,
+}
 
 /// A set with a token bucket for each source address.
 struct Buckets {
@@ -26,20 +29,34 @@ struct Buckets {
     rate: Rate,
 }
 
-/// All sources.
+/// The limit for each source.
 const SOURCES: Buckets = Buckets {
     name: "refused",
     size: 4096,
-    rate: Rate(200, 2000),
+    rate: Rate {
+        per_second: 200,
+        burst: 2000,
+    },
 };
-const TOTAL: Rate = Rate(5000, 20_000);
-/// Those that are no pods.
+/// The limit for all sources together.
+const TOTAL: Rate = Rate {
+    per_second: 5000,
+    burst: 20_000,
+};
+/// The limit for each source that is no pod.
 const OUTSIDE: Buckets = Buckets {
     name: "outside",
     size: 1024,
-    rate: Rate(100, 1000),
+    rate: Rate {
+        per_second: 100,
+        burst: 1000,
+    },
 };
-const OUTSIDE_TOTAL: Rate = Rate(500, 2000);
+/// The limit for all sources together that are no pods.
+const OUTSIDE_TOTAL: Rate = Rate {
+    per_second: 500,
+    burst: 2000,
+};
 /// After this time without a packet, a bucket is full again.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -48,7 +65,7 @@ pub fn add_sets(transaction: &mut Transaction) {
     for family in IpFamily::ALL {
         for buckets in [SOURCES, OUTSIDE] {
             transaction.add_dynamic_set(&DynamicSet {
-                name: &buckets.set(family),
+                name: &buckets.set_name(family),
                 key: Type::address(family),
                 size: buckets.size,
                 timeout: Some(TIMEOUT),
@@ -62,25 +79,26 @@ pub fn add_sets(transaction: &mut Transaction) {
 pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr> {
     let mut excess = Vec::new();
     for family in IpFamily::ALL {
-        let devices =
-            [DEVICE, TUNNEL].map(|device| Expr::input_interface_prefix(device, Op::NotEqual));
-        let outside = devices.into_iter().fold(is_outside(family), Expr::then);
-        let (source, set) = (
-            Concatenation::new(family, &[KeyPart::Source]),
-            OUTSIDE.set(family),
-        );
-        let limits = [
+        let mut outside = is_outside(family);
+        for device in [DEVICE, TUNNEL] {
+            outside = outside.then(Expr::input_interface_prefix(device, Op::NotEqual));
+        }
+        let source = Concatenation::new(family, &[KeyPart::Source]);
+        let set = OUTSIDE.set_name(family);
+        let outside_limits = [
             OUTSIDE.exceeded(family),
-            // The set is full.
+            // The previous rule adds each source to the set, so a missing source means that the set is full.
             source.not_in_set(&set),
             source.in_set(&set).then(OUTSIDE_TOTAL.exceeded()),
         ];
-        excess.extend(limits.map(|limit| outside.clone().then(limit)));
+        for limit in outside_limits {
+            excess.push(outside.clone().then(limit));
+        }
         excess.push(SOURCES.exceeded(family));
     }
     excess.push(TOTAL.exceeded());
-    let rules = excess.into_iter();
-    rules
+    excess
+        .into_iter()
         .map(|packets| packets.counted().then(verdict.clone()))
         .collect()
 }
@@ -102,7 +120,7 @@ pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
     all
 }
 
-/// The number of packets above the limits since a table was created; 0 if it lacks the rules.
+/// The number of packets above the limits since a table was created; 0 if the table lacks the rules.
 ///
 /// # Errors
 /// The kernel's error.
@@ -112,17 +130,21 @@ pub fn suppressed(nft: &mut Handle, table: Table) -> netlink::Result<u64> {
 }
 
 impl Buckets {
-    fn set(&self, family: IpFamily) -> String {
+    /// The name of the set for an address family.
+    fn set_name(&self, family: IpFamily) -> String {
         format!("{}{}", self.name, family.choose(4, 6))
     }
 
+    /// Takes a token from the bucket of a packet's source, and matches if there is none.
     fn exceeded(&self, family: IpFamily) -> Expr {
-        Expr::source_over_rate(&self.set(family), family, self.rate.0, self.rate.1)
+        let Rate { per_second, burst } = self.rate;
+        Expr::source_over_rate(&self.set_name(family), family, per_second, burst)
     }
 }
 
 impl Rate {
+    /// Matches the packets above this rate.
     fn exceeded(self) -> Expr {
-        Expr::over_rate(self.0.into(), self.1)
+        Expr::over_rate(self.per_second.into(), self.burst)
     }
 }

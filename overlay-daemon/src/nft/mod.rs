@@ -63,7 +63,8 @@ pub trait ManagedTable {
     /// The kernel's error, after which the table has to be replaced.
     fn patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()>;
 
-    /// Whether the kernel has exactly the table that [`Self::replace`] would write. If so, it is intact.
+    /// Whether the kernel has exactly the table that [`Self::replace`] would write. The result also becomes that of
+    /// [`Self::is_intact`].
     ///
     /// # Errors
     /// If a dump fails.
@@ -75,7 +76,7 @@ pub trait ManagedTable {
     /// The kernel's error.
     fn delete(&mut self) -> netlink::Result<bool>;
 
-    /// The keys that a set has in the kernel; none if it is missing.
+    /// The keys that a set has in the kernel; none if the set is missing.
     ///
     /// # Errors
     /// If the dump fails.
@@ -143,6 +144,7 @@ pub fn lacks_feature(error: &netlink::Error) -> bool {
     error.is_not_found() || error.is_unsupported()
 }
 
+/// Deletes a table through this socket. Returns whether the table existed.
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
     // Held packets are released only for a table that exists.
     if !handle.has_table(table)? {

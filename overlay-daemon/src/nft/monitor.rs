@@ -1,4 +1,8 @@
 //! The thread that reads the notifications of nftables for the whole process, and reports changes by table.
+//!
+//! A feature subscribes to a *subject*: a managed table, or a table or chain of another writer. A notification about
+//! the subject, or an overrun of the socket's queue, is *evidence* of a change. The thread then checks the subject, at
+//! a limited rate, and calls the callback of the subscription.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -30,7 +34,7 @@ pub struct Monitor(Arc<Mutex<Subscriptions>>);
 
 #[derive(Debug, Default)]
 struct Subscriptions {
-    /// A duplicate of the thread's socket; `None` until it runs.
+    /// A duplicate of the thread's socket; `None` until the thread runs.
     socket: Option<OwnedFd>,
     writers: Vec<TableWriter>,
     list: Vec<Subscription>,
@@ -45,7 +49,7 @@ struct TableWriter {
 }
 
 /// Removes a writer from the monitor when it is dropped.
-struct Registration {
+struct WriterRegistration {
     monitor: Monitor,
     port_id: u32,
 }
@@ -53,7 +57,7 @@ struct Registration {
 struct Subscription {
     subject: Subject,
     callback: Box<dyn Fn() + Send>,
-    /// Since the last check. A notification outweighs an overrun.
+    /// The evidence since the last check. A notification outweighs an overrun.
     evidence: Option<Evidence>,
     earliest_check: Instant,
 }
@@ -61,19 +65,25 @@ struct Subscription {
 /// Why a subject may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Evidence {
+    /// Notifications were lost, and may have been about the subject.
     Overrun,
+    /// The kernel has reported a change of the subject.
     Notification,
 }
 
+/// What a subscription is about.
 #[derive(Debug)]
 enum Subject {
+    /// A table of the daemon. Only this subject is compared with a dump.
     Managed(Arc<Expectation>),
+    /// A chain in a table of another program.
     Chain(Table, &'static str),
+    /// A table of the plugins.
     Table(Table),
 }
 
 impl Monitor {
-    /// Opens a table. `on_drift` is called when it has ceased to be intact because of another program. The
+    /// Opens a table. `on_drift` is called when the table has ceased to be intact because of another program. The
     /// subscription ends when the table, and each one that [shares](Self::share) it, has been dropped.
     ///
     /// # Errors
@@ -129,7 +139,7 @@ impl Monitor {
     /// net/netfilter/nf_tables_api.c).
     fn register_writer(&self, table: &mut KernelTable) -> netlink::Result<()> {
         let port_id = table.port_id()?;
-        table.keep_registration(Registration {
+        table.keep_registration(WriterRegistration {
             monitor: self.clone(),
             port_id,
         });
@@ -141,10 +151,11 @@ impl Monitor {
         subscriptions.attach_filter()
     }
 
+    /// Adds a subscription. The first one starts the thread.
     fn subscribe(&self, subject: Subject, callback: Box<dyn Fn() + Send>) -> netlink::Result<()> {
         let mut subscriptions = self.0.lock();
         if subscriptions.socket.is_none() {
-            subscriptions.socket = Some(self.start()?);
+            subscriptions.socket = Some(self.start_thread()?);
             subscriptions.attach_filter()?;
         }
         subscriptions.list.push(Subscription {
@@ -156,8 +167,10 @@ impl Monitor {
         Ok(())
     }
 
-    fn start(&self) -> netlink::Result<OwnedFd> {
-        let (notifications, handle) = (Notifications::subscribe()?, Handle::new()?);
+    /// Starts the thread, and returns a duplicate of its socket.
+    fn start_thread(&self) -> netlink::Result<OwnedFd> {
+        let notifications = Notifications::subscribe()?;
+        let handle = Handle::new()?;
         let failed = |source| io_error("start the monitor of nftables", source);
         let socket = notifications.as_fd().try_clone_to_owned().map_err(failed)?;
         let monitor = self.clone();
@@ -166,26 +179,30 @@ impl Monitor {
         Ok(socket)
     }
 
+    /// The thread: reads the notifications, and checks the subjects for which there is evidence.
     fn run(&self, mut notifications: Notifications, mut handle: Handle) -> ! {
         let mut next_check = None;
         loop {
             wait_readable([notifications.as_fd()], next_check);
-            let list = &mut self.0.lock().list;
-            let mut notify = |notification: Notification| {
-                list.iter_mut().for_each(|entry| entry.note(&notification));
-            };
-            if let Err(error) = notifications.drain(&mut notify) {
+            let mut subscriptions = self.0.lock();
+            let drained = notifications.drain(&mut |notification: Notification| {
+                subscriptions.note(&notification);
+            });
+            if let Err(error) = drained {
                 warn!(%error, "cannot read the notifications of nftables");
-                notify(Notification::Overrun);
+                subscriptions.note(&Notification::Overrun);
                 thread::sleep(MAX_CHECK_GAP);
             }
-            let pending = list.iter_mut().filter_map(|entry| entry.check(&mut handle));
-            next_check = pending.min();
+            for subscription in &mut subscriptions.list {
+                subscription.check_if_due(&mut handle);
+            }
+            let list = subscriptions.list.iter();
+            next_check = list.filter_map(Subscription::next_check).min();
         }
     }
 }
 
-impl Drop for Registration {
+impl Drop for WriterRegistration {
     fn drop(&mut self) {
         let mut subscriptions = self.monitor.0.lock();
         if let Err(error) = subscriptions.remove_writer(self.port_id) {
@@ -195,6 +212,12 @@ impl Drop for Registration {
 }
 
 impl Subscriptions {
+    fn note(&mut self, notification: &Notification) {
+        for subscription in &mut self.list {
+            subscription.note(notification);
+        }
+    }
+
     /// Forgets a writer, and the subscription of its table if that has no other writer.
     fn remove_writer(&mut self, port_id: u32) -> netlink::Result<()> {
         self.writers.retain(|writer| writer.port_id != port_id);
@@ -211,44 +234,47 @@ impl Subscriptions {
         self.attach_filter()
     }
 
-    /// Replaces the filter of the socket, if the thread runs. The filter discards the notifications about the transactions of
-    /// the writers, and about those of the plugins, so that a new pod does not wake the thread.
+    /// Replaces the filter of the thread's socket, if the thread runs.
     fn attach_filter(&self) -> netlink::Result<()> {
-        /// The offset of `nlmsg_pid`.
-        const SENDER: u32 = 12;
-        let instruction = |code: u32, skip_if_false, operand| {
-            SockFilter::new(code as u16, 0, skip_if_false, operand)
+        let Some(socket) = &self.socket else {
+            return Ok(());
         };
-        let mut program = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, SENDER)];
-        for writer in &self.writers {
-            // Classic BPF loads in network byte order.
-            program.push(instruction(
-                BPF_JMP | BPF_JEQ | BPF_K,
-                1,
-                writer.port_id.to_be(),
-            ));
-            program.push(instruction(BPF_RET | BPF_K, 0, 0));
-        }
-        program.push(instruction(
-            BPF_ALU | BPF_AND | BPF_K,
-            0,
-            0xffff_0000_u32.to_be(),
-        ));
-        program.push(instruction(
-            BPF_JMP | BPF_JEQ | BPF_K,
-            1,
-            Handle::PLUGIN_PORT_IDS.to_be(),
-        ));
-        program.push(instruction(BPF_RET | BPF_K, 0, 0));
-        program.push(instruction(BPF_RET | BPF_K, 0, u32::MAX));
-        self.socket
-            .iter()
-            .try_for_each(|socket| SockRef::from(socket).attach_filter(&program))
+        SockRef::from(socket)
+            .attach_filter(&filter_program(&self.writers))
             .map_err(|source| io_error("filter the notifications of nftables", source))
     }
 }
 
+/// A program in classic BPF that discards the notifications about the transactions of the writers, and about those of
+/// the plugins, so that a new pod does not wake the thread.
+fn filter_program(writers: &[TableWriter]) -> Vec<SockFilter> {
+    /// The offset of `nlmsg_pid`, which has the port id of the socket that has sent the transaction.
+    const SENDER_OFFSET: u32 = 12;
+    /// The bits that the port ids of all plugins have in common.
+    const PLUGIN_MASK: u32 = 0xffff_0000;
+    // The result of the program is the number of bytes to keep.
+    const DISCARD: u32 = 0;
+    const KEEP: u32 = u32::MAX;
+
+    let statement = |code: u32, operand: u32| SockFilter::new(code as u16, 0, 0, operand);
+    // Classic BPF loads in network byte order, hence each `to_be`.
+    let discard_if_equal = |port_id: u32| {
+        let comparison = (BPF_JMP | BPF_JEQ | BPF_K) as u16;
+        let skip_next_unless_equal = SockFilter::new(comparison, 0, 1, port_id.to_be());
+        [skip_next_unless_equal, statement(BPF_RET | BPF_K, DISCARD)]
+    };
+    let mut program = vec![statement(BPF_LD | BPF_W | BPF_ABS, SENDER_OFFSET)];
+    for writer in writers {
+        program.extend(discard_if_equal(writer.port_id));
+    }
+    program.push(statement(BPF_ALU | BPF_AND | BPF_K, PLUGIN_MASK.to_be()));
+    program.extend(discard_if_equal(Handle::PLUGIN_PORT_IDS));
+    program.push(statement(BPF_RET | BPF_K, KEEP));
+    program
+}
+
 impl Subscription {
+    /// Records a notification as evidence if it may concern the subject.
     fn note(&mut self, notification: &Notification) {
         if *notification == Notification::Overrun {
             self.evidence.get_or_insert(Evidence::Overrun);
@@ -257,20 +283,28 @@ impl Subscription {
         }
     }
 
-    /// Checks a suspect subject, or returns when that is allowed.
-    fn check(&mut self, handle: &mut Handle) -> Option<Instant> {
-        let evidence = self.evidence?;
+    /// When the subject has to be checked; `None` without evidence of a change.
+    fn next_check(&self) -> Option<Instant> {
+        self.evidence.map(|_| self.earliest_check)
+    }
+
+    /// Checks the subject if there is evidence and the gap after the last check has passed. Reports a change.
+    fn check_if_due(&mut self, handle: &mut Handle) {
+        let Some(evidence) = self.evidence else {
+            return;
+        };
         let start = Instant::now();
         if start < self.earliest_check {
-            return Some(self.earliest_check);
+            return;
         }
         self.evidence = None;
-        if self.subject.has_changed(handle, evidence) {
+        let has_changed = self.subject.detect_change(handle, evidence);
+        if has_changed {
             (self.callback)();
         }
         let duration = start.elapsed();
-        self.earliest_check = start + duration + duration.clamp(MIN_CHECK_GAP, MAX_CHECK_GAP);
-        None
+        let gap = duration.clamp(MIN_CHECK_GAP, MAX_CHECK_GAP);
+        self.earliest_check = start + duration + gap;
     }
 }
 
@@ -294,14 +328,23 @@ impl Subject {
         }
     }
 
-    fn has_changed(&self, handle: &mut Handle, evidence: Evidence) -> bool {
+    /// Whether the subscriber has to be told. A managed table that differs from its dump is marked as not intact. For
+    /// the other subjects, the evidence is enough.
+    fn detect_change(&self, handle: &mut Handle, evidence: Evidence) -> bool {
         let Self::Managed(expected) = self else {
             return true;
         };
         let table = expected.table.name;
         // A dump can be wrong while the kernel resizes a set. Without a notification, a second one has to confirm the difference.
-        let is_drift = (evidence == Evidence::Notification || expected.seems_changed(handle))
-            && expected.detect_drift(handle);
+        let is_suspect = match evidence {
+            Evidence::Notification => true,
+            Evidence::Overrun => expected.seems_changed(handle),
+        };
+        let is_drift = if is_suspect {
+            expected.detect_drift(handle)
+        } else {
+            false
+        };
         if is_drift {
             info!(table, "another program has changed the nftables table");
         } else {

@@ -1,4 +1,7 @@
 //! A managed table in the kernel.
+//!
+//! Each write of a [`KernelTable`] updates the fingerprint in its [`Expectation`]. The monitor compares dumps with that
+//! fingerprint, and removes it when they differ, so that the table no longer counts as intact.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -31,12 +34,13 @@ pub(super) struct Expectation {
 struct Written {
     /// `None` unless the table is intact.
     fingerprint: Option<Fingerprint>,
-    /// The number of writes.
+    /// The number of writes that have begun. The monitor learns from it whether a write has overlapped its dump.
     revision: u64,
 }
 
 impl KernelTable {
-    /// A table in the network namespace of the calling thread that stays intact, whatever other programs do.
+    /// Opens a table in the network namespace of the calling thread. Changes by other programs are not noticed, so the
+    /// table still counts as intact after them.
     ///
     /// # Errors
     /// If no socket can be opened.
@@ -49,6 +53,7 @@ impl KernelTable {
         })
     }
 
+    /// A second writer of the same table, with a socket of its own.
     pub(super) fn with_another_socket(&self) -> netlink::Result<Self> {
         Ok(Self {
             registration: None,
@@ -85,10 +90,9 @@ impl ManagedTable for KernelTable {
         let mut written = self.expected.lock();
         written.begin_write();
         without_held_packets(|| self.handle.commit(&transaction))?;
-        written
-            .fingerprint
-            .get_or_insert_default()
-            .apply(&transaction);
+        let mut fingerprint = Fingerprint::default();
+        fingerprint.apply(&transaction);
+        written.fingerprint = Some(fingerprint);
         Ok(())
     }
 
@@ -101,8 +105,10 @@ impl ManagedTable for KernelTable {
         let mut written = self.expected.lock();
         let previous = written.begin_write();
         self.handle.commit(&transaction)?;
-        if let Some(previous) = previous {
-            written.fingerprint.insert(previous).apply(&transaction);
+        // A patch does not repair a table that was not intact.
+        if let Some(mut fingerprint) = previous {
+            fingerprint.apply(&transaction);
+            written.fingerprint = Some(fingerprint);
         }
         Ok(())
     }
@@ -111,13 +117,17 @@ impl ManagedTable for KernelTable {
         let table = self.expected.table;
         let mut written = self.expected.lock();
         written.begin_write();
-        let (found, mut wanted) = (self.handle.fingerprint(table)?, Fingerprint::default());
-        if found == Fingerprint::default() {
+        let found = self.handle.fingerprint(table)?;
+        let is_missing = found == Fingerprint::default();
+        if is_missing {
             return Ok(false);
         }
+        let mut wanted = Fingerprint::default();
         wanted.apply(&replacement(table, fill));
         let is_equal = found == wanted;
-        written.fingerprint = is_equal.then_some(wanted);
+        if is_equal {
+            written.fingerprint = Some(wanted);
+        }
         Ok(is_equal)
     }
 
@@ -146,25 +156,34 @@ impl Expectation {
         self.lock_if_changed(handle).is_some()
     }
 
-    /// The same, after which the table is no longer intact.
+    /// Compares an intact table with a dump. If they differ, marks the table as not intact and returns true.
     pub fn detect_drift(&self, handle: &mut Handle) -> bool {
-        let changed = self.lock_if_changed(handle);
-        changed
-            .and_then(|mut written| written.fingerprint.take())
-            .is_some()
+        let Some(mut written) = self.lock_if_changed(handle) else {
+            return false;
+        };
+        written.fingerprint = None;
+        true
     }
 
-    /// The first dump does not delay the writer. Only if a write overlaps it, a second one holds the lock. A failed dump counts as a
-    /// difference.
+    /// Compares an intact table with a dump, and returns the held lock if they differ. `None` if they are equal, or if
+    /// the table is not intact anyway. A failed dump counts as a difference.
     fn lock_if_changed(&self, handle: &mut Handle) -> Option<MutexGuard<'_, Written>> {
-        let revision = self.lock().intact_revision()?;
-        let mut found = handle.fingerprint(self.table);
+        let revision_before = self.lock().intact_revision()?;
+        // The first dump runs without the lock, so that it does not delay the writer.
+        let mut dump = handle.fingerprint(self.table);
         let written = self.lock();
-        if written.intact_revision()? != revision {
-            found = handle.fingerprint(self.table);
+        let has_write_overlapped = written.intact_revision()? != revision_before;
+        if has_write_overlapped {
+            dump = handle.fingerprint(self.table);
         }
-        let found = found.inspect_err(|error| debug!(%error, "cannot read the nftables table"));
-        (found.ok() != written.fingerprint).then_some(written)
+        let is_changed = match dump {
+            Ok(found) => written.fingerprint != Some(found),
+            Err(error) => {
+                debug!(%error, "cannot read the nftables table");
+                true
+            }
+        };
+        is_changed.then_some(written)
     }
 
     fn lock(&self) -> MutexGuard<'_, Written> {
@@ -179,6 +198,7 @@ impl Written {
         self.fingerprint.take()
     }
 
+    /// The revision; `None` unless the table is intact.
     fn intact_revision(&self) -> Option<u64> {
         self.fingerprint.as_ref().map(|_| self.revision)
     }
