@@ -1,4 +1,4 @@
-//! The names of all nodes, for lookups from any thread.
+//! The names and the members of networks of all nodes, for lookups from any thread.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,9 +21,10 @@ pub struct Directory(Arc<RwLock<Content>>);
 pub struct Content {
     /// The tables of this node and of its peers.
     pub index: Index,
-    /// Whether a name that `index` lacks does not exist. It becomes true when the first table of each peer has arrived or is overdue.
+    /// Whether a name that `index` lacks does not exist. The flag is set when the first table of each peer has arrived
+    /// or is overdue.
     pub is_complete: bool,
-    /// For each node that has any. Unlike its names, they stay valid while the node is down.
+    /// The members of each node that has any. Unlike its names, they stay valid while the node is down.
     members: BTreeMap<String, Arc<Members>>,
     member_changes: watch::Sender<()>,
 }
@@ -32,10 +33,8 @@ impl Content {
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: Entry) {
         let records = entry.table.essential_records();
-        self.set_members(
-            node,
-            members::decode(records.filter(|record| entry.owns(record.address))),
-        );
+        let members = members::decode(records.filter(|record| entry.owns(record.address)));
+        self.set_members(node, members);
         self.index.insert(node, entry);
     }
 
@@ -50,7 +49,7 @@ impl Content {
         &self.members
     }
 
-    /// `None` for an address that is only in the default network.
+    /// The member with an address, on any node. `None` for an address that is only in the default network.
     pub fn member(&self, address: IpAddr) -> Option<&Member> {
         self.members
             .values()
@@ -59,9 +58,10 @@ impl Content {
 
     /// The networks of the container with an address.
     pub fn networks(&self, address: IpAddr) -> Networks {
-        self.member(address)
-            .map(|member| member.networks.clone())
-            .unwrap_or_default()
+        match self.member(address) {
+            Some(member) => member.networks.clone(),
+            None => Networks::default(),
+        }
     }
 
     /// Reports the changes of [`Self::members`].
@@ -69,12 +69,13 @@ impl Content {
         self.member_changes.subscribe()
     }
 
+    /// Replaces the members of a node, and notifies the watchers if they differ.
     fn set_members(&mut self, node: &str, members: Members) {
-        if self
-            .members
-            .get(node)
-            .map_or(members.is_empty(), |former| **former == members)
-        {
+        let is_unchanged = match self.members.get(node) {
+            Some(former) => **former == members,
+            None => members.is_empty(),
+        };
+        if is_unchanged {
             return;
         }
         if members.is_empty() {
@@ -87,7 +88,7 @@ impl Content {
 }
 
 impl Directory {
-    /// A consistent view. It blocks changes, so it must not be held across an `await`.
+    /// A consistent view. The view blocks changes, so it must not be held across an `await`.
     pub fn read(&self) -> impl Deref<Target = Content> {
         self.0.read()
     }

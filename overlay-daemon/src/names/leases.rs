@@ -1,4 +1,7 @@
 //! Follows the names and the networks that `host-local` stores beside its leases.
+//!
+//! inotify reports which files of the two directories have changed, and only these are read again. All files are read
+//! at an interval, after lost events, and whenever inotify is not available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,11 +14,11 @@ use std::time::Duration;
 use cni::identity;
 use ipam::{LeaseDetails, NameStore};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
-use node_host::leases;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::debug;
 
 use super::members;
 use super::outputs::LocalMember;
@@ -29,48 +32,52 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The listed names of each address, the first name of its container first.
 pub(super) type LeaseNames = BTreeMap<IpAddr, Vec<String>>;
 
+/// The content of the files, by address.
+type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
+
+/// The names and the networks of this node's containers.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub names: LeaseNames,
     pub members: BTreeMap<IpAddr, Arc<LocalMember>>,
 }
 
-impl From<BTreeMap<IpAddr, LeaseDetails>> for Leases {
-    fn from(stored: BTreeMap<IpAddr, LeaseDetails>) -> Self {
-        let (mut leases, mut members) = (Self::default(), members::of_leases(&stored));
-        for (
-            address,
-            LeaseDetails {
-                names,
-                networks,
-                owner,
-                ..
-            },
-        ) in stored
-        {
-            let scoped = names.iter().flat_map(|name| {
-                networks
-                    .names()
-                    .map(|network| ScopedName { name, network }.to_string())
-            });
-            leases.names.insert(address, scoped.collect());
+impl From<StoredDetails> for Leases {
+    fn from(stored: StoredDetails) -> Self {
+        let mut members = members::of_leases(&stored);
+        let mut leases = Self::default();
+        for (address, details) in stored {
+            leases.names.insert(address, listed_names(&details));
             if let Some(member) = members.remove(&address) {
-                let port = identity::host_link_name(&owner.0);
-                leases
-                    .members
-                    .insert(address, LocalMember { member, port }.into());
+                let port = identity::host_link_name(&details.owner.0);
+                let local = LocalMember { member, port };
+                leases.members.insert(address, Arc::new(local));
             }
         }
         leases
     }
 }
 
+/// Each name of a lease in each of its networks, as `heddle names` lists them.
+fn listed_names(details: &LeaseDetails) -> Vec<String> {
+    let mut listed = Vec::new();
+    for name in &details.names {
+        for network in details.networks.names() {
+            listed.push(ScopedName { name, network }.to_string());
+        }
+    }
+    listed
+}
+
+/// Reads the leases, and waits for their changes.
 #[derive(Debug)]
 pub(super) struct LeaseWatch {
     store: NameStore,
-    /// A plugin of an earlier version removes a lease, but not its names.
+    /// The directory of the leases. It is watched too, because a plugin of an older version removes a lease, but not
+    /// its names.
     leases: PathBuf,
-    /// With a duplicate of its descriptor, only for its readiness: `AsyncFd` has no safe constructor.
+    /// The instance of inotify, if there is one. The socket is a duplicate of its descriptor, only to wait for
+    /// readiness: `AsyncFd` has no safe constructor.
     inotify: Option<(Inotify, UnixDatagram)>,
     /// `None` if changes may have been missed, so that all files have to be read.
     known: Option<Known>,
@@ -79,7 +86,8 @@ pub(super) struct LeaseWatch {
 /// The content of the files. Only the changed ones are read again, so that a start costs no more on a full node.
 #[derive(Debug)]
 struct Known {
-    details: BTreeMap<IpAddr, LeaseDetails>,
+    details: StoredDetails,
+    /// The addresses whose files have had an event since the last read.
     changed: BTreeSet<IpAddr>,
     /// The watches of the names and of the leases.
     watches: [Watch; 2],
@@ -97,20 +105,20 @@ struct Watch {
 }
 
 impl LeaseWatch {
-    pub fn new(network: &str) -> Self {
-        Self::in_directory(leases::directory(network))
-    }
-
-    fn in_directory(leases: PathBuf) -> Self {
+    /// `leases` is the directory in which `host-local` keeps the leases of the CNI network.
+    pub fn new(leases: PathBuf) -> Self {
+        let inotify = open_inotify()
+            .inspect_err(|error| debug!(%error, "cannot use inotify, so the leases are polled"));
         Self {
             store: NameStore::new(&leases),
             leases,
-            inotify: open().ok(),
+            inotify: inotify.ok(),
             known: None,
         }
     }
 
-    pub fn directory(&self) -> &Path {
+    /// The directory of the files with the names and the networks.
+    pub fn names_directory(&self) -> &Path {
         self.store.directory()
     }
 
@@ -152,6 +160,7 @@ impl LeaseWatch {
             return sleep(POLL_INTERVAL).await;
         };
         let awaits_directory = known.watches.iter().any(|watch| watch.is_of_ancestor);
+        // The loop ends with EAGAIN after the last event, upon which `async_io` waits for further ones.
         let read_relevant = || {
             loop {
                 let events = inotify.read_events()?;
@@ -163,8 +172,8 @@ impl LeaseWatch {
         };
         let events = descriptor.async_io(Interest::READABLE, read_relevant);
         match timeout_at(known.expiry, events).await {
-            Ok(Ok(events)) => note(&mut self.known, &events),
-            // Reading all files needs no events.
+            Ok(Ok(events)) => note_events(&mut self.known, &events),
+            // The interval has ended, or the events cannot be read. The next read covers all files, and needs no events.
             Ok(Err(_)) | Err(_) => self.known = None,
         }
     }
@@ -174,10 +183,18 @@ impl LeaseWatch {
         let (inotify, _) = self.inotify.as_ref()?;
         // The only error of this read is EAGAIN, after the last event.
         while let Ok(events) = inotify.read_events() {
-            note(&mut self.known, &events);
+            note_events(&mut self.known, &events);
         }
-        let names = watch(inotify, self.store.directory())?;
-        Some([names, watch(inotify, &self.leases)?])
+        let watch_or_log = |directory: &Path| {
+            watch(inotify, directory)
+                .inspect_err(
+                    |error| debug!(%error, ?directory, "cannot watch, so the leases are polled"),
+                )
+                .ok()
+        };
+        let names = watch_or_log(self.store.directory())?;
+        let leases = watch_or_log(&self.leases)?;
+        Some([names, leases])
     }
 }
 
@@ -194,7 +211,7 @@ impl Known {
 }
 
 /// Records what `events` tell about the files.
-fn note(known: &mut Option<Known>, events: &[InotifyEvent]) {
+fn note_events(known: &mut Option<Known>, events: &[InotifyEvent]) {
     if events.iter().any(invalidates_all) {
         *known = None;
     }
@@ -207,7 +224,7 @@ fn concerns_leases(event: &InotifyEvent) -> bool {
     invalidates_all(event) || address_of(event).is_some()
 }
 
-/// An event without a name tells of lost events, or of the end of a directory.
+/// Whether all files have to be read again. An event without a name tells of lost events, or of the end of a directory.
 fn invalidates_all(event: &InotifyEvent) -> bool {
     event.name.is_none()
 }
@@ -217,14 +234,14 @@ fn address_of(event: &InotifyEvent) -> Option<IpAddr> {
     event.name.as_ref()?.to_str()?.parse().ok()
 }
 
-fn open() -> io::Result<(Inotify, UnixDatagram)> {
+fn open_inotify() -> io::Result<(Inotify, UnixDatagram)> {
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     let descriptor = UnixDatagram::from_std(inotify.as_fd().try_clone_to_owned()?.into())?;
     Ok((inotify, descriptor))
 }
 
-/// Watches a directory. The daemon cannot create a missing one, so it then watches the parent. `None` if that has failed.
-fn watch(inotify: &Inotify, directory: &Path) -> Option<Watch> {
+/// Watches a directory. The daemon cannot create a missing one, so it then watches the nearest ancestor.
+fn watch(inotify: &Inotify, directory: &Path) -> nix::Result<Watch> {
     // Without IN_MASK_ADD, the kernel clears the mask of an existing watch before it sets the new one, and loses the events of that
     // moment (`inotify_update_existing_watch` in fs/notify/inotify/inotify_user.c).
     let flags = AddWatchFlags::from_bits_retain(nix::libc::IN_MASK_ADD)
@@ -242,16 +259,17 @@ fn watch(inotify: &Inotify, directory: &Path) -> Option<Watch> {
     };
     match add() {
         Err(nix::Error::ENOENT) => {}
-        added => return added.ok(),
+        added => return added,
     }
-    let ancestor = watch(inotify, directory.parent()?)?;
+    let parent = directory.parent().ok_or(nix::Error::ENOENT)?;
+    let ancestor = watch(inotify, parent)?;
     // The directory may have appeared before the watch of its parent.
     match add() {
-        Err(nix::Error::ENOENT) => Some(Watch {
+        Err(nix::Error::ENOENT) => Ok(Watch {
             is_of_ancestor: true,
             ..ancestor
         }),
-        added => added.ok(),
+        added => added,
     }
 }
 
@@ -280,7 +298,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_changed_files_are_read_until_the_interval_ends() {
         let root = TempDir::new().unwrap();
-        let mut watch = LeaseWatch::in_directory(root.path().join("heddle"));
+        let mut watch = LeaseWatch::new(root.path().join("heddle"));
         let [web, db] = [2, 3].map(|last| IpAddr::from([10, 32, 0, last]));
         assert!(names(&mut watch).await.is_empty());
         add(&watch, web, "web");
@@ -288,7 +306,7 @@ mod tests {
 
         // A write through another directory causes no event.
         let hidden = root.path().join("link");
-        fs::hard_link(watch.directory().join(web.to_string()), &hidden).unwrap();
+        fs::hard_link(watch.names_directory().join(web.to_string()), &hidden).unwrap();
         fs::write(hidden, "damaged").unwrap();
         add(&watch, db, "db");
         assert_eq!(names(&mut watch).await, ["web", "db"]);

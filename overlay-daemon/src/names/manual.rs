@@ -10,14 +10,14 @@ use super::leases::LeaseNames;
 
 /// The content of a file in `state_dir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Manual {
-    /// These stay until they are removed, also if no container has the address.
+pub(super) struct ManualNames {
+    /// The added names, which stay until they are removed, also if no container has the address.
     added: BTreeSet<(String, IpAddr)>,
     /// Names of running containers that are not published.
     removed: BTreeSet<(String, IpAddr)>,
 }
 
-impl Manual {
+impl ManualNames {
     pub const fn new() -> Self {
         Self {
             added: BTreeSet::new(),
@@ -34,16 +34,27 @@ impl Manual {
         }
     }
 
-    /// Removes a name from one address or from all. Returns whether this node has such a record, or had it from a running container.
+    /// Removes a name from one address, or from all if `address` is `None`. Returns whether this node has such a
+    /// record, or had it from a running container.
     pub fn remove(&mut self, name: &str, address: Option<IpAddr>, leases: &LeaseNames) -> bool {
-        let is_meant =
-            |other: &str, ip| other == name && address.is_none_or(|address| address == ip);
-        let count = self.added.len();
-        self.added.retain(|(other, ip)| !is_meant(other, *ip));
-        let meant = of_containers(leases).filter(|record| is_meant(record.name, record.address));
-        self.removed
-            .extend(meant.map(|record| (name.to_owned(), record.address)));
-        self.added.len() < count || self.removed.iter().any(|(other, ip)| is_meant(other, *ip))
+        let is_selected = |other_name: &str, other_address: IpAddr| {
+            other_name == name && address.is_none_or(|address| address == other_address)
+        };
+        let count_before = self.added.len();
+        self.added
+            .retain(|(name, address)| !is_selected(name, *address));
+        let was_added = self.added.len() < count_before;
+
+        for record in records_of_containers(leases) {
+            if is_selected(record.name, record.address) {
+                self.removed.insert((name.to_owned(), record.address));
+            }
+        }
+        let is_name_of_container = self
+            .removed
+            .iter()
+            .any(|(name, address)| is_selected(name, *address));
+        was_added || is_name_of_container
     }
 
     /// Ends the removals whose containers are gone, so that they do not affect later ones. Returns whether there were any.
@@ -61,14 +72,14 @@ impl Manual {
             address: *address,
             origin: Origin::Manual,
         });
-        of_containers(leases)
+        records_of_containers(leases)
             .filter(|record| !self.is_removed(record))
             .chain(added)
     }
 
     /// The records of containers that are not published.
     pub fn removed<'a>(&'a self, leases: &'a LeaseNames) -> impl Iterator<Item = Record<'a>> {
-        of_containers(leases).filter(|record| self.is_removed(record))
+        records_of_containers(leases).filter(|record| self.is_removed(record))
     }
 
     fn is_removed(&self, record: &Record) -> bool {
@@ -77,21 +88,24 @@ impl Manual {
     }
 }
 
+/// Whether the lease of an address has this name.
 fn has_name(leases: &LeaseNames, name: &str, address: IpAddr) -> bool {
     leases
         .get(&address)
         .is_some_and(|names| names.iter().any(|other| other == name))
 }
 
-fn of_containers(leases: &LeaseNames) -> impl Iterator<Item = Record<'_>> {
+/// The records for the names of the leases. The first name of each is that of its container, the others are aliases.
+fn records_of_containers(leases: &LeaseNames) -> impl Iterator<Item = Record<'_>> {
     leases.iter().flat_map(|(address, names)| {
-        let origins = [Origin::Container]
-            .into_iter()
-            .chain(std::iter::repeat(Origin::Alias));
-        names.iter().zip(origins).map(|(name, origin)| Record {
+        names.iter().enumerate().map(|(position, name)| Record {
             name,
             address: *address,
-            origin,
+            origin: if position == 0 {
+                Origin::Container
+            } else {
+                Origin::Alias
+            },
         })
     })
 }
@@ -104,7 +118,7 @@ mod tests {
     fn a_removal_ends_with_its_container() {
         let address = IpAddr::from([10, 32, 1, 2]);
         let leases = LeaseNames::from([(address, vec!["web".into()])]);
-        let mut manual = Manual::default();
+        let mut manual = ManualNames::default();
         assert!(!manual.remove("db", None, &leases));
         assert!(manual.remove("web", None, &leases));
         assert!(!manual.expire(&leases));

@@ -1,5 +1,6 @@
 //! The file with the operator's changes of names. No other node has a copy, so it is not written while it cannot be read.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, JsonError, Limit};
@@ -7,7 +8,8 @@ use node_api::status::Warning;
 use node_api::{Problem, Severity};
 
 use super::ABOUT;
-use super::manual::Manual;
+use super::leases::LeaseNames;
+use super::manual::ManualNames;
 use crate::core::state_files;
 
 const REMEDY: &str = "restore the file from a backup, or delete it and add the names again";
@@ -16,12 +18,13 @@ const REMEDY: &str = "restore the file from a backup, or delete it and add the n
 pub(super) struct ManualFile {
     path: PathBuf,
     /// `None` until the file has been read or written.
-    content: Option<Manual>,
+    content: Option<ManualNames>,
     /// Why the last read has failed.
     error: Option<JsonError>,
 }
 
 impl ManualFile {
+    /// Reads the file. A failure shows in [`Self::warning`].
     pub fn open(state_dir: &Path) -> Self {
         let mut file = Self {
             path: node_api::state_files::MANUAL_NAMES.path(state_dir),
@@ -46,10 +49,15 @@ impl ManualFile {
         }
     }
 
-    /// Empty while the file is missing or unreadable.
-    pub fn content(&self) -> &Manual {
-        static EMPTY: Manual = Manual::new();
+    /// The changes in force. There are none while the file is missing or unreadable.
+    pub fn content(&self) -> &ManualNames {
+        static EMPTY: ManualNames = ManualNames::new();
         self.content.as_ref().unwrap_or(&EMPTY)
+    }
+
+    /// A missing file counts as readable.
+    pub fn is_readable(&self) -> bool {
+        self.error.is_none()
     }
 
     /// Fails while the file is unreadable.
@@ -63,6 +71,7 @@ impl ManualFile {
         }
     }
 
+    /// The warning for the status, while the file is unreadable.
     pub fn warning(&self) -> Option<Warning> {
         let problem = self.expect_readable().err()?;
         Some(Warning::new(
@@ -73,27 +82,23 @@ impl ManualFile {
         ))
     }
 
-    /// Returns when the new content is on disk. After a failure, the old one is still in force.
-    pub async fn replace(&mut self, manual: Manual) -> Result<(), Problem> {
+    /// Writes new content, and returns when it is on disk. After a failure, the old content is still in force.
+    pub async fn replace(&mut self, manual: ManualNames) -> Result<(), Problem> {
         self.expect_readable()?;
-        let write =
-            async { state_files::write(self.path.clone(), serde_json::to_vec(&manual)?).await };
-        write.await.map_err(|error| {
+        write(&self.path, &manual).await.map_err(|error| {
             Problem::new(self.path.display(), format!("cannot write it: {error}"))
         })?;
         self.content = Some(manual);
         Ok(())
     }
 
-    /// Changes the content, and writes it if `change` returns true. The change stays in force if the write fails.
-    pub async fn update(
-        &mut self,
-        change: impl FnOnce(&mut Manual) -> bool,
-    ) -> Result<(), Problem> {
+    /// Ends the removals of names whose containers are gone, and writes the file if there were any. The change stays in
+    /// force if the write fails.
+    pub async fn expire_removals(&mut self, leases: &LeaseNames) -> Result<(), Problem> {
         let Some(content) = &mut self.content else {
             return Ok(());
         };
-        let has_changed = change(content);
+        let has_changed = content.expire(leases);
         if has_changed {
             let content = content.clone();
             self.replace(content).await?;
@@ -102,12 +107,16 @@ impl ManualFile {
     }
 }
 
+async fn write(path: &Path, manual: &ManualNames) -> io::Result<()> {
+    let json = serde_json::to_vec(manual)?;
+    state_files::write(path.to_owned(), json).await
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::fs;
 
-    use super::super::leases::LeaseNames;
     use super::*;
 
     #[tokio::test]
@@ -118,7 +127,7 @@ mod tests {
         for damaged in [&backup[..20], ""] {
             fs::write(&path, damaged).unwrap();
             let mut file = ManualFile::open(directory.path());
-            assert!(file.replace(Manual::new()).await.is_err());
+            assert!(file.replace(ManualNames::new()).await.is_err());
             assert_eq!(fs::read_to_string(&path).unwrap(), damaged);
             assert!(file.warning().is_some());
 

@@ -1,9 +1,10 @@
-//! The networks of containers, as records in the table of names. They have valid names, so nodes of 0.1.0 accept such a table.
+//! The networks of containers, as records in the table of names. The records have valid names, so nodes of 0.1.0
+//! accept such a table.
 //!
 //! | name of the record | meaning for its address |
 //! |---|---|
 //! | `-.shop.-attached` | its interface is in the network `shop` |
-//! | `-.shop.-sibling` | another interface of its container is |
+//! | `-.shop.-sibling` | another interface of its container is in `shop` |
 //! | `-.shop.-internal` | that network is internal |
 //!
 //! A container that is only in the default network has no such record.
@@ -23,78 +24,103 @@ const INTERNAL: &str = "-internal";
 /// An address of a container that has another network than the default one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The networks of its interface, in which its names resolve.
+    /// The networks of the address's interface, in which its names resolve.
     pub attached: Networks,
-    /// Those of all interfaces of the container. The source of a packet does not tell which of them its sender means.
+    /// The networks of all interfaces of the container. The source of a packet does not tell which of them its sender
+    /// means.
     pub networks: Networks,
 }
 
+/// Members by address.
 pub type Members = BTreeMap<IpAddr, Member>;
 
+/// What one record says about its address.
+pub(super) struct NetworkRecord<'a> {
+    network: &'a str,
+    /// [`ATTACHED`], [`SIBLING`] or [`INTERNAL`].
+    kind: &'a str,
+}
+
+/// The members among these leases. The leases of one container share their networks.
 pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Members {
-    let mut members = Members::new();
-    for interfaces in leases
+    let by_container = leases
         .iter()
-        .into_group_map_by(|(_, details)| &details.container)
-        .into_values()
-    {
-        let networks: Networks = interfaces
+        .into_group_map_by(|(_, details)| &details.container);
+    let mut members = Members::new();
+    for container_leases in by_container.into_values() {
+        let networks: Networks = container_leases
             .iter()
             .flat_map(|(_, details)| details.networks.iter())
             .collect();
-        for (address, details) in interfaces.into_iter().filter(|_| !networks.are_default()) {
+        if networks.are_default() {
+            continue;
+        }
+        for (address, details) in container_leases {
+            // The access comes from `networks`: a network is internal if any lease of the container says so.
             let attached = networks
                 .iter()
                 .filter(|(name, _)| details.networks.contains(name))
                 .collect();
-            members.insert(
-                *address,
-                Member {
-                    attached,
-                    networks: networks.clone(),
-                },
-            );
+            let member = Member {
+                attached,
+                networks: networks.clone(),
+            };
+            members.insert(*address, member);
         }
     }
     members
 }
 
 /// The names of a member's records.
-pub(super) fn encode(member: &Member) -> impl Iterator<Item = String> {
-    member.networks.iter().flat_map(|(name, access)| {
-        let kind = if member.attached.contains(name) {
+pub(super) fn encode(member: &Member) -> Vec<String> {
+    let mut names = Vec::new();
+    for (network, access) in member.networks.iter() {
+        let kind = if member.attached.contains(network) {
             ATTACHED
         } else {
             SIBLING
         };
-        let kinds = [kind]
-            .into_iter()
-            .chain((access == Access::Internal).then_some(INTERNAL));
-        kinds.map(move |kind| format!("{ESSENTIAL}{name}.{kind}"))
-    })
+        names.push(format!("{ESSENTIAL}{network}.{kind}"));
+        if access == Access::Internal {
+            names.push(format!("{ESSENTIAL}{network}.{INTERNAL}"));
+        }
+    }
+    names
 }
 
-/// Ignores the records of other kinds.
+/// The members that these records describe. Records of other kinds, such as names, are ignored.
 pub fn decode<'a>(records: impl Iterator<Item = Record<'a>>) -> Members {
-    let facts = records.filter_map(|record| Some((record.address, parse(record.name)?)));
-    let members = facts.into_group_map().into_iter().map(|(address, facts)| {
-        let networks: Networks = facts
-            .iter()
-            .map(|&(name, kind)| (name, Access::of_flag(kind == INTERNAL)))
-            .collect();
-        let attached = networks
-            .iter()
-            .filter(|(name, _)| facts.contains(&(name, ATTACHED)))
-            .collect();
-        (address, Member { attached, networks })
-    });
-    members.collect()
+    let by_address = records
+        .filter_map(|record| Some((record.address, parse(record.name)?)))
+        .into_group_map();
+    by_address
+        .into_iter()
+        .map(|(address, records)| (address, decode_member(&records)))
+        .collect()
 }
 
-/// The network and the kind of such a record.
-pub(super) fn parse(name: &str) -> Option<(&str, &str)> {
+/// The member that the records of one address describe.
+fn decode_member(records: &[NetworkRecord]) -> Member {
+    // `Networks` makes a network internal if one of its mentions is.
+    let networks: Networks = records
+        .iter()
+        .map(|record| (record.network, Access::of_flag(record.kind == INTERNAL)))
+        .collect();
+    let is_attached = |network: &str| {
+        records
+            .iter()
+            .any(|record| record.network == network && record.kind == ATTACHED)
+    };
+    let attached = networks
+        .iter()
+        .filter(|(network, _)| is_attached(network))
+        .collect();
+    Member { attached, networks }
+}
+
+/// Parses the name of a record. `None` unless it has one of the three forms of this module.
+pub(super) fn parse(name: &str) -> Option<NetworkRecord<'_>> {
     let (network, kind) = name.strip_prefix(ESSENTIAL)?.split_once('.')?;
-    [ATTACHED, SIBLING, INTERNAL]
-        .contains(&kind)
-        .then_some((network, kind))
+    let is_known_kind = [ATTACHED, SIBLING, INTERNAL].contains(&kind);
+    is_known_kind.then_some(NetworkRecord { network, kind })
 }

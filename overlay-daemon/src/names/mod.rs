@@ -6,6 +6,10 @@
 //!                                   ▼        ▼
 //!                                   directory ◀─▶ stored
 //! ```
+//!
+//! `own` makes the table of this node from the leases and from the operator's changes (`manual`, `manual_file`); with
+//! `names = false`, `switched_off` takes its place. `replication` exchanges the tables with the peers. Both write to
+//! the `directory`, which other features read, and of which `stored` keeps a copy on disk.
 
 pub mod directory;
 mod leases;
@@ -21,6 +25,7 @@ mod routes;
 pub mod scope;
 mod stored;
 mod switched_off;
+mod transport;
 mod volumes;
 
 use axum::Router;
@@ -30,9 +35,13 @@ use node_api::channel::Kind;
 use node_api::status::{About, Status, Warning};
 
 use self::directory::Directory;
+use self::leases::LeaseWatch;
 use self::own::{OwnNames, OwnReport};
 use self::replication::{RefusedRecords, Replication};
-use self::stored::Stored;
+use self::scope::ScopedName;
+use self::stored::StoredDirectory;
+use self::switched_off::OwnMembers;
+use self::transport::ChannelTransport;
 use self::volumes::VolumesFile;
 use crate::core::conditions::Conditions;
 use crate::core::{Context, Error, Feature, Metrics, State};
@@ -51,24 +60,27 @@ pub struct NamesFeature;
 
 impl Feature for NamesFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         if !config.names && !switched_off::is_known_to_peers(&config) {
             return Ok(());
         }
-        let stored = Stored::new(&config, &state);
+        let stored = StoredDirectory::new(&config, &state);
         stored.load();
+        let leases = LeaseWatch::new(node_host::leases::directory(&config.network));
         if config.names {
-            context.spawn_endless(OwnNames::new(&config, &state).run());
+            context.spawn_endless(OwnNames::new(&config, &state, leases).run());
         } else {
-            context.spawn_endless(switched_off::OwnMembers::new(&config, &state).run());
+            context.spawn_endless(OwnMembers::new(&config, &state, leases).run());
         }
-        let replication = Replication::new(&config, &state, stored)?;
+        let transport = ChannelTransport::register(&config, &state);
+        let replication = Replication::new(&config, &state, stored, transport)?;
         let volumes = config.run_dir.join(node_host::volumes::FILE);
         publish(&state.output(), VolumesFile(Some(volumes)));
         context.track::<OwnReport>();
         context.track::<RefusedRecords>();
         context.spawn_endless(replication.run());
-        context.at_exit(async move { Stored::new(&config, &state).store() });
+        context.at_exit(async move { StoredDirectory::new(&config, &state).store() });
         Ok(())
     }
 
@@ -86,21 +98,27 @@ impl Feature for NamesFeature {
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
         let directory = state.shared::<Directory>();
         let content = directory.read();
-        let counts = content.index.entries().map(|(_, entry)| {
-            let state = if entry.is_hidden { "down" } else { "active" };
-            (
-                [state],
-                entry
-                    .records()
-                    .filter_map(|record| scope::ScopedName::parse(record.name))
-                    .count(),
-            )
-        });
-        let refused = state.watch::<OwnReport>().borrow().refused
-            + state.watch::<RefusedRecords>().borrow().count();
-        let others = [(["active"], 0), (["down"], 0), (["refused"], refused)];
+        let mut active = 0;
+        let mut down = 0;
+        for (_, entry) in content.index.entries() {
+            let names = entry
+                .records()
+                .filter_map(|record| ScopedName::parse(record.name));
+            if entry.is_hidden {
+                down += names.count();
+            } else {
+                active += names.count();
+            }
+        }
+        let refused_own = state.watch::<OwnReport>().borrow().refused;
+        let refused_of_peers = state.watch::<RefusedRecords>().borrow().count();
+        let counts = [
+            (["active"], active),
+            (["down"], down),
+            (["refused"], refused_own + refused_of_peers),
+        ];
         let help = "Number of records with the names of containers, by state";
-        metrics.gauges("name_records", help, ["state"], counts.chain(others));
+        metrics.gauges("name_records", help, ["state"], counts);
         let help = "1 if the names of all peers have arrived or are overdue, otherwise 0";
         metrics.gauge("name_directory_complete", help, content.is_complete);
 

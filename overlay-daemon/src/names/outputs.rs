@@ -13,10 +13,11 @@ use super::members::Member;
 #[derive(Debug, Default, PartialEq)]
 pub struct LocalMembers(pub Option<BTreeMap<IpAddr, Arc<LocalMember>>>);
 
+/// A member on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalMember {
     pub member: Member,
-    /// The name of its port on the bridge.
+    /// The name of the member's port on the bridge: the host end of its veth pair.
     pub port: String,
 }
 

@@ -1,7 +1,11 @@
 //! The table of this node: the names of its containers, and the changes of the operator.
+//!
+//! The loop reads the leases and the file with the operator's changes, and publishes the result: the table in the
+//! directory and for the replication, the local members for the networks, and a report for the operator.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,18 +18,19 @@ use node_api::Problem;
 use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameState, Selection};
 use node_api::status::Warning;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::directory::Directory;
 use super::leases::{LeaseWatch, Leases};
 use super::listing::listed_name;
-use super::manual::Manual;
+use super::manual::ManualNames;
 use super::manual_file::ManualFile;
+use super::members::{self, Member};
 use super::outputs::{LocalMembers, Refresh};
 use super::scope::{self, ScopedName};
-use super::{members, warning};
+use super::warning;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 
@@ -40,6 +45,7 @@ pub(super) struct OwnTable(pub Arc<Table>);
 /// The output for the operator.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct OwnReport {
+    /// The names of running containers that the operator has removed.
     pub removed: Vec<ListedName>,
     /// The number of records that the table lacks because of their address or its size.
     pub refused: usize,
@@ -47,7 +53,7 @@ pub(super) struct OwnReport {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Action {
+pub(super) enum NameAction {
     Add,
     Remove,
 }
@@ -55,19 +61,22 @@ pub(super) enum Action {
 /// A command of the operator. The reply follows when the change is on disk.
 #[derive(Debug)]
 pub(super) struct NameCommand {
-    pub action: Action,
+    pub action: NameAction,
     pub selection: Selection,
     pub reply: oneshot::Sender<Result<(), Problem>>,
 }
 
+/// The task that keeps the table of this node.
 #[derive(Debug)]
 pub(super) struct OwnNames {
     state: State,
     directory: Directory,
     node: String,
     domain: String,
+    /// The pod CIDRs of this node. Only addresses in them are published.
     cidrs: Vec<IpNetwork>,
     watch: LeaseWatch,
+    /// The result of the last successful read.
     leases: Leases,
     /// Why `leases` may be outdated.
     read_error: Option<io::Error>,
@@ -77,156 +86,167 @@ pub(super) struct OwnNames {
 }
 
 impl OwnNames {
-    /// Replaces the stored table of this node, because containers may have started and ended since.
-    pub fn new(config: &Config, state: &State) -> Self {
+    /// Reads the leases and replaces the stored table of this node, because containers may have started and ended
+    /// since it was stored. The stored CIDRs stay until membership reports others.
+    pub fn new(config: &Config, state: &State, watch: LeaseWatch) -> Self {
         let directory = state.shared::<Directory>();
-        let cidrs = directory
-            .read()
-            .index
-            .get(&config.node_name)
-            .map(|entry| entry.cidrs.clone());
+        let stored_cidrs = match directory.read().index.get(&config.node_name) {
+            Some(entry) => entry.cidrs.clone(),
+            None => Vec::new(),
+        };
         let mut own = Self {
             state: state.clone(),
             directory,
             node: config.node_name.clone(),
             domain: config.names_domain.clone(),
-            cidrs: cidrs.unwrap_or_default(),
-            watch: LeaseWatch::new(&config.network),
+            cidrs: stored_cidrs,
+            watch,
             leases: Leases::default(),
             read_error: None,
             manual: ManualFile::open(&config.state_dir),
             commands: state.open_queue(MAX_QUEUED_COMMANDS),
             refreshes: state.open_queue(MAX_QUEUED_COMMANDS),
         };
-        own.read_error = own
-            .watch
-            .read_blocking()
-            .map(|leases| own.leases = leases)
-            .err();
+        match own.watch.read_blocking() {
+            Ok(leases) => own.leases = leases,
+            Err(error) => own.read_error = Some(error),
+        }
         own.publish();
         own
     }
 
+    /// Publishes the table again after each change of the leases or the CIDRs, and executes the operator's commands.
     pub async fn run(mut self) -> Infallible {
         let mut membership = self.state.watch::<Membership>();
-        let mut waiting = Vec::new();
+        let mut refreshes = Vec::new();
         loop {
             self.read_files().await;
             self.publish();
-            for Refresh(reply) in waiting.drain(..) {
+            for Refresh(reply) in refreshes.drain(..) {
+                // The send fails only if the client has gone.
                 let _ = reply.send(());
             }
-            let has_other_cidrs = |membership: &Membership| {
-                // A source that is starting may not know them yet.
-                (membership.is_settled || !membership.own_cidrs.is_empty())
-                    && membership.own_cidrs != self.cidrs
-            };
-            let cidrs = async {
-                Some(
-                    membership
-                        .wait_for(has_other_cidrs)
-                        .await
-                        .ok()?
-                        .own_cidrs
-                        .clone(),
-                )
-            };
             tokio::select! {
                 () = self.watch.changed() => {}
-                () = sleep(RETRY_DELAY), if self.manual.expect_readable().is_err() => {}
-                1.. = self.refreshes.recv_many(&mut waiting, MAX_QUEUED_COMMANDS) => {}
-                Some(cidrs) = cidrs => self.cidrs = cidrs,
-                Some(command) = self.commands.recv() => {
-                    // The command may be for a container that has just started.
-                    self.read_files().await;
-                    let result = self.execute(command.action, &command.selection).await;
-                    self.publish();
-                    let _ = command.reply.send(result);
-                }
+                () = sleep(RETRY_DELAY), if !self.manual.is_readable() => {}
+                1.. = self.refreshes.recv_many(&mut refreshes, MAX_QUEUED_COMMANDS) => {}
+                cidrs = wait_for_other_cidrs(&mut membership, &self.cidrs) => self.cidrs = cidrs,
+                Some(command) = self.commands.recv() => self.handle_command(command).await,
             }
         }
     }
 
+    /// Reads the operator's changes and the leases, and ends the removals of names whose containers are gone.
     async fn read_files(&mut self) {
         self.manual.read_if_unknown();
-        self.read_error = self
-            .watch
-            .read()
-            .await
-            .map(|leases| self.leases = leases)
-            .err();
-        if self.read_error.is_some() {
-            return;
+        match self.watch.read().await {
+            Ok(leases) => self.leases = leases,
+            Err(error) => {
+                self.read_error = Some(error);
+                return;
+            }
         }
-        let expire = |manual: &mut Manual| manual.expire(&self.leases.names);
-        let written = self.manual.update(expire).await;
-        if let Err(problem) = written {
+        self.read_error = None;
+        if let Err(problem) = self.manual.expire_removals(&self.leases.names).await {
             warn!("{problem}");
         }
     }
 
-    async fn execute(&mut self, action: Action, selection: &Selection) -> Result<(), Problem> {
+    async fn handle_command(&mut self, command: NameCommand) {
+        // The command may be for a container that has just started.
+        self.read_files().await;
+        let result = self.execute(command.action, &command.selection).await;
+        self.publish();
+        // The send fails only if the client has gone.
+        let _ = command.reply.send(result);
+    }
+
+    /// Applies a command to a copy of the operator's changes, which comes into force when it is on disk.
+    async fn execute(&mut self, action: NameAction, selection: &Selection) -> Result<(), Problem> {
         let name = self.relative_name(&selection.name)?;
         self.manual.expect_readable()?;
         let mut manual = self.manual.content().clone();
         match action {
-            Action::Add => {
-                let address = self.own_address(&name, selection.address)?;
-                let member = self
-                    .leases
-                    .members
-                    .get(&address)
-                    .map(|local| local.member.clone())
-                    .unwrap_or_default();
-                for scoped in ScopedName::of_member(&name, &member) {
-                    manual.add(&scoped.to_string(), address, &self.leases.names);
-                }
-                if self.table(manual.records(&self.leases.names)).1 > 0 {
-                    return Err(
-                        Problem::new(name, table_is_full()).with_remedy("remove other names first")
-                    );
-                }
-            }
-            Action::Remove => {
-                let mut is_removed = manual.remove(&name, selection.address, &self.leases.names);
-                if !is_removed {
-                    is_removed = self.remove_from_networks(&mut manual, &name, selection.address);
-                }
-                if !is_removed {
-                    let cause = match selection.address {
-                        Some(address) => format!("this node has no such name for {address}"),
-                        None => "this node has no such name".to_owned(),
-                    };
-                    return Err(Problem::new(name, cause)
-                        .with_remedy("run the command on the node that `heddle names` shows"));
-                }
-            }
+            NameAction::Add => self.add_name(&mut manual, &name, selection.address)?,
+            NameAction::Remove => self.remove_name(&mut manual, &name, selection.address)?,
         }
         self.manual.replace(manual).await
     }
 
-    /// Removes a name without a network from the networks of each container, as `names add` has put it there. Returns whether one had it.
-    fn remove_from_networks(&self, manual: &mut Manual, name: &str, only: Option<IpAddr>) -> bool {
-        let mut is_removed = false;
-        for (address, local) in &self.leases.members {
-            if only.is_none_or(|only| only == *address) {
-                for scoped in ScopedName::of_member(name, &local.member) {
-                    is_removed |=
-                        manual.remove(&scoped.to_string(), Some(*address), &self.leases.names);
-                }
-            }
+    /// Adds a name for an address of this node, in the networks that [`ScopedName::of_member`] selects.
+    fn add_name(
+        &self,
+        manual: &mut ManualNames,
+        name: &str,
+        address: Option<IpAddr>,
+    ) -> Result<(), Problem> {
+        let address = address.ok_or_else(|| Problem::new(name, "the address is missing"))?;
+        self.expect_own_address(address)?;
+        let member = match self.leases.members.get(&address) {
+            Some(local) => local.member.clone(),
+            None => Member::default(),
+        };
+        for scoped in ScopedName::of_member(name, &member) {
+            manual.add(&scoped.to_string(), address, &self.leases.names);
         }
-        is_removed
+        let (_, excess) = self.table(manual.records(&self.leases.names));
+        if excess > 0 {
+            let problem = Problem::new(name, table_is_full());
+            return Err(problem.with_remedy("remove other names first"));
+        }
+        Ok(())
     }
 
-    /// The operator may type capitals and the domain.
+    /// Removes a name from one address, or from all if `address` is `None`.
+    fn remove_name(
+        &self,
+        manual: &mut ManualNames,
+        name: &str,
+        address: Option<IpAddr>,
+    ) -> Result<(), Problem> {
+        let mut is_removed = manual.remove(name, address, &self.leases.names);
+        if !is_removed {
+            is_removed = self.remove_from_networks(manual, name, address);
+        }
+        if is_removed {
+            return Ok(());
+        }
+        let cause = match address {
+            Some(address) => format!("this node has no such name for {address}"),
+            None => "this node has no such name".to_owned(),
+        };
+        let remedy = "run the command on the node that `heddle names` shows";
+        Err(Problem::new(name, cause).with_remedy(remedy))
+    }
+
+    /// Removes a name without a network from the networks of each container, where `names add` has put it. `only`
+    /// restricts this to one address. Returns whether a container had the name.
+    fn remove_from_networks(
+        &self,
+        manual: &mut ManualNames,
+        name: &str,
+        only: Option<IpAddr>,
+    ) -> bool {
+        let mut is_any_removed = false;
+        for (&address, local) in self.leases.members.iter() {
+            if only.is_some_and(|only| only != address) {
+                continue;
+            }
+            for scoped in ScopedName::of_member(name, &local.member) {
+                let listed = scoped.to_string();
+                let is_removed = manual.remove(&listed, Some(address), &self.leases.names);
+                is_any_removed |= is_removed;
+            }
+        }
+        is_any_removed
+    }
+
+    /// Validates a name that the operator has typed, and returns it in lower case, without the domain and a final dot.
     fn relative_name(&self, typed: &str) -> Result<String, Problem> {
-        let name = typed
-            .strip_suffix('.')
-            .unwrap_or(typed)
-            .to_ascii_lowercase();
+        let without_dot = typed.strip_suffix('.').unwrap_or(typed);
+        let lower_case = without_dot.to_ascii_lowercase();
         let suffix = format!(".{}", self.domain);
-        let name = name.strip_suffix(&suffix).unwrap_or(&name);
+        let name = lower_case.strip_suffix(&suffix).unwrap_or(&lower_case);
         if is_valid_name(&format!("{name}{suffix}")) && !scope::is_reserved(name) {
             return Ok(name.to_owned());
         }
@@ -234,49 +254,43 @@ impl OwnNames {
         Err(Problem::new(format!("{typed:?}"), "not a valid name").with_remedy(remedy))
     }
 
-    fn own_address(&self, name: &str, address: Option<IpAddr>) -> Result<IpAddr, Problem> {
-        let address = address.ok_or_else(|| Problem::new(name, "the address is missing"))?;
+    /// Fails unless the address is in the CIDRs of this node.
+    fn expect_own_address(&self, address: IpAddr) -> Result<(), Problem> {
         if self.owns(address) {
-            Ok(address)
-        } else if self.cidrs.is_empty() {
-            Err(Problem::new(address, "this node has no CIDR yet")
-                .with_remedy("see `heddle status`"))
-        } else {
-            let cause = format!(
-                "not in the CIDRs of this node, {}",
-                self.cidrs.iter().join(" and ")
-            );
-            Err(Problem::new(address, cause)
-                .with_remedy("add the name on the node whose CIDR contains the address"))
+            return Ok(());
         }
+        if self.cidrs.is_empty() {
+            let problem = Problem::new(address, "this node has no CIDR yet");
+            return Err(problem.with_remedy("see `heddle status`"));
+        }
+        let cidrs = self.cidrs.iter().join(" and ");
+        let cause = format!("not in the CIDRs of this node, {cidrs}");
+        let remedy = "add the name on the node whose CIDR contains the address";
+        Err(Problem::new(address, cause).with_remedy(remedy))
     }
 
     fn owns(&self, address: IpAddr) -> bool {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
     }
 
+    /// Makes the table, and updates the directory and all outputs.
     fn publish(&self) {
         let records = self.manual.content().records(&self.leases.names);
-        let (records, mut foreign): (Vec<_>, Vec<_>) =
+        let (owned, mut foreign): (Vec<_>, Vec<_>) =
             records.partition(|record| self.owns(record.address));
         if self.cidrs.is_empty() {
+            // While the CIDRs are unknown, no address is reported as foreign.
             foreign.clear();
         }
-        let (table, excess) = self.table(records);
-        let table = Arc::new(table);
-        let entry = Entry {
-            cidrs: self.cidrs.clone(),
-            is_hidden: false,
-            table: Arc::clone(&table),
+        let (table, excess) = self.table(owned);
+        self.publish_table(Arc::new(table));
+
+        let members = match self.read_error {
+            None => Some(self.leases.members.clone()),
+            Some(_) => None,
         };
-        self.directory
-            .update(|content| content.insert(&self.node, entry));
-        publish(&self.state.output(), OwnTable(table));
-        let members = self
-            .read_error
-            .is_none()
-            .then(|| self.leases.members.clone());
         publish(&self.state.output(), LocalMembers(members));
+
         let removed = self.manual.content().removed(&self.leases.names);
         let report = OwnReport {
             removed: removed
@@ -288,34 +302,40 @@ impl OwnNames {
         publish(&self.state.output(), report);
     }
 
+    /// Gives the table to the directory and to the replication.
+    fn publish_table(&self, table: Arc<Table>) {
+        let entry = Entry {
+            cidrs: self.cidrs.clone(),
+            is_hidden: false,
+            table: Arc::clone(&table),
+        };
+        self.directory
+            .update(|content| content.insert(&self.node, entry));
+        publish(&self.state.output(), OwnTable(table));
+    }
+
     /// The table with these listed names and with the members of networks, and the number of records that do not fit.
     fn table<'a>(&self, listed: impl IntoIterator<Item = Record<'a>>) -> (Table, usize) {
+        // A `Record` borrows its name, so the names that are composed here have to be kept elsewhere.
         let mut records: Vec<(Cow<str>, IpAddr, Origin)> = Vec::new();
-        for Record {
-            name,
-            address,
-            origin,
-        } in listed
-        {
-            match self.leases.members.get(&address) {
-                Some(local) => records.extend(
-                    ScopedName::of_member(name, &local.member)
-                        .iter()
-                        .map(|scoped| (scoped.record().into(), address, origin)),
-                ),
-                None => records.push((name.into(), address, origin)),
+        for record in listed {
+            match self.leases.members.get(&record.address) {
+                Some(local) => {
+                    for scoped in ScopedName::of_member(record.name, &local.member) {
+                        records.push((scoped.record_name().into(), record.address, record.origin));
+                    }
+                }
+                None => records.push((record.name.into(), record.address, record.origin)),
             }
         }
-        for (address, local) in self
-            .leases
-            .members
-            .iter()
-            .filter(|(address, _)| self.owns(**address))
-        {
-            // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
-            records.extend(
-                members::encode(&local.member).map(|name| (name.into(), *address, Origin::Manual)),
-            );
+        for (&address, local) in self.leases.members.iter() {
+            if !self.owns(address) {
+                continue;
+            }
+            for name in members::encode(&local.member) {
+                // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
+                records.push((name.into(), address, Origin::Manual));
+            }
         }
         Table::new(records.iter().map(|(name, address, origin)| Record {
             name,
@@ -324,29 +344,49 @@ impl OwnNames {
         }))
     }
 
+    /// The warnings for the status. `foreign` is a record whose address is outside this node's CIDRs, and `excess` the
+    /// number of records that do not fit into the table.
     fn warnings(&self, foreign: Option<&Record>, excess: usize) -> Vec<Warning> {
-        let foreign = foreign.map(|Record { name, address, .. }| {
-            let text = format!("the name {name} is not published, because {address} is not in the CIDRs of this node");
-            warning(text, &format!("restart its container, or run `heddle names remove {name} {address}`"))
-        });
-        let excess = (excess > 0).then(|| {
-            let text = format!("some names are not published, because {}", table_is_full());
-            warning(text, "use fewer or shorter aliases")
-        });
-        let unreadable = self.read_error.as_ref().map(|error| {
+        let mut warnings = Vec::from_iter(self.manual.warning());
+        if let Some(Record { name, address, .. }) = foreign {
             let text = format!(
-                "cannot read the names of containers in {}: {error}",
-                self.watch.directory().display()
+                "the name {name} is not published, because {address} is not in the CIDRs of this node"
             );
-            warning(text, "make it a directory that belongs to root")
-        });
-        [self.manual.warning(), foreign, excess, unreadable]
-            .into_iter()
-            .flatten()
-            .collect()
+            let remedy =
+                format!("restart its container, or run `heddle names remove {name} {address}`");
+            warnings.push(warning(text, &remedy));
+        }
+        if excess > 0 {
+            let text = format!("some names are not published, because {}", table_is_full());
+            warnings.push(warning(text, "use fewer or shorter aliases"));
+        }
+        if let Some(error) = &self.read_error {
+            let directory = self.watch.names_directory().display();
+            let text = format!("cannot read the names of containers in {directory}: {error}");
+            warnings.push(warning(text, "make it a directory that belongs to root"));
+        }
+        warnings
     }
 }
 
+/// Waits until membership reports other CIDRs for this node than `current`, and returns them.
+async fn wait_for_other_cidrs(
+    membership: &mut watch::Receiver<Membership>,
+    current: &[IpNetwork],
+) -> Vec<IpNetwork> {
+    let has_other_cidrs = |membership: &Membership| {
+        // A source that is starting may not know the CIDRs yet.
+        let are_known = membership.is_settled || !membership.own_cidrs.is_empty();
+        are_known && membership.own_cidrs != current
+    };
+    if let Ok(membership) = membership.wait_for(has_other_cidrs).await {
+        return membership.own_cidrs.clone();
+    }
+    // The output ends only with the daemon.
+    pending().await
+}
+
+/// The cause in the messages about a full table.
 fn table_is_full() -> String {
     format!(
         "the names of this node exceed {} KiB",

@@ -1,42 +1,48 @@
 //! Connects the [`Replica`] to membership, the channel to the peers and the directory.
+//!
+//! The replica gets this node's table, the list of the peers, and their datagrams. It returns datagrams to send, and
+//! copies of the peers' tables, which go to the directory. The acknowledgements of the peers are published for the
+//! networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use names::{Counters, Entry, Output, PeerTable, Replica};
 use node_api::Problem;
-use node_api::channel::Kind;
 use node_api::config::Config;
 use node_api::status::Warning;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::directory::Directory;
 use super::outputs::Acknowledged;
 use super::own::OwnTable;
 use super::peers::{NamePeer, peers};
-use super::stored::Stored;
+use super::stored::StoredDirectory;
+use super::transport::Transport;
 use super::warning;
 use crate::core::State;
 use crate::membership::Membership;
 use crate::overlay::Report;
-use crate::peers::{Channel, Datagram};
+use crate::peers::Datagram;
 use crate::system::random::random;
-
-const MAX_QUEUED_DATAGRAMS: usize = 256;
 
 /// The number of records with foreign addresses, for each peer that has any.
 #[derive(Debug, Default)]
 pub(super) struct RefusedRecords(BTreeMap<String, usize>);
 
 impl RefusedRecords {
+    /// The total of all peers.
     pub fn count(&self) -> usize {
         self.0.values().sum()
     }
 
+    /// The warning about the first such peer, if there is one.
     pub fn warning(&self) -> Option<Warning> {
         let (node, _) = self.0.first_key_value()?;
         let text =
@@ -48,41 +54,41 @@ impl RefusedRecords {
     }
 }
 
+/// The task that exchanges tables with the peers.
 #[derive(Debug)]
-pub(super) struct Replication {
+pub(super) struct Replication<T> {
     state: State,
     node: String,
     directory: Directory,
     replica: Replica,
     /// The origin of the replica's clock.
     start: Instant,
-    channel: Channel,
-    port: u16,
-    datagrams: mpsc::Receiver<Datagram>,
+    transport: T,
     peers: BTreeMap<IpAddr, NamePeer>,
     /// Whether `peers` are all peers.
     is_settled: bool,
     refused: watch::Sender<RefusedRecords>,
     acknowledged: watch::Sender<Acknowledged>,
-    stored: Stored,
+    stored: StoredDirectory,
 }
 
-impl Replication {
-    pub fn new(config: &Config, state: &State, stored: Stored) -> Result<Self, Problem> {
-        let channel = state.shared::<Channel>();
+impl<T: Transport> Replication<T> {
+    /// Fails if the kernel provides no random numbers.
+    pub fn new(
+        config: &Config,
+        state: &State,
+        stored: StoredDirectory,
+        transport: T,
+    ) -> Result<Self, Problem> {
+        let own_table = Arc::clone(&state.watch::<OwnTable>().borrow().0);
+        let seed = random()?;
         Ok(Self {
             state: state.clone(),
             node: config.node_name.clone(),
             directory: state.shared(),
-            replica: Replica::new(
-                Arc::clone(&state.watch::<OwnTable>().borrow().0),
-                random()?,
-                Duration::ZERO,
-            ),
+            replica: Replica::new(own_table, seed, Duration::ZERO),
             start: Instant::now(),
-            datagrams: channel.register(&[Kind::Names], MAX_QUEUED_DATAGRAMS),
-            channel,
-            port: config.probe_port,
+            transport,
             peers: BTreeMap::new(),
             is_settled: false,
             refused: state.output(),
@@ -91,31 +97,22 @@ impl Replication {
         })
     }
 
+    /// Passes each event to the replica, and then does what the replica asks for.
     pub async fn run(mut self) -> Infallible {
         let mut own = self.state.watch::<OwnTable>();
         let mut membership = self.state.watch::<Membership>();
         let mut report = self.state.watch::<Report>();
         let counters = self.state.output::<Counters>();
         loop {
-            let store_at = self.stored.due_at();
             tokio::select! {
-                Some(Datagram { from, bytes, .. }) = self.datagrams.recv() => {
-                    // A peer that has no route yet repeats its request.
-                    if self.peers.get(&from.ip()).is_none_or(|peer| peer.is_routed) {
-                        self.replica.receive(from.ip(), &bytes, self.start.elapsed());
-                        self.publish_acknowledgement(from.ip());
-                    }
-                }
-                Ok(()) = own.changed() => {
-                    self.replica.publish(Arc::clone(&own.borrow_and_update().0), self.start.elapsed());
-                    self.stored.mark_outdated();
-                }
+                Some(datagram) = self.transport.receive() => self.receive(&datagram),
+                Ok(()) = own.changed() => self.set_own_table(&own.borrow_and_update()),
                 Ok(()) = membership.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 Ok(()) = report.changed() => self.set_peers(&membership.borrow(), &report.borrow()),
                 () = sleep_until(self.start + self.replica.next_timer()) => {}
-                () = sleep_until(store_at.unwrap_or(self.start)), if store_at.is_some() => {}
+                () = ticks::until(self.stored.due_at()) => {}
             }
-            self.replica.advance(self.start.elapsed());
+            self.replica.advance(self.now());
             self.handle_outputs().await;
             self.update_completeness();
             self.stored.store_if_due(self.peers.len());
@@ -123,102 +120,139 @@ impl Replication {
         }
     }
 
+    /// The time on the replica's clock.
+    fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn receive(&mut self, datagram: &Datagram) {
+        let from = datagram.from.ip();
+        // No reply can be sent to a peer that has no route yet. The peer repeats its request.
+        let lacks_route = self.peers.get(&from).is_some_and(|peer| !peer.is_routed);
+        if lacks_route {
+            return;
+        }
+        self.replica.receive(from, &datagram.bytes, self.now());
+        self.publish_acknowledgement(from);
+    }
+
+    fn set_own_table(&mut self, OwnTable(table): &OwnTable) {
+        self.replica.publish(Arc::clone(table), self.now());
+        self.stored.mark_outdated();
+    }
+
+    /// Brings the replica and the directory in line with the current peers. Does nothing while they are unknown.
     fn set_peers(&mut self, membership: &Membership, report: &Report) {
         let Some(peers) = peers(membership, report) else {
             return;
         };
-        let former = std::mem::replace(&mut self.peers, peers);
+        let former = mem::replace(&mut self.peers, peers);
         self.is_settled = membership.is_settled;
-        let is_same = |one: &NamePeer, other: &NamePeer| one.node.name == other.node.name;
-        for (address, peer) in &former {
-            if !self
-                .peers
-                .get(address)
-                .is_some_and(|new| is_same(new, peer))
-            {
-                self.replica.remove_peer(*address);
-            }
-        }
-        let now = self.start.elapsed();
+        self.remove_peers_from_replica(&former);
+        self.add_peers_to_replica();
+        // The entry of a node contains its CIDRs, which may have changed.
+        let mut changed = Vec::new();
         for (address, peer) in &self.peers {
-            self.replica.set_peer(*address, peer.is_up, now);
-            if self.replica.copy(*address).is_none()
-                && let Some(entry) = self.directory.read().index.get(&peer.node.name)
-            {
-                let (table, is_hidden) = (Arc::clone(&entry.table), entry.is_hidden);
-                self.replica
-                    .restore(*address, PeerTable { table, is_hidden });
+            if former.get(address).is_none_or(|old| old.node != peer.node) {
+                changed.push(*address);
             }
         }
-        let is_changed = |(address, peer): &(&IpAddr, &NamePeer)| {
-            former.get(address).is_none_or(|old| old.node != peer.node)
-        };
-        let changed: Vec<_> = self
-            .peers
-            .iter()
-            .filter(is_changed)
-            .map(|(address, _)| *address)
-            .collect();
-        changed
-            .into_iter()
-            .for_each(|address| self.update_entry(address));
+        for address in changed {
+            self.update_entry(address);
+        }
         // Before membership has settled, a stored node that is no peer may still exist.
         if self.is_settled {
             self.remove_former_nodes();
         }
     }
 
+    /// Makes the replica forget each `former` peer whose address is unused or belongs to another node.
+    fn remove_peers_from_replica(&mut self, former: &BTreeMap<IpAddr, NamePeer>) {
+        for (address, old) in former {
+            let current = self.peers.get(address);
+            let is_same_node = current.is_some_and(|new| new.node.name == old.node.name);
+            if !is_same_node {
+                self.replica.remove_peer(*address);
+            }
+        }
+    }
+
+    /// Tells the replica of each peer and its state. If the replica has no copy of a peer's table, it gets that of the
+    /// directory, which the previous daemon may have stored.
+    fn add_peers_to_replica(&mut self) {
+        let now = self.now();
+        for (&address, peer) in &self.peers {
+            self.replica.set_peer(address, peer.is_up, now);
+            if self.replica.copy(address).is_some() {
+                continue;
+            }
+            if let Some(entry) = self.directory.read().index.get(&peer.node.name) {
+                let copy = PeerTable {
+                    table: Arc::clone(&entry.table),
+                    is_hidden: entry.is_hidden,
+                };
+                self.replica.restore(address, copy);
+            }
+        }
+    }
+
+    /// Removes the nodes that have left the cluster from the directory and from the outputs.
     fn remove_former_nodes(&mut self) {
-        let names = self.peers.values().map(|peer| peer.node.name.as_str());
-        let current: BTreeSet<&str> = names.chain([self.node.as_str()]).collect();
-        let content = self.directory.read();
-        let nodes = content.index.entries().map(|(node, _)| node);
-        let former: Vec<String> = nodes
-            .filter(|node| !current.contains(node))
-            .map(str::to_owned)
-            .collect();
-        drop(content);
-        for node in former {
+        for node in self.former_nodes() {
             self.directory.update(|content| content.remove(&node));
             self.acknowledged
-                .send_if_modified(|all| all.0.remove(&node).is_some());
-            self.refused
-                .send_if_modified(|refused| refused.0.remove(&node).is_some());
+                .send_if_modified(|tables| tables.0.remove(&node).is_some());
+            self.publish_refused_count(&node, 0);
             self.stored.mark_outdated();
         }
     }
 
+    /// The nodes in the directory that are neither a peer nor this node.
+    fn former_nodes(&self) -> Vec<String> {
+        let peers = self.peers.values().map(|peer| peer.node.name.as_str());
+        let current: BTreeSet<&str> = peers.chain([self.node.as_str()]).collect();
+        let content = self.directory.read();
+        let nodes = content.index.entries().map(|(node, _)| node);
+        nodes
+            .filter(|node| !current.contains(node))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Sends the replica's datagrams, and copies the tables that have changed to the directory.
     async fn handle_outputs(&mut self) {
         while let Some(output) = self.replica.next_output() {
             match output {
                 Output::Changed(address) => self.update_entry(address),
                 Output::Send(to, bytes) => {
                     if self.peers.get(&to).is_some_and(|peer| peer.is_routed) {
-                        let source = self.channel.overlay_address(to);
-                        self.channel
-                            .send(source, (to, self.port).into(), &bytes)
-                            .await;
+                        self.transport.send(to, &bytes).await;
                     }
                 }
             }
         }
     }
 
+    /// Publishes which table of this node a peer holds, if the replica knows that.
     fn publish_acknowledgement(&self, address: IpAddr) {
-        if let (Some(peer), Some(table)) =
-            (self.peers.get(&address), self.replica.acknowledged(address))
-        {
-            self.acknowledged.send_if_modified(|all| {
-                let former = all.0.insert(peer.node.name.clone(), Arc::clone(table));
-                former.is_none_or(|former| former.hash() != table.hash())
-            });
-        }
+        let Some(peer) = self.peers.get(&address) else {
+            return;
+        };
+        let Some(table) = self.replica.acknowledged(address) else {
+            return;
+        };
+        self.acknowledged.send_if_modified(|tables| {
+            let former = tables.0.insert(peer.node.name.clone(), Arc::clone(table));
+            former.is_none_or(|former| former.hash() != table.hash())
+        });
     }
 
+    /// Puts the replica's copy of a peer's table into the directory, if there is a copy.
     fn update_entry(&mut self, address: IpAddr) {
-        let (Some(NamePeer { node, .. }), Some(copy)) =
-            (self.peers.get(&address), self.replica.copy(address))
-        else {
+        let Some(NamePeer { node, .. }) = self.peers.get(&address) else {
+            return;
+        };
+        let Some(copy) = self.replica.copy(address) else {
             return;
         };
         let entry = Entry {
@@ -226,26 +260,35 @@ impl Replication {
             is_hidden: copy.is_hidden,
             table: Arc::clone(&copy.table),
         };
-        let foreign = entry
-            .table
-            .records()
-            .filter(|record| !entry.owns(record.address));
-        self.refused
-            .send_if_modified(|refused| match foreign.count() {
-                0 => refused.0.remove(&node.name).is_some(),
-                count => refused.0.insert(node.name.clone(), count).is_none(),
-            });
+        let records = entry.table.records();
+        let foreign = records.filter(|record| !entry.owns(record.address));
+        self.publish_refused_count(&node.name, foreign.count());
         self.directory
             .update(|content| content.insert(&node.name, entry));
         self.stored.mark_outdated();
     }
 
-    /// Never resets `is_complete`: otherwise every join would make lookups of unknown names fail on the other nodes.
+    /// Records how many records of a node have foreign addresses. The receivers are notified only if the node enters
+    /// or leaves the list, because the warning does not contain the count.
+    fn publish_refused_count(&self, node: &str, count: usize) {
+        self.refused.send_if_modified(|refused| {
+            if count == 0 {
+                let former = refused.0.remove(node);
+                former.is_some()
+            } else {
+                let former = refused.0.insert(node.to_owned(), count);
+                former.is_none()
+            }
+        });
+    }
+
+    /// Marks the directory as complete when the tables of all peers have arrived or are overdue. Never resets
+    /// `is_complete`: otherwise every join would make lookups of unknown names fail on the other nodes.
     fn update_completeness(&mut self) {
-        if self.is_settled
-            && !self.directory.read().is_complete
-            && self.replica.is_complete(self.start.elapsed())
-        {
+        if !self.is_settled || self.directory.read().is_complete {
+            return;
+        }
+        if self.replica.is_complete(self.now()) {
             self.directory.update(|content| content.is_complete = true);
             self.stored.mark_outdated();
         }

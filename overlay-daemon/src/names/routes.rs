@@ -10,74 +10,72 @@ use tokio::sync::oneshot;
 
 use super::directory::Directory;
 use super::listing::listed_name;
-use super::own::{Action, NameCommand, OwnReport};
+use super::own::{NameAction, NameCommand, OwnReport};
 use super::scope::ScopedName;
 use crate::core::State;
 
-type Refusal = (StatusCode, String);
+/// The status and the text of an error response.
+type Rejection = (StatusCode, String);
 
 pub(super) fn router() -> Router<State> {
-    let add = |extract::State(state), RawQuery(query)| change(state, query, Action::Add);
-    let remove = |extract::State(state), RawQuery(query)| change(state, query, Action::Remove);
+    let add = |extract::State(state), RawQuery(query)| change(state, query, NameAction::Add);
+    let remove = |extract::State(state), RawQuery(query)| change(state, query, NameAction::Remove);
     Router::new().route(PATH, get(list).put(add).delete(remove))
 }
 
+/// Lists the names of all nodes, and those that the operator has removed on this one.
 async fn list(
     extract::State(state): extract::State<State>,
-) -> Result<Json<Vec<ListedName>>, Refusal> {
+) -> Result<Json<Vec<ListedName>>, Rejection> {
     if state.queue::<NameCommand>().is_closed() {
         return Err(disabled());
     }
     let mut names = state.watch::<OwnReport>().borrow().removed.clone();
     for (node, entry) in state.shared::<Directory>().read().index.entries() {
-        let state = if entry.is_hidden {
+        let name_state = if entry.is_hidden {
             NameState::Down
         } else {
             NameState::Active
         };
-        names.extend(entry.records().filter_map(|record| {
-            let scoped = ScopedName::parse(record.name)?;
-            Some(ListedName {
+        for record in entry.records() {
+            // The records that describe networks are no names.
+            let Some(scoped) = ScopedName::parse(record.name) else {
+                continue;
+            };
+            names.push(ListedName {
                 name: scoped.to_string(),
                 network: (scoped.network != DEFAULT).then(|| scoped.network.to_owned()),
-                ..listed_name(record, node, state)
-            })
-        }));
+                ..listed_name(record, node, name_state)
+            });
+        }
     }
     Ok(Json(names))
 }
 
+/// Adds or removes the name in the query. Responds when the change is on disk.
 async fn change(
     state: State,
     query: Option<String>,
-    action: Action,
-) -> Result<StatusCode, Refusal> {
-    let selection = Selection::parse(&query.unwrap_or_default());
-    let malformed = || {
-        (
-            StatusCode::BAD_REQUEST,
-            "the query needs a name, and may have an address".to_owned(),
-        )
+    action: NameAction,
+) -> Result<StatusCode, Rejection> {
+    let Some(selection) = query.as_deref().and_then(Selection::parse) else {
+        let text = "the query needs a name, and may have an address";
+        return Err((StatusCode::BAD_REQUEST, text.to_owned()));
     };
-    let selection = selection.ok_or_else(malformed)?;
     let (reply, result) = oneshot::channel();
-    // Without the feature, the command is dropped together with `reply`.
-    drop(
-        state
-            .queue()
-            .send(NameCommand {
-                action,
-                selection,
-                reply,
-            })
-            .await,
-    );
+    let command = NameCommand {
+        action,
+        selection,
+        reply,
+    };
+    // Both channels are closed only while the feature is off.
+    state.queue().send(command).await.map_err(|_| disabled())?;
     let result = result.await.map_err(|_| disabled())?;
     result.map_err(|problem| (StatusCode::CONFLICT, problem.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn disabled() -> Refusal {
+fn disabled() -> Rejection {
     let text = "names are off on this node: set \"names = true\" in its configuration, and restart the daemon";
     (StatusCode::NOT_IMPLEMENTED, text.to_owned())
 }

@@ -12,8 +12,10 @@ use names::Index;
 
 use super::members::{self, Member};
 
+/// The end of the name of a record in another network than the default one.
 const SUFFIX: &str = ".-name";
 
+/// A name, with the network in which it resolves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScopedName<'a> {
     pub name: &'a str,
@@ -23,53 +25,52 @@ pub struct ScopedName<'a> {
 /// Who looks up a name.
 #[derive(Clone, Debug)]
 pub enum Viewer {
-    /// It finds all names, those of other networks than the default one as `NAME.NETWORK`.
+    /// A host finds all names, those of other networks than the default one as `NAME.NETWORK`.
     Host,
-    /// It finds the names in these networks, with and without the network.
+    /// A container finds the names in these networks, with and without the network.
     Container(Networks),
 }
 
 impl<'a> ScopedName<'a> {
-    /// `None` for the record of a membership.
+    /// Parses the name of a record. `None` for a record that describes the networks of a member.
     pub fn parse(record: &'a str) -> Option<Self> {
+        if members::parse(record).is_some() {
+            return None;
+        }
         let scoped = record
             .strip_suffix(SUFFIX)
             .and_then(|listed| listed.rsplit_once('.'));
         let (name, network) = scoped.unwrap_or((record, DEFAULT));
-        members::parse(record)
-            .is_none()
-            .then_some(Self { name, network })
+        Some(Self { name, network })
     }
 
-    /// What a listed name of a member stands for. One that the operator has added without a network is in each of them.
+    /// What a listed name of a member stands for. If its last label is one of the interface's networks, the name is in
+    /// that network. Any other name is in the default network or, if the interface is not, in each of its networks.
     pub(super) fn of_member(listed: &'a str, member: &'a Member) -> Vec<Self> {
-        match listed.rsplit_once('.') {
-            Some((name, network)) if network != DEFAULT && member.attached.contains(network) => {
-                vec![Self { name, network }]
-            }
-            _ if member.attached.contains(DEFAULT) => vec![Self {
-                name: listed,
-                network: DEFAULT,
-            }],
-            _ => member
-                .attached
-                .names()
-                .map(|network| Self {
-                    name: listed,
-                    network,
-                })
-                .collect(),
+        if let Some((name, network)) = listed.rsplit_once('.')
+            && network != DEFAULT
+            && member.attached.contains(network)
+        {
+            return vec![Self { name, network }];
         }
+        let in_network = |network: &'a str| Self {
+            name: listed,
+            network,
+        };
+        if member.attached.contains(DEFAULT) {
+            return vec![in_network(DEFAULT)];
+        }
+        member.attached.names().map(in_network).collect()
     }
 
-    /// The name of its record.
-    pub(super) fn record(self) -> String {
+    /// The name of the record in a table.
+    pub(super) fn record_name(self) -> String {
         let suffix = if self.network == DEFAULT { "" } else { SUFFIX };
         format!("{self}{suffix}")
     }
 }
 
-/// The listed name.
+/// The name as `heddle names` lists it.
 impl fmt::Display for ScopedName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self.network {
@@ -79,7 +80,7 @@ impl fmt::Display for ScopedName<'_> {
     }
 }
 
-/// Whether only the records of networks have such a name.
+/// Whether a name has the form of the records for networks, so that nobody may add it or look it up.
 pub(super) fn is_reserved(name: &str) -> bool {
     name.ends_with(SUFFIX) || members::parse(name).is_some()
 }
@@ -92,22 +93,22 @@ impl Viewer {
 
     /// The addresses of a name without the domain. In the default network, a name with a dot means one outside the cluster.
     pub fn addresses_of_short_name(&self, index: &Index, name: &str) -> Vec<IpAddr> {
-        let is_meant = |scoped: &ScopedName| {
-            !name.contains('.') || scoped.network != DEFAULT && matches!(self, Self::Container(_))
-        };
+        let has_dot = name.contains('.');
+        let is_container = matches!(self, Self::Container(_));
+        let is_meant =
+            |scoped: &ScopedName| !has_dot || (is_container && scoped.network != DEFAULT);
         addresses(index, self.meanings(name).filter(is_meant))
     }
 
     /// Whether a name that this viewer finds ends with a dot and `name`.
     pub fn has_descendants(&self, index: &Index, name: &str) -> bool {
-        let is_network = || {
-            self.sees(name)
-                && (name == DEFAULT || index.has_descendants(&format!("{name}{SUFFIX}")))
-        };
-        is_network()
-            || self
-                .meanings(name)
-                .any(|scoped| index.has_descendants(&scoped.record()))
+        // `name` may be a network, below which its names are found as `NAME.NETWORK`.
+        if self.sees(name) && (name == DEFAULT || index.has_descendants(&format!("{name}{SUFFIX}")))
+        {
+            return true;
+        }
+        self.meanings(name)
+            .any(|scoped| index.has_descendants(&scoped.record_name()))
     }
 
     /// The names among these records that this viewer finds.
@@ -118,11 +119,12 @@ impl Viewer {
             .filter(|scoped| self.sees(scoped.network))
     }
 
-    /// Whether it must not resolve names outside the cluster.
+    /// Whether this viewer must not resolve names outside the cluster.
     pub fn is_internal(&self) -> bool {
         matches!(self, Self::Container(networks) if networks.are_internal())
     }
 
+    /// Whether this viewer finds the names of a network.
     fn sees(&self, network: &str) -> bool {
         match self {
             Self::Host => true,
@@ -130,26 +132,30 @@ impl Viewer {
         }
     }
 
+    /// What a name can stand for: the whole name in each network that this viewer searches, and then `NAME.NETWORK` if
+    /// the viewer sees a network that is called like the last label.
     fn meanings<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ScopedName<'a>> {
         let searched = match self {
             Self::Host => vec![DEFAULT],
             Self::Container(networks) => networks.names().collect(),
         };
+        let unqualified = searched
+            .into_iter()
+            .map(move |network| ScopedName { name, network });
         let qualified = name
             .rsplit_once('.')
-            .filter(|(_, network)| self.sees(network));
-        let all = searched
-            .into_iter()
-            .map(move |network| (name, network))
-            .chain(qualified);
-        all.filter(|(name, _)| !is_reserved(name))
             .map(|(name, network)| ScopedName { name, network })
+            .filter(|scoped| self.sees(scoped.network));
+        unqualified
+            .chain(qualified)
+            .filter(|scoped| !is_reserved(scoped.name))
     }
 }
 
+/// The addresses of all these names, each address once.
 fn addresses<'a>(index: &Index, names: impl Iterator<Item = ScopedName<'a>>) -> Vec<IpAddr> {
     names
-        .flat_map(|scoped| index.addresses(&scoped.record()))
+        .flat_map(|scoped| index.addresses(&scoped.record_name()))
         .unique()
         .collect()
 }

@@ -12,6 +12,7 @@ use node_api::state_files::StateFile;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::directory::Directory;
 use crate::core::State;
@@ -21,6 +22,7 @@ const FILE: StateFile = node_api::state_files::NAMES;
 /// The file grows with the cluster, and a large one changes all the time. With 1,000 peers, changed names are written once per minute.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(60);
 
+/// The content of the file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Snapshot {
     /// The node that wrote the file.
@@ -34,28 +36,42 @@ struct StoredNode {
     name: String,
     cidrs: Vec<IpNetwork>,
     is_hidden: bool,
-    /// Its bytes in Base64.
+    /// The bytes of the node's table in Base64.
     table: String,
 }
 
+impl StoredNode {
+    /// `None` if the table is damaged, which the caller logs.
+    fn to_entry(&self) -> Option<Entry> {
+        let bytes = BASE64_STANDARD.decode(&self.table).ok()?;
+        Some(Entry {
+            cidrs: self.cidrs.clone(),
+            is_hidden: self.is_hidden,
+            table: Arc::new(Table::decode(&bytes)?),
+        })
+    }
+}
+
+/// Loads the directory, and decides when it is written.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredDirectory {
     node: String,
     directory: Directory,
     cache: Cache<Snapshot>,
-    members: watch::Receiver<()>,
+    member_changes: watch::Receiver<()>,
+    /// Whether the directory has changed since the last write.
     is_outdated: bool,
     /// The earliest time of the next write for a change of names.
     next_write: Instant,
 }
 
-impl Stored {
+impl StoredDirectory {
     pub fn new(config: &Config, state: &State) -> Self {
         let consequence = "after a restart, names fail until the peers have sent them again";
         Self {
             node: config.node_name.clone(),
             directory: state.shared(),
-            members: state.shared::<Directory>().read().watch_members(),
+            member_changes: state.shared::<Directory>().read().watch_members(),
             cache: Cache::new(state, FILE.path(&config.state_dir), consequence),
             is_outdated: false,
             next_write: Instant::now(),
@@ -64,33 +80,24 @@ impl Stored {
 
     /// Fills the directory, unless the node had another name.
     pub fn load(&self) {
-        let Some(snapshot) = self
-            .cache
-            .load()
-            .filter(|snapshot| snapshot.node == self.node)
-        else {
+        let Some(snapshot) = self.cache.load() else {
             return;
         };
+        if snapshot.node != self.node {
+            return;
+        }
         self.directory.update(|content| {
             content.is_complete = snapshot.is_complete;
-            for StoredNode {
-                name,
-                cidrs,
-                is_hidden,
-                table,
-            } in snapshot.nodes
-            {
-                let bytes = BASE64_STANDARD.decode(table).ok();
-                match bytes.and_then(|bytes| Table::decode(&bytes)).map(Arc::new) {
-                    Some(table) => content.insert(
-                        &name,
-                        Entry {
-                            cidrs,
-                            is_hidden,
-                            table,
-                        },
-                    ),
-                    None => content.is_complete = false,
+            for node in snapshot.nodes {
+                match node.to_entry() {
+                    Some(entry) => content.insert(&node.name, entry),
+                    None => {
+                        warn!(
+                            node = node.name,
+                            "ignoring the damaged copy of a node's names"
+                        );
+                        content.is_complete = false;
+                    }
                 }
             }
         });
@@ -106,10 +113,11 @@ impl Stored {
         self.is_outdated.then_some(self.next_write)
     }
 
-    /// Writes changed members at once, because the rules after a crash depend on them, and other changes at intervals.
+    /// Writes changed members at once, because the rules after a crash depend on them, and other changes at an
+    /// interval that grows with the number of `peers`.
     pub fn store_if_due(&mut self, peers: usize) {
         let now = Instant::now();
-        let have_members_changed = self.members.borrow_and_update().has_changed();
+        let have_members_changed = self.member_changes.borrow_and_update().has_changed();
         if have_members_changed || self.due_at().is_some_and(|due| due <= now) {
             self.store();
             self.is_outdated = false;
@@ -168,7 +176,7 @@ mod tests {
     async fn names_wait_for_the_interval_but_members_do_not() {
         let context = Context::new(Config::default(), &[]);
         let directory = context.state.shared::<Directory>();
-        let mut stored = Stored::new(&context.config, &context.state);
+        let mut stored = StoredDirectory::new(&context.config, &context.state);
         let mut is_written_at_once = |names: &[String]| {
             directory.update(|content| content.insert("n2", entry(names)));
             stored.mark_outdated();
@@ -181,8 +189,6 @@ mod tests {
             networks: "shop".parse().unwrap(),
             attached: "shop".parse().unwrap(),
         };
-        assert!(is_written_at_once(&Vec::from_iter(members::encode(
-            &member
-        ))));
+        assert!(is_written_at_once(&members::encode(&member)));
     }
 }

@@ -34,20 +34,17 @@ pub(super) struct OwnMembers {
 }
 
 impl OwnMembers {
-    pub fn new(config: &Config, state: &State) -> Self {
+    /// Reads the leases, and publishes their members.
+    pub fn new(config: &Config, state: &State, watch: LeaseWatch) -> Self {
+        let directory = state.shared::<Directory>();
         // The stored table stands in until the leases can be read.
-        if let Some(stored) = state
-            .shared::<Directory>()
-            .read()
-            .index
-            .get(&config.node_name)
-        {
+        if let Some(stored) = directory.read().index.get(&config.node_name) {
             let (table, _) = Table::new(stored.table.essential_records());
             publish(&state.output(), OwnTable(Arc::new(table)));
         }
         let own = Self {
             state: state.clone(),
-            watch: LeaseWatch::new(&config.network),
+            watch,
         };
         own.publish(own.watch.read_blocking());
         own
@@ -61,6 +58,7 @@ impl OwnMembers {
         }
     }
 
+    /// Publishes the result of a read of the leases. After an error, the last table stays in force.
     fn publish(&self, leases: io::Result<Leases>) {
         match leases {
             Ok(leases) => {
@@ -75,15 +73,19 @@ impl OwnMembers {
     }
 }
 
+/// The table with the records for the networks of the members, and no names.
 fn table_of(leases: &Leases) -> Table {
     let mut names: Vec<(String, IpAddr)> = Vec::new();
-    for (address, local) in &leases.members {
-        names.extend(members::encode(&local.member).map(|name| (name, *address)));
+    for (address, local) in leases.members.iter() {
+        for name in members::encode(&local.member) {
+            names.push((name, *address));
+        }
     }
     let records = names.iter().map(|(name, address)| Record {
         name,
         address: *address,
         origin: Origin::Manual,
     });
-    Table::new(records).0
+    let (table, _excess) = Table::new(records);
+    table
 }

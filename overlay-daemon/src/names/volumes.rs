@@ -19,6 +19,7 @@ use super::warning;
 pub(super) struct VolumesFile(pub Option<PathBuf>);
 
 impl VolumesFile {
+    /// Reads the file, and returns a warning for each of its services that also runs on another node.
     pub fn warnings(&self, directory: &Directory, node: &str) -> Vec<Warning> {
         let Some(path) = &self.0 else {
             return Vec::new();
@@ -34,38 +35,52 @@ impl VolumesFile {
     }
 }
 
-/// A duplicate has the same container name in the same network. The name of the service alone can be that of another project.
-fn duplicates(services: &[ServiceWithVolume], index: &Index, node: &str) -> Vec<Warning> {
-    let Some(own) = index.get(node) else {
+/// A warning for each of the local `services` that has a duplicate on another node. A duplicate has the same container
+/// name in the same network. The name of the service alone can be that of another project.
+fn duplicates(services: &[ServiceWithVolume], index: &Index, own_node: &str) -> Vec<Warning> {
+    let Some(own) = index.get(own_node) else {
         return Vec::new();
     };
-    let by_address: BTreeMap<_, _> = services.iter().map(|it| (it.address, it)).collect();
-    let mut found: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    let by_address: BTreeMap<_, _> = services
+        .iter()
+        .map(|service| (service.address, service))
+        .collect();
+    // The nodes with a duplicate, by service and container.
+    let mut other_nodes: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
     for record in own.records() {
         let Some(local) = by_address.get(&record.address) else {
             continue;
         };
-        let name = ScopedName::parse(record.name);
-        if !name.is_some_and(|it| it.name.eq_ignore_ascii_case(&local.container)) {
+        let is_container_name = ScopedName::parse(record.name)
+            .is_some_and(|scoped| scoped.name.eq_ignore_ascii_case(&local.container));
+        if !is_container_name {
             continue;
         }
-        let addresses = index.addresses(record.name).into_iter();
-        for address in addresses.filter(|address| !own.owns(*address)) {
+        for address in index.addresses(record.name) {
+            if own.owns(address) {
+                continue;
+            }
             let owners = index.entries().filter(|(_, entry)| entry.owns(address));
-            let nodes = found.entry((&local.service, &local.container)).or_default();
-            nodes.extend(owners.map(|(node, _)| node));
+            other_nodes
+                .entry((&local.service, &local.container))
+                .or_default()
+                .extend(owners.map(|(node, _)| node));
         }
     }
-    let describe = |((service, container), nodes): ((&str, &str), BTreeSet<&str>)| {
-        let nodes = nodes.iter().join(", ");
-        warning(
-            format!(
-                "service {service:?} has a volume, and its container {container} also runs on {nodes}: each host has its own data"
-            ),
-            "remove the unwanted container, and start other services with `docker compose up --no-deps`; for intended copies, set another `container_name` on each host",
-        )
-    };
-    found.into_iter().map(describe).collect()
+    other_nodes
+        .iter()
+        .map(|((service, container), nodes)| duplicate_warning(service, container, nodes))
+        .collect()
+}
+
+fn duplicate_warning(service: &str, container: &str, nodes: &BTreeSet<&str>) -> Warning {
+    let nodes = nodes.iter().join(", ");
+    warning(
+        format!(
+            "service {service:?} has a volume, and its container {container} also runs on {nodes}: each host has its own data"
+        ),
+        "remove the unwanted container, and start other services with `docker compose up --no-deps`; for intended copies, set another `container_name` on each host",
+    )
 }
 
 #[cfg(test)]
