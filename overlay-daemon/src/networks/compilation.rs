@@ -8,93 +8,117 @@ use cni::networks::DEFAULT;
 use policy::isolation::{self, Isolation};
 
 use super::ledger::Ledger;
-use super::segment::{Port, Ports};
+use super::segment::{BridgePort, BridgePorts};
 use crate::names::members::{Member, Members};
 use crate::names::outputs::LocalMember;
 
-/// The members that the compiler has.
+/// The compiler, and the members that it has.
 #[derive(Debug, Default)]
 pub(super) struct Compilation {
     pub isolation: Isolation,
-    /// By node.
+    /// The members of the other nodes, by node.
     remote: BTreeMap<String, Arc<Members>>,
-    /// With the nodes that are unaware of each.
-    local: BTreeMap<IpAddr, (Arc<LocalMember>, BTreeSet<String>)>,
+    local: BTreeMap<IpAddr, CompiledMember>,
+}
+
+/// A member of this node, as the compiler has it.
+#[derive(Debug, PartialEq, Eq)]
+struct CompiledMember {
+    local: Arc<LocalMember>,
+    /// The nodes with members of their own that have not acknowledged the networks of this member.
+    unaware_nodes: BTreeSet<String>,
 }
 
 impl Compilation {
+    /// Whether the cluster has no member.
     pub fn is_empty(&self) -> bool {
         self.remote.is_empty() && self.local.is_empty()
     }
 
-    /// The classes are those of the last changes that were taken.
-    pub fn ports(&self) -> Ports {
+    /// The ports of the local members on the bridge. Their classes are those of the last changes that were taken.
+    pub fn ports(&self) -> BridgePorts {
         let chains = &self.isolation.rules().egress;
-        let ports = self.local.iter().map(|(&address, (local, _))| {
-            let class = chains
-                .get(&address)
-                .map(|chain| chain.as_str().to_owned())
-                .unwrap_or_default();
-            (
-                local.port.clone(),
-                Port {
-                    address,
-                    class,
-                    is_closed: !local.member.networks.contains(DEFAULT),
-                },
-            )
-        });
-        ports.collect()
+        let mut ports = BridgePorts::new();
+        for (&address, CompiledMember { local, .. }) in &self.local {
+            let class = chains.get(&address).map_or("", |chain| chain.as_str());
+            let port = BridgePort {
+                address,
+                class: class.to_owned(),
+                is_closed: !local.member.networks.contains(DEFAULT),
+            };
+            ports.insert(local.port.clone(), port);
+        }
+        ports
     }
 
+    /// Replaces all members: `remote` has those of the other nodes, and `ledger` those of this one.
     pub fn set_members(&mut self, remote: BTreeMap<String, Arc<Members>>, ledger: &Ledger) {
-        let mut local = BTreeMap::new();
-        for (address, member) in ledger.members() {
-            // Only an outdated record of a member could open a wrong connection.
-            let unaware = ledger
-                .unaware_nodes(*address)
-                .filter(|node| remote.contains_key(*node));
-            local.insert(*address, (Arc::clone(member), unaware.cloned().collect()));
-        }
+        let local = local_members(ledger, &remote);
         let mut changed: BTreeSet<IpAddr> = differences(&self.local, &local).copied().collect();
+        let no_members = Arc::new(Members::new());
         for node in differences(&self.remote, &remote) {
-            let [old, new] =
-                [&self.remote, &remote].map(|all| all.get(node).cloned().unwrap_or_default());
-            changed.extend(differences(&old, &new));
+            let old = self.remote.get(node).unwrap_or(&no_members);
+            let new = remote.get(node).unwrap_or(&no_members);
+            changed.extend(differences(old, new));
         }
         self.remote = remote;
         self.local = local;
         for address in changed {
-            let member = match self.local.get(&address) {
-                Some((local, unaware)) => Some(isolation::Member {
-                    is_local: true,
-                    unaware_nodes: unaware.clone(),
-                    ..converted(&local.member)
-                }),
-                None => self
-                    .remote
-                    .values()
-                    .find_map(|members| members.get(&address))
-                    .map(converted),
-            };
+            let member = self.member(address);
             self.isolation.set_member(address, member);
         }
     }
+
+    /// The member with an address, in the compiler's form. A local member takes precedence over a remote one.
+    fn member(&self, address: IpAddr) -> Option<isolation::Member> {
+        if let Some(compiled) = self.local.get(&address) {
+            return Some(isolation::Member {
+                is_local: true,
+                unaware_nodes: compiled.unaware_nodes.clone(),
+                ..for_compiler(&compiled.local.member)
+            });
+        }
+        self.remote
+            .values()
+            .find_map(|members| members.get(&address))
+            .map(for_compiler)
+    }
 }
 
-/// The keys whose values differ. Clones of an `Arc` are equal without a comparison of their content.
+/// The members in the ledger, each with the nodes to which it has to be closed.
+fn local_members(
+    ledger: &Ledger,
+    remote: &BTreeMap<String, Arc<Members>>,
+) -> BTreeMap<IpAddr, CompiledMember> {
+    let compiled = ledger.members().iter().map(|(&address, local)| {
+        // Only an outdated record of a member could open a wrong connection, so nodes without members do not matter.
+        let unaware_nodes = ledger
+            .unaware_nodes(address)
+            .filter(|node| remote.contains_key(*node));
+        let member = CompiledMember {
+            local: Arc::clone(local),
+            unaware_nodes: unaware_nodes.cloned().collect(),
+        };
+        (address, member)
+    });
+    compiled.collect()
+}
+
+/// The keys that were added or removed, or whose values differ. Clones of an `Arc` are equal without a comparison of their content.
 fn differences<'a, K: Ord, V: Eq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = &'a K> {
-    let changed = new
+    let added_or_changed = new
         .iter()
         .filter(|(key, value)| old.get(key) != Some(value))
         .map(|(key, _)| key);
-    changed.chain(old.keys().filter(|key| !new.contains_key(key)))
+    let removed = old.keys().filter(|key| !new.contains_key(key));
+    added_or_changed.chain(removed)
 }
 
-fn converted(Member { networks, .. }: &Member) -> isolation::Member {
+/// A member in the compiler's form, as one of another node.
+fn for_compiler(Member { networks, .. }: &Member) -> isolation::Member {
     isolation::Member {
         networks: networks
             .names()

@@ -10,85 +10,90 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use netlink::conntrack::{self, Addresses};
+use netlink::conntrack::Addresses;
 use policy::RuleSet;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::enforcement::Bypass;
-use crate::fast_path::RecordedPaths;
+use super::host::Host;
 
 /// The minimum time between two sweeps, each of which walks through the whole conntrack table.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// The same after a failure.
+/// The time between a failed sweep and the next one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) struct Connections {
-    paths: RecordedPaths,
+/// Removes the recorded paths and the conntrack entries of refused connections.
+pub(super) struct ConnectionSweeper<H> {
+    host: H,
+    /// Whether the rules have changed since the last successful sweep.
     needs_sweep: bool,
-    next_sweep: Instant,
+    earliest_sweep: Instant,
 }
 
-impl Connections {
-    pub fn new(paths: RecordedPaths) -> Self {
+impl<H: Host> ConnectionSweeper<H> {
+    pub fn new(host: H) -> Self {
         Self {
-            paths,
+            host,
             needs_sweep: false,
-            next_sweep: Instant::now(),
+            earliest_sweep: Instant::now(),
         }
     }
 
-    /// Must be called after each committed change of the rules.
-    pub fn follow(&mut self, rules: &RuleSet) {
+    /// Removes the refused paths at once, and plans a sweep. Must be called after each committed change of the rules.
+    pub fn follow_rules(&mut self, rules: &RuleSet) {
         self.remove_paths(rules);
         self.needs_sweep = true;
     }
 
-    /// When [`Self::sweep`] has to be called.
+    /// When [`Self::sweep_if_due`] has to be called; `None` if no sweep is planned.
     pub fn sweep_due_at(&self) -> Option<Instant> {
-        self.needs_sweep.then_some(self.next_sweep)
+        self.needs_sweep.then_some(self.earliest_sweep)
     }
 
-    /// Deletes the conntrack entries of refused connections.
-    pub fn sweep(&mut self, rules: &RuleSet) {
-        match delete_refused(rules) {
+    /// Deletes the conntrack entries of refused connections, if a planned sweep is due.
+    pub fn sweep_if_due(&mut self, rules: &RuleSet) {
+        let is_due = self.sweep_due_at().is_some_and(|due| due <= Instant::now());
+        if !is_due {
+            return;
+        }
+        match self.delete_refused(rules) {
             Ok(()) => {
                 self.needs_sweep = false;
-                self.next_sweep = Instant::now() + SWEEP_INTERVAL;
+                self.earliest_sweep = Instant::now() + SWEEP_INTERVAL;
             }
             Err(error) => {
                 warn!(%error, "cannot end connections that are no longer allowed: their servers can still send");
-                self.next_sweep = Instant::now() + RETRY_INTERVAL;
+                self.earliest_sweep = Instant::now() + RETRY_INTERVAL;
             }
         }
-        // Replies can have been recorded again until now.
+        // While its conntrack entry existed, the path of a reply can have been recorded again.
         self.remove_paths(rules);
     }
 
-    /// Without conntrack, the direction of a path is unknown. That of an allowed connection is recorded again.
+    fn delete_refused(&self, rules: &RuleSet) -> netlink::Result<()> {
+        let own_addresses = self.host.own_addresses()?;
+        self.host
+            .delete_connections(|entry| is_refused(entry, &own_addresses, rules))
+    }
+
+    /// Removes the paths that the rules refuse in either direction: without conntrack, the direction of a path is
+    /// unknown. The path of an allowed connection is recorded again.
     fn remove_paths(&self, rules: &RuleSet) {
-        self.paths.remove_refused(&mut |_, packet| {
-            refuses(rules, packet.source, packet.destination)
-                || refuses(rules, packet.destination, packet.source)
+        self.host.remove_paths(|source, destination| {
+            refuses(rules, source, destination) || refuses(rules, destination, source)
         });
     }
 }
 
-fn delete_refused(rules: &RuleSet) -> netlink::Result<()> {
-    let addresses = netlink::Handle::new()?.addresses(None)?;
-    let own: BTreeSet<IpAddr> = addresses.iter().map(|it| it.network.ip()).collect();
-    let mut conntrack = conntrack::Handle::new()?;
-    let refused = conntrack.entries(|entry| is_refused(entry, &own, rules))?;
-    conntrack.delete_entries(refused)
+/// Whether the rules refuse the connection of a conntrack entry. They see the destination before NAT.
+fn is_refused(entry: &Addresses, own_addresses: &BTreeSet<IpAddr>, rules: &RuleSet) -> bool {
+    // This host may send to each container, also as its name server.
+    let has_host_end =
+        own_addresses.contains(&entry.initiator) || own_addresses.contains(&entry.responder);
+    !has_host_end && refuses(rules, entry.initiator, entry.destination)
 }
 
-/// The rules see the destination before NAT. This host may send to each container, also as its name server.
-fn is_refused(entry: &Addresses, own: &BTreeSet<IpAddr>, rules: &RuleSet) -> bool {
-    !own.contains(&entry.initiator)
-        && !own.contains(&entry.responder)
-        && refuses(rules, entry.initiator, entry.destination)
-}
-
+/// Whether the rules refuse a connection. The rules of networks depend on neither protocol nor port.
 fn refuses(rules: &RuleSet, source: IpAddr, destination: IpAddr) -> bool {
     rules.decide(source, destination, None, None).is_refused()
 }

@@ -1,19 +1,26 @@
-//! Each round reads the members, writes the rules, and answers the requests.
+//! The loop that keeps the rules of the networks in force.
+//!
+//! A round follows each change of the members, the nodes or the tables, and each request. It reads the local members,
+//! waits briefly until the peers have acknowledged the new ones, and writes the rules. Then the requests are answered,
+//! so that a container is admitted only when its rules are in force.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use async_util::ticks;
 use cni::admission::Admission;
 use node_api::config::Config;
 use node_api::{Problem, overlay_addresses};
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Topology;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::debug;
 
 use super::compilation::Compilation;
+use super::host::Host;
 use super::kernel::Kernel;
 use super::ledger::Ledger;
 use super::limits::{self, Refusal};
@@ -22,52 +29,69 @@ use super::table::Surroundings;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 use crate::membership::source::OwnNode;
-use crate::names::directory::{Content, Directory};
+use crate::names::directory::Directory;
 use crate::names::outputs::{Acknowledged, LocalMembers};
 
 /// How long a new container waits until the peers know it, so that its first packet passes.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the rules of the previous daemon stay while this one catches up with its peers.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between a failed round and the next one.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_QUEUED_REQUESTS: usize = 64;
 
+/// A request from the HTTP routes. The reply follows after the next round.
 #[derive(Debug)]
 pub(super) enum NetworkRequest {
-    Admit(Admission, oneshot::Sender<Result<(), Refusal>>),
-    /// Why a connection from the first address to the second is refused.
-    Explain([IpAddr; 2], oneshot::Sender<Option<&'static str>>),
+    /// Asks whether a new attachment may start.
+    Admit {
+        admission: Admission,
+        reply: oneshot::Sender<Result<(), Refusal>>,
+    },
+    /// Asks why a connection is refused. The reply is `None` if the connection is allowed.
+    Explain {
+        source: IpAddr,
+        destination: IpAddr,
+        reply: oneshot::Sender<Option<&'static str>>,
+    },
 }
 
 /// Why the kernel's rules are outdated.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct RulesProblem(pub Option<Problem>);
 
-pub(super) struct EventLoop {
+pub(super) struct EventLoop<H: Host> {
     config: Config,
     state: State,
+    host: H,
     directory: Directory,
     membership: watch::Receiver<Membership>,
     local: watch::Receiver<LocalMembers>,
     acknowledged: watch::Receiver<Acknowledged>,
     requests: mpsc::Receiver<NetworkRequest>,
+    /// The underlay addresses of this node.
     endpoints: watch::Receiver<Vec<IpAddr>>,
     drift_sender: mpsc::UnboundedSender<()>,
+    /// Gets a message when another program has changed a table.
     drift: mpsc::UnboundedReceiver<()>,
     ledger: Ledger,
     peer_file: PeerFile,
     compilation: Compilation,
     /// `None` until the cluster has a member.
-    kernel: Option<Kernel>,
+    kernel: Option<Kernel<H>>,
+    /// Whether the kernel still has the rules of the previous daemon.
     has_inherited_rules: bool,
 }
 
-impl EventLoop {
-    pub fn new(config: &Config, state: &State) -> Result<Self, Problem> {
+impl<H: Host> EventLoop<H> {
+    /// Writes the rules for the stored members at once, unless the kernel has those of the previous daemon.
+    pub fn new(config: &Config, state: &State, host: H) -> Result<Self, Problem> {
+        let has_inherited_rules = host.has_table(NETWORKS_TABLE)?;
         let (drift_sender, drift) = mpsc::unbounded_channel();
         let mut event_loop = Self {
             config: config.clone(),
             state: state.clone(),
+            host,
             directory: state.shared(),
             membership: state.watch(),
             local: state.watch(),
@@ -80,34 +104,45 @@ impl EventLoop {
             peer_file: PeerFile::new(config.run_dir.clone()),
             compilation: Compilation::default(),
             kernel: None,
-            has_inherited_rules: netlink::nft::Handle::new()?.has_table(NETWORKS_TABLE)?,
+            has_inherited_rules,
         };
-        if !event_loop.has_inherited_rules {
-            // The first round reports a failure.
-            let _ = event_loop.read_local().and_then(|_| event_loop.write());
+        if !has_inherited_rules {
+            let written = event_loop.write_first_rules();
+            if let Err(problem) = written {
+                // The first round tries again, and reports its failure.
+                debug!(%problem, "cannot write the rules of networks at the start");
+            }
         }
         Ok(event_loop)
     }
 
+    /// Writes the rules without waiting for the peers.
+    fn write_first_rules(&mut self) -> Result<(), Problem> {
+        self.read_local_members()?;
+        self.write_rules()
+    }
+
+    /// Runs a round after each event, answers the requests, and publishes the [`RulesProblem`].
     pub async fn run(mut self) -> Infallible {
         let mut members = self.directory.read().watch_members();
         if self.has_inherited_rules {
-            let peers = self.running_peers();
-            let are_in_touch = self
-                .acknowledged
-                .wait_for(|all| peers.iter().all(|peer| all.0.contains_key(peer)));
-            drop(timeout(START_TIMEOUT, are_in_touch).await);
+            self.wait_for_contact_with_peers().await;
         }
         let mut requests = Vec::new();
         loop {
             members.mark_unchanged();
-            let result = self.round().await;
-            requests
-                .drain(..)
-                .for_each(|request| self.answer(request, &result));
+            let result = self.run_round().await;
+            for request in requests.drain(..) {
+                self.answer(request, &result);
+            }
             publish(&self.state.output(), RulesProblem(self.problem(&result)));
+            let mut next_sweep = None;
+            if let Some(kernel) = &mut self.kernel {
+                let rules = self.compilation.isolation.rules();
+                kernel.connections.sweep_if_due(rules);
+                next_sweep = kernel.connections.sweep_due_at();
+            }
             let has_rules = self.has_rules();
-            let sweep_at = self.sweep_if_due();
             tokio::select! {
                 1.. = self.requests.recv_many(&mut requests, MAX_QUEUED_REQUESTS) => {}
                 Ok(()) = members.changed() => {}
@@ -116,62 +151,38 @@ impl EventLoop {
                 Ok(()) = self.acknowledged.changed(), if self.ledger.awaits_acknowledgements() => {}
                 Ok(()) = self.endpoints.changed(), if has_rules => {}
                 Some(()) = self.drift.recv() => {}
-                () = sleep_until(sweep_at.unwrap_or_else(Instant::now)), if sweep_at.is_some() => {}
+                () = ticks::until(next_sweep) => {}
                 () = sleep(RETRY_DELAY), if result.is_err() => {}
             }
         }
     }
 
-    fn problem(&self, round: &Result<(), Problem>) -> Option<Problem> {
-        match round {
-            // An unreadable directory is a warning of `names`, as long as no rule depends on it.
-            Err(problem) => self.has_rules().then(|| problem.clone()),
-            Ok(()) if self.config.names || self.ledger.members().is_empty() => None,
-            Ok(()) => {
-                let cause = r#""names" is false, but containers have other networks than "heddle""#;
-                let remedy = "set it to true, or remove these containers";
-                Some(Problem::new("networks", cause).with_remedy(remedy))
-            }
+    /// Waits until each running peer has acknowledged any table of this node, or for [`START_TIMEOUT`].
+    async fn wait_for_contact_with_peers(&mut self) {
+        let peers = self.running_peers();
+        let have_all_answered =
+            |tables: &Acknowledged| peers.iter().all(|peer| tables.0.contains_key(peer));
+        tokio::select! {
+            // The output ends only with the daemon, so there is no error to handle.
+            _ = self.acknowledged.wait_for(have_all_answered) => {}
+            () = sleep(START_TIMEOUT) => {}
         }
     }
 
-    /// Returns the time of a sweep that is still to come.
-    fn sweep_if_due(&mut self) -> Option<Instant> {
-        let connections = &mut self.kernel.as_mut()?.connections;
-        if connections.sweep_due_at()? <= Instant::now() {
-            connections.sweep(self.compilation.isolation.rules());
-        }
-        connections.sweep_due_at()
-    }
-
-    fn has_rules(&self) -> bool {
-        self.has_inherited_rules || !self.compilation.is_empty()
-    }
-
-    async fn round(&mut self) -> Result<(), Problem> {
-        let new = self.read_local()?;
-        let peers = if new.is_empty() {
-            BTreeSet::new()
-        } else {
-            self.running_peers()
-        };
-        let are_known = self.acknowledged.wait_for(|tables| {
-            self.ledger.acknowledge(tables);
-            !new.iter()
-                .flat_map(|address| self.ledger.unaware_nodes(*address))
-                .any(|node| peers.contains(node))
-        });
-        drop(timeout(ACKNOWLEDGEMENT_TIMEOUT, are_known).await);
-        // The leases may have changed meanwhile.
+    /// Brings the kernel's rules up to date.
+    async fn run_round(&mut self) -> Result<(), Problem> {
+        let new_addresses = self.read_local_members()?;
+        self.wait_for_acknowledgements(&new_addresses).await;
+        // The leases may have changed during the wait. The call fails only without a sender, which the state keeps.
         if self.local.has_changed().unwrap_or_default() {
-            self.read_local()?;
+            self.read_local_members()?;
             self.ledger.acknowledge(&self.acknowledged.borrow());
         }
-        self.write()
+        self.write_rules()
     }
 
-    /// Returns the addresses of new interfaces.
-    fn read_local(&mut self) -> Result<Vec<IpAddr>, Problem> {
+    /// Passes the local members and the peers to the ledger. Returns the addresses of new interfaces.
+    fn read_local_members(&mut self) -> Result<Vec<IpAddr>, Problem> {
         let members = self.local.borrow_and_update().0.clone();
         let members = members.ok_or_else(|| {
             Problem::new("networks", "the leases of the containers cannot be read")
@@ -183,9 +194,36 @@ impl EventLoop {
             .map(|(node, _)| node)
             .filter(|node| *node != self.config.node_name)
             .collect();
-        Ok(self.ledger.set_members(members, peers.into_iter()))
+        Ok(self.ledger.set_members(members, &peers))
     }
 
+    /// Passes the acknowledgements to the ledger until all running peers know the networks of `new_addresses`, or for
+    /// [`ACKNOWLEDGEMENT_TIMEOUT`].
+    async fn wait_for_acknowledgements(&mut self, new_addresses: &[IpAddr]) {
+        let awaited_peers = if new_addresses.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.running_peers()
+        };
+        let deadline = Instant::now() + ACKNOWLEDGEMENT_TIMEOUT;
+        loop {
+            self.ledger
+                .acknowledge(&self.acknowledged.borrow_and_update());
+            let is_any_peer_unaware = new_addresses
+                .iter()
+                .flat_map(|address| self.ledger.unaware_nodes(*address))
+                .any(|node| awaited_peers.contains(node));
+            if !is_any_peer_unaware {
+                return;
+            }
+            tokio::select! {
+                Ok(()) = self.acknowledged.changed() => {}
+                () = sleep_until(deadline) => return,
+            }
+        }
+    }
+
+    /// The names of the other nodes in the directory, without those that are down or silent.
     fn running_peers(&self) -> BTreeSet<String> {
         let directory = self.directory.read();
         let entries = directory.index.entries();
@@ -195,93 +233,119 @@ impl EventLoop {
             .collect()
     }
 
-    fn write(&mut self) -> Result<(), Problem> {
+    /// Compiles the rules for the members of all nodes, and writes both tables and both files.
+    fn write_rules(&mut self) -> Result<(), Problem> {
         let mut remote = self.directory.read().members().clone();
         remote.remove(&self.config.node_name);
         self.peer_file.update(self.ledger.members(), &remote);
         self.compilation.set_members(remote, &self.ledger);
         if !self.has_rules() && self.kernel.is_none() {
+            // There are no tables to write or to delete, but the ledger's file may list former members.
             return self.ledger.commit(|| Ok(()));
         }
-        let topology = self.topology(&self.directory.read());
-        let pod_cidrs = topology
-            .node_cidrs
-            .get(&self.config.node_name)
-            .cloned()
-            .unwrap_or_default();
-        let surroundings = Surroundings {
-            cluster_cidrs: self.config.cluster_cidrs.clone(),
-            pod_cidrs,
-            endpoints: self.endpoints.borrow().clone(),
-            names_port: self.config.names_port,
-        };
+        let topology = self.topology();
+        let surroundings = self.surroundings(&topology);
         let changes = self.compilation.isolation.take_changes(topology);
         let kernel = match &mut self.kernel {
             Some(kernel) => kernel,
-            none => none.insert(Kernel::new(&self.config, &self.state, &self.drift_sender)?),
+            unopened => {
+                let log_group = self.config.flow_log_group;
+                unopened.insert(Kernel::open(&self.host, log_group, &self.drift_sender)?)
+            }
         };
+        let isolation = &self.compilation.isolation;
         self.ledger.commit(|| {
-            kernel.write_rules(surroundings, self.compilation.isolation.rules(), &changes)?;
-            Ok(kernel.write_ports(self.compilation.ports(), &self.compilation.isolation)?)
+            kernel.write_rules(surroundings, isolation.rules(), &changes)?;
+            kernel.write_ports(self.compilation.ports(), isolation)?;
+            Ok(())
         })?;
         self.has_inherited_rules = false;
         Ok(())
     }
 
-    /// The directory has the stored nodes before membership knows any.
-    fn topology(&self, directory: &Content) -> Topology {
+    /// Whether the kernel has rules of networks, or should have them.
+    fn has_rules(&self) -> bool {
+        self.has_inherited_rules || !self.compilation.is_empty()
+    }
+
+    /// The CIDRs and the addresses of all nodes, including this one.
+    fn topology(&self) -> Topology {
+        let directory = self.directory.read();
         let membership = self.membership.borrow();
-        let stored = directory
-            .index
-            .entries()
-            .map(|(node, entry)| (node.to_owned(), entry.cidrs.clone()));
-        let node_cidrs: BTreeMap<_, _> = stored
-            .chain(
-                membership
-                    .nodes
-                    .iter()
-                    .map(|node| (node.name.clone(), node.pod_cidrs.clone())),
-            )
-            .collect();
-        let in_overlay = node_cidrs
-            .values()
-            .flatten()
-            .copied()
-            .flat_map(overlay_addresses);
+        // The directory has the stored nodes before membership knows any. Where both have a node, membership wins.
+        let mut node_cidrs = BTreeMap::new();
+        for (node, entry) in directory.index.entries() {
+            node_cidrs.insert(node.to_owned(), entry.cidrs.clone());
+        }
+        for node in &membership.nodes {
+            node_cidrs.insert(node.name.clone(), node.pod_cidrs.clone());
+        }
+        let mut hosts = Vec::new();
+        for cidr in node_cidrs.values().flatten() {
+            hosts.extend(overlay_addresses(*cidr));
+        }
+        for node in &membership.nodes {
+            hosts.extend(node.endpoints.iter().copied());
+        }
         Topology {
             cluster_cidrs: self.config.cluster_cidrs.clone(),
-            hosts: in_overlay
-                .chain(
-                    membership
-                        .nodes
-                        .iter()
-                        .flat_map(|node| node.endpoints.iter().copied()),
-                )
-                .collect(),
+            hosts,
             node_cidrs,
         }
     }
 
+    /// What the fixed rules of this node depend on. The pod CIDRs are empty while the topology lacks this node.
+    fn surroundings(&self, topology: &Topology) -> Surroundings {
+        let own_cidrs = topology.node_cidrs.get(&self.config.node_name);
+        Surroundings {
+            cluster_cidrs: self.config.cluster_cidrs.clone(),
+            pod_cidrs: own_cidrs.cloned().unwrap_or_default(),
+            endpoints: self.endpoints.borrow().clone(),
+            names_port: self.config.names_port,
+        }
+    }
+
+    /// Replies to a request. `round` is the result of the round that has followed the request.
     fn answer(&self, request: NetworkRequest, round: &Result<(), Problem>) {
+        // A send fails only if the client has gone.
         match request {
-            NetworkRequest::Admit(new, reply) => {
-                _ = reply.send(
-                    round
-                        .clone()
-                        .map_err(Refusal::NoRules)
-                        .and_then(|()| self.check(&new)),
-                )
+            NetworkRequest::Admit { admission, reply } => {
+                let verdict = match round {
+                    Ok(()) => self.check_admission(&admission),
+                    Err(problem) => Err(Refusal::NoRules(problem.clone())),
+                };
+                let _ = reply.send(verdict);
             }
-            NetworkRequest::Explain([source, destination], reply) => {
-                _ = reply.send(self.compilation.isolation.refusal(source, destination))
+            NetworkRequest::Explain {
+                source,
+                destination,
+                reply,
+            } => {
+                let reason = self.compilation.isolation.refusal(source, destination);
+                let _ = reply.send(reason);
             }
         }
     }
 
-    fn check(&self, new: &Admission) -> Result<(), Refusal> {
-        if !self.config.source_check && !new.networks.are_default() {
+    fn check_admission(&self, admission: &Admission) -> Result<(), Refusal> {
+        // Without the source check, a container could use the address of a member of another network.
+        if !self.config.source_check && !admission.networks.are_default() {
             return Err(Refusal::Unavailable);
         }
-        limits::check(new, self.ledger.members(), &self.directory.read())
+        limits::check(admission, self.ledger.members(), &self.directory.read())
+    }
+
+    /// Why this node is not ready after a round with this result, if so.
+    fn problem(&self, round: &Result<(), Problem>) -> Option<Problem> {
+        if let Err(problem) = round {
+            // As long as no rule depends on the leases, their unreadable directory is only a warning of `names`.
+            return self.has_rules().then(|| problem.clone());
+        }
+        if self.config.names || self.ledger.members().is_empty() {
+            return None;
+        }
+        let cause = r#""names" is false, but containers have other networks than "heddle""#;
+        let remedy = "set it to true, or remove these containers";
+        Some(Problem::new("networks", cause).with_remedy(remedy))
     }
 }

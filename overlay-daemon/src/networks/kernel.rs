@@ -1,107 +1,123 @@
 //! Writes both tables, and ends the connections that they no longer allow.
+//!
+//! A table is patched if it is intact and its content is known, and replaced if not, or if the patch fails.
 
-use node_api::Problem;
-use node_api::config::Config;
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
 use tokio::sync::mpsc;
 
-use super::connections::Connections;
-use super::segment::{self, Ports, Segment};
+use super::connections::ConnectionSweeper;
+use super::host::Host;
+use super::segment::{self, BridgePorts, Segment};
 use super::table::{self, Surroundings};
-use crate::core::State;
-use crate::nft::{KernelTable, ManagedTable, Monitor};
+use crate::nft::ManagedTable;
 
-pub(super) struct Kernel {
-    rules: KernelTable,
-    /// What the fixed part of `rules` was written for.
+/// The objects of this feature in the kernel.
+pub(super) struct Kernel<H: Host> {
+    /// The table `inet heddle_networks`.
+    rules_table: H::Table,
+    /// What the fixed part of `rules_table` was written for.
     surroundings: Option<Surroundings>,
+    /// The table `bridge heddle_networks`.
+    segment_table: H::Table,
+    /// The content of `segment_table`; `None` if that is missing, or after a failed write.
+    segment: Option<Segment>,
+    /// The nflog group for refused packets.
     log_group: u16,
-    segment: KernelTable,
-    /// The content of `segment`.
-    written: Option<Segment>,
-    pub connections: Connections,
+    pub connections: ConnectionSweeper<H>,
 }
 
-impl Kernel {
-    /// `drift` gets a message when another program has changed a table.
-    pub fn new(
-        config: &Config,
-        state: &State,
+impl<H: Host> Kernel<H> {
+    /// Opens the tables, without writing them. `drift` gets a message when another program has changed one.
+    pub fn open(
+        host: &H,
+        log_group: u16,
         drift: &mpsc::UnboundedSender<()>,
-    ) -> Result<Self, Problem> {
+    ) -> netlink::Result<Self> {
         let manage = |table| {
             let drift = drift.clone();
-            // The receiver ends only with the daemon.
-            let report = move || _ = drift.send(());
-            state.shared::<Monitor>().manage(table, report)
+            host.manage(table, move || {
+                // The receiver ends only with the daemon.
+                let _ = drift.send(());
+            })
         };
         Ok(Self {
-            rules: manage(NETWORKS_TABLE)?,
+            rules_table: manage(NETWORKS_TABLE)?,
             surroundings: None,
-            log_group: config.flow_log_group,
-            segment: manage(segment::TABLE)?,
-            written: None,
-            connections: Connections::new(state.shared()),
+            segment_table: manage(segment::TABLE)?,
+            segment: None,
+            log_group,
+            connections: ConnectionSweeper::new(host.clone()),
         })
     }
 
-    /// `changes` is the difference between `rules` and those of the previous call. After an error, the next call replaces the table.
+    /// Updates `inet heddle_networks`, or deletes it if the cluster has no member. `changes` is the difference between
+    /// `rules` and those of the previous call. After an error, the next call replaces the table.
     pub fn write_rules(
         &mut self,
         surroundings: Surroundings,
         rules: &RuleSet,
         changes: &Changes,
     ) -> netlink::Result<()> {
-        if rules.known.is_empty() {
+        let has_members = !rules.known.is_empty();
+        if !has_members {
             self.surroundings = None;
-            return self.rules.delete().map(drop);
-        }
-        let is_current =
-            self.rules.is_intact() && self.surroundings.as_ref() == Some(&surroundings);
-        if is_current && changes.is_empty() {
+            self.rules_table.delete()?;
             return Ok(());
         }
-        let is_patched = if is_current {
-            self.rules
+        let can_patch =
+            self.rules_table.is_intact() && self.surroundings.as_ref() == Some(&surroundings);
+        if can_patch && changes.is_empty() {
+            return Ok(());
+        }
+        let is_patched = if can_patch {
+            self.rules_table
                 .try_patch(|transaction| table::update(transaction, changes, rules))
         } else {
             false
         };
         if !is_patched {
-            self.rules
+            self.rules_table
                 .replace_with_log(self.log_group, |transaction, log_group| {
                     table::fill(transaction, &surroundings, rules, log_group);
                 })?;
         }
         self.surroundings = Some(surroundings);
-        self.connections.follow(rules);
+        self.connections.follow_rules(rules);
         Ok(())
     }
 
-    pub fn write_ports(&mut self, ports: Ports, isolation: &Isolation) -> netlink::Result<()> {
-        if self.segment.is_intact() && self.written.as_ref().is_some_and(|old| old.ports == ports) {
+    /// Updates `bridge heddle_networks`, or deletes it if all local containers are in the default network.
+    pub fn write_ports(
+        &mut self,
+        ports: BridgePorts,
+        isolation: &Isolation,
+    ) -> netlink::Result<()> {
+        let has_same_ports = self.segment.as_ref().is_some_and(|old| old.ports == ports);
+        if has_same_ports && self.segment_table.is_intact() {
             return Ok(());
         }
-        let old = self.written.take();
-        if !ports.values().any(|port| port.is_closed) {
-            return self.segment.delete().map(drop);
+        let old = self.segment.take();
+        let has_closed_port = ports.values().any(|port| port.is_closed);
+        if !has_closed_port {
+            self.segment_table.delete()?;
+            return Ok(());
         }
         let new = Segment::new(ports, isolation);
         let is_patched = match &old {
             Some(old) => self
-                .segment
+                .segment_table
                 .try_patch(|transaction| new.update(transaction, old)),
             None => false,
         };
         if !is_patched {
-            self.segment
+            self.segment_table
                 .replace_with_log(self.log_group, |transaction, log_group| {
                     new.fill(transaction, log_group)
                 })?;
         }
-        self.written = Some(new);
+        self.segment = Some(new);
         Ok(())
     }
 }

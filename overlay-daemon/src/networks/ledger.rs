@@ -6,30 +6,43 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::mem;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cni::admission::{self, RuledAddresses};
 use cni::files::{self, Durability};
+use cni::networks::Networks;
+use names::Table;
 use node_api::Problem;
 use node_api::config::{Config, SOCKET};
+use tracing::debug;
 
 use crate::names::members;
 use crate::names::outputs::{Acknowledged, LocalMember};
 
+/// The local members, the nodes that are unaware of each, and the file that lists both.
 #[derive(Debug)]
 pub(super) struct Ledger {
     path: PathBuf,
-    /// The content of the file; `None` if it is damaged.
+    /// The content of the file; `None` if the file is damaged.
     stored: Option<RuledAddresses>,
+    /// For the address of each member, the nodes that have not acknowledged its networks.
     current: RuledAddresses,
     members: BTreeMap<IpAddr, Arc<LocalMember>>,
 }
 
 impl Ledger {
+    /// Reads the file of the previous daemon. Without a readable file, all members count as new.
     pub fn new(config: &Config) -> Self {
-        let stored = admission::ruled_addresses(&config.run_dir.join(SOCKET)).ok();
+        let stored = match admission::ruled_addresses(&config.run_dir.join(SOCKET)) {
+            Ok(addresses) => Some(addresses),
+            Err(error) => {
+                debug!(%error, "the file with the addresses of networks is written again");
+                None
+            }
+        };
         Self {
             path: config.run_dir.join(admission::FILE),
             current: stored.clone().unwrap_or_default(),
@@ -42,93 +55,110 @@ impl Ledger {
         &self.members
     }
 
-    /// Returns the new interfaces' addresses, of which all `peers` are unaware.
-    pub fn set_members<'a>(
+    /// Replaces the members, and forgets the unaware nodes that are not among `peers`. Returns the addresses of new
+    /// interfaces, of which all `peers` are unaware.
+    pub fn set_members(
         &mut self,
         members: BTreeMap<IpAddr, Arc<LocalMember>>,
-        peers: impl Iterator<Item = &'a str> + Clone,
+        peers: &[&str],
     ) -> Vec<IpAddr> {
-        let mut new = Vec::new();
-        let mut former = std::mem::take(&mut self.current);
-        for (address, local) in &members {
-            let is_same = self.members.get(address).is_none_or(|old| {
-                Arc::ptr_eq(old, local)
-                    || old.port == local.port && old.member.attached == local.member.attached
-            });
-            let unaware = match former.remove(address).filter(|_| is_same) {
-                Some(unaware) if unaware.is_empty() => unaware,
-                Some(unaware) => peers
-                    .clone()
-                    .filter(|peer| unaware.contains(*peer))
-                    .map(str::to_owned)
-                    .collect(),
+        let mut new_addresses = Vec::new();
+        let mut former = mem::take(&mut self.current);
+        for (&address, local) in members.iter() {
+            let formerly_unaware = former.remove(&address);
+            let unaware = match formerly_unaware {
+                Some(mut unaware) if !self.has_other_interface(address, local) => {
+                    unaware.retain(|node| peers.contains(&node.as_str()));
+                    unaware
+                }
                 // A running container of the default network has been connected to another one.
-                None if local.member.attached.are_default() => BTreeSet::new(),
-                None => {
-                    new.push(*address);
-                    peers.clone().map(str::to_owned).collect()
+                _ if local.member.attached.are_default() => BTreeSet::new(),
+                _ => {
+                    new_addresses.push(address);
+                    peers.iter().copied().map(str::to_owned).collect()
                 }
             };
-            self.current.insert(*address, unaware);
+            self.current.insert(address, unaware);
         }
         self.members = members;
-        new
+        new_addresses
     }
 
-    pub fn acknowledge(&mut self, tables: &Acknowledged) {
+    /// Whether the known member with this address has another port or other networks than `new`. False after a start
+    /// of the daemon, which knows only the addresses in the file.
+    fn has_other_interface(&self, address: IpAddr, new: &LocalMember) -> bool {
+        self.members
+            .get(&address)
+            .is_some_and(|old| old.port != new.port || old.member.attached != new.member.attached)
+    }
+
+    /// Removes from the unaware nodes of each member those whose copy of this node's table has the member's networks.
+    pub fn acknowledge(&mut self, Acknowledged(tables): &Acknowledged) {
         for (address, unaware) in &mut self.current {
-            let attached = self
-                .members
-                .get(address)
-                .map(|local| &local.member.attached);
+            if unaware.is_empty() {
+                continue;
+            }
+            let member = self.members.get(address);
+            let attached = member.map(|local| &local.member.attached);
             unaware.retain(|node| {
-                let records = tables
-                    .0
-                    .get(node)
-                    .into_iter()
-                    .flat_map(|table| table.essential_records());
-                let held = members::decode(records.filter(|record| record.address == *address));
-                held.get(address).map(|member| &member.attached) != attached
+                let table = tables.get(node);
+                let acknowledged = table.and_then(|table| attached_networks(table, *address));
+                acknowledged.as_ref() != attached
             });
         }
     }
 
+    /// The nodes that have not acknowledged the networks of a member.
     pub fn unaware_nodes(&self, address: IpAddr) -> impl Iterator<Item = &String> {
         self.current.get(&address).into_iter().flatten()
     }
 
+    /// Whether any node is unaware of any member.
     pub fn awaits_acknowledgements(&self) -> bool {
         self.current.values().any(|unaware| !unaware.is_empty())
     }
 
-    /// Runs `write`, which gives the kernel the rules for the current members. Meanwhile the file lists the former ones too.
-    pub fn commit(&mut self, write: impl FnOnce() -> Result<(), Problem>) -> Result<(), Problem> {
-        let mut both = self.stored.clone().unwrap_or_default();
-        both.extend(self.current.clone());
+    /// Runs `write_rules`, which gives the kernel the rules for the current members, and updates the file. Until the
+    /// rules are written, the file lists the former members too.
+    pub fn commit(
+        &mut self,
+        write_rules: impl FnOnce() -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        // A damaged file lists no former members.
+        let mut former_and_current = self.stored.clone().unwrap_or_default();
+        former_and_current.extend(self.current.clone());
         // A full disk fails new containers, but must not keep the rules for old ones from being withdrawn.
-        let stored = self.store(both);
-        write().and(stored)?;
+        let stored = self.store(former_and_current);
+        write_rules()?;
+        stored?;
         self.store(self.current.clone())
     }
 
+    /// Writes the file, unless it has this content already.
     fn store(&mut self, content: RuledAddresses) -> Result<(), Problem> {
-        let write = || -> io::Result<()> {
-            if content.is_empty() {
-                return files::remove(&self.path);
-            }
-            files::replace(
-                &self.path,
-                &serde_json::to_vec(&content)?,
-                0o644,
-                Durability::None,
-            )
-        };
-        if self.stored.as_ref() != Some(&content) {
-            write().map_err(|error| {
-                Problem::new(self.path.display(), format!("cannot write it: {error}"))
-            })?;
-            self.stored = Some(content);
+        if self.stored.as_ref() == Some(&content) {
+            return Ok(());
         }
+        write_file(&self.path, &content).map_err(|error| {
+            Problem::new(self.path.display(), format!("cannot write it: {error}"))
+        })?;
+        self.stored = Some(content);
         Ok(())
     }
+}
+
+/// The networks that a table gives the interface with an address; `None` if the address is no member there.
+fn attached_networks(table: &Table, address: IpAddr) -> Option<Networks> {
+    let records = table.essential_records();
+    let mut members = members::decode(records.filter(|record| record.address == address));
+    members.remove(&address).map(|member| member.attached)
+}
+
+/// Replaces the file, or removes it if there are no addresses.
+fn write_file(path: &Path, content: &RuledAddresses) -> io::Result<()> {
+    if content.is_empty() {
+        return files::remove(path);
+    }
+    let json = serde_json::to_vec(content)?;
+    files::replace(path, &json, 0o644, Durability::None)
 }

@@ -10,6 +10,7 @@ use names::MAX_TABLE_SIZE;
 use node_api::Problem;
 
 use crate::names::directory::Content;
+use crate::names::members::Member;
 use crate::names::outputs::LocalMember;
 
 /// The maximum number of networks in a cluster. Nodes that add some at the same time can exceed it.
@@ -17,7 +18,7 @@ const MAX_PER_CLUSTER: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    /// Only this one is worth another attempt.
+    /// The rules are not in force. Only this refusal is worth another attempt.
     #[error("{0}")]
     NoRules(Problem),
     #[error("{UNAVAILABLE}")]
@@ -36,17 +37,21 @@ pub(super) enum Refusal {
     ClusterFull(String),
 }
 
+/// Checks a new attachment against its leases and all limits. `local` has the members of this node according to their
+/// leases, including the new one.
 pub(super) fn check(
     new: &Admission,
     local: &BTreeMap<IpAddr, Arc<LocalMember>>,
     directory: &Content,
 ) -> Result<(), Refusal> {
+    let in_default_network = Member::default();
     for address in &new.addresses {
-        let member = local
-            .get(address)
-            .map(|local| local.member.clone())
-            .unwrap_or_default();
-        if !member.attached.names().eq(new.networks.names()) {
+        let member = match local.get(address) {
+            Some(local) => &local.member,
+            None => &in_default_network,
+        };
+        let has_requested_networks = member.attached.names().eq(new.networks.names());
+        if !has_requested_networks {
             return Err(Refusal::NoLease(*address));
         }
         let count = member.networks.names().count();
@@ -57,33 +62,40 @@ pub(super) fn check(
     if new.networks.are_default() {
         return Ok(());
     }
-    if local
+    // The directory has what fits into this node's table, which is all that the peers can learn.
+    let are_all_published = local
         .iter()
-        .any(|(address, local)| directory.member(*address) != Some(&local.member))
-    {
+        .all(|(address, local)| directory.member(*address) == Some(&local.member));
+    if !are_all_published {
         return Err(Refusal::TableFull);
     }
-    let others = directory
+    check_networks_of_cluster(new, directory)
+}
+
+/// Fails if the attachment adds a network to a cluster that has [`MAX_PER_CLUSTER`] already.
+fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(), Refusal> {
+    // One address of each interface is enough, so only one address family is counted.
+    let counts_ipv4 = new.addresses.iter().any(IpAddr::is_ipv4);
+    let networks_of_others = directory
         .members()
         .values()
         .flat_map(|members| members.iter())
-        .filter(|(address, _)| !new.addresses.contains(address));
-    // With one address of each interface, this count is usually enough.
-    let is_ipv4 = new.addresses.iter().any(IpAddr::is_ipv4);
-    let attached = others
-        .filter(|(address, _)| address.is_ipv4() == is_ipv4)
+        .filter(|(address, _)| !new.addresses.contains(address))
+        .filter(|(address, _)| address.is_ipv4() == counts_ipv4)
         .map(|(_, member)| member.attached.names());
-    if attached.clone().map(|names| names.len()).sum::<usize>() + MAX_PER_CONTAINER
-        <= MAX_PER_CLUSTER
-    {
+    // This sum counts a network once for each member. It is usually below the limit, which saves building the set.
+    let upper_bound: usize = networks_of_others.clone().map(|names| names.len()).sum();
+    if upper_bound + MAX_PER_CONTAINER <= MAX_PER_CLUSTER {
         return Ok(());
     }
-    let mut all: BTreeSet<&str> = attached.flatten().collect();
-    let excess = new
-        .networks
-        .names()
-        .find(|name| all.insert(name) && all.len() > MAX_PER_CLUSTER);
-    excess.map_or(Ok(()), |name| Err(Refusal::ClusterFull(name.to_owned())))
+    let mut networks: BTreeSet<&str> = networks_of_others.flatten().collect();
+    for name in new.networks.names() {
+        let is_new = networks.insert(name);
+        if is_new && networks.len() > MAX_PER_CLUSTER {
+            return Err(Refusal::ClusterFull(name.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -93,7 +105,6 @@ mod tests {
     use names::{Entry, Origin, Record, Table};
 
     use super::*;
-    use crate::names::members::Member;
 
     /// Admits a container to a cluster whose other containers have the networks `n0` and so on.
     fn admit(network: &str, others: usize, is_published: bool) -> String {

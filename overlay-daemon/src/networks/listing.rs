@@ -1,56 +1,73 @@
 //! The networks of the cluster, for `heddle networks`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use cni::networks::Access;
-use names::Origin;
+use names::{Entry, Origin};
 use node_api::socket::networks::{ListedContainer, ListedNetwork};
 
 use crate::names::directory::Content;
 use crate::names::members::{Member, Members};
 use crate::names::scope::ScopedName;
 
+/// The containers of one network, by node and name.
+type Containers<'a> = BTreeMap<(&'a str, String), ListedContainer>;
+
+/// All networks with their containers, sorted by name.
 pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
-    let (no_members, ordinary) = (Members::new().into(), Member::default());
-    let mut networks: BTreeMap<&str, BTreeMap<(&str, String), ListedContainer>> = BTreeMap::new();
+    let no_members = Members::new();
+    let in_default_network = Member::default();
+    let mut networks: BTreeMap<&str, Containers> = BTreeMap::new();
     for (node, entry) in directory.index.entries() {
-        let members = directory.members().get(node).unwrap_or(&no_members);
-        let first_names = entry
-            .records()
-            .filter(|record| record.origin == Origin::Container);
-        let names: BTreeMap<IpAddr, &str> = first_names
-            .filter_map(|record| Some((record.address, ScopedName::parse(record.name)?.name)))
-            .collect();
-        // One row for a container without a name.
-        let is_listed =
-            |address: &&IpAddr| address.is_ipv4() || entry.cidrs.iter().all(|cidr| cidr.is_ipv6());
-        for address in BTreeSet::from_iter(members.keys().filter(is_listed).chain(names.keys())) {
-            let name = names
-                .get(address)
-                .map_or_else(|| address.to_string(), |name| (*name).to_owned());
-            for (network, access) in members.get(address).unwrap_or(&ordinary).attached.iter() {
-                let new = || ListedContainer {
-                    name: name.clone(),
-                    node: node.to_owned(),
-                    addresses: Vec::new(),
-                    internal: access == Access::Internal,
-                };
-                networks
-                    .entry(network)
-                    .or_default()
-                    .entry((node, name.clone()))
-                    .or_insert_with(new)
-                    .addresses
-                    .push(*address);
+        let members = directory
+            .members()
+            .get(node)
+            .map_or(&no_members, Arc::as_ref);
+        for (address, name) in container_names(entry, members) {
+            let member = members.get(&address).unwrap_or(&in_default_network);
+            for (network, access) in member.attached.iter() {
+                let containers = networks.entry(network).or_default();
+                let container =
+                    containers
+                        .entry((node, name.clone()))
+                        .or_insert_with(|| ListedContainer {
+                            name: name.clone(),
+                            node: node.to_owned(),
+                            addresses: Vec::new(),
+                            internal: access == Access::Internal,
+                        });
+                container.addresses.push(address);
             }
         }
     }
-    let listed = networks
+    networks
         .into_iter()
         .map(|(name, containers)| ListedNetwork {
             name: name.to_owned(),
             containers: containers.into_values().collect(),
-        });
-    listed.collect()
+        })
+        .collect()
+}
+
+/// The addresses of a node that are listed, each with the name of its container. A member without a name is called by
+/// its address.
+fn container_names(entry: &Entry, members: &Members) -> BTreeMap<IpAddr, String> {
+    let mut names = BTreeMap::new();
+    for record in entry.records() {
+        if record.origin == Origin::Container
+            && let Some(scoped) = ScopedName::parse(record.name)
+        {
+            names.insert(record.address, scoped.name.to_owned());
+        }
+    }
+    // Only one family is listed, so that a container without a name gets one row.
+    let has_only_ipv6 = entry.cidrs.iter().all(|cidr| cidr.is_ipv6());
+    for address in members.keys() {
+        if address.is_ipv4() || has_only_ipv6 {
+            names.entry(*address).or_insert_with(|| address.to_string());
+        }
+    }
+    names
 }

@@ -1,5 +1,5 @@
-//! Isolates the networks of containers from each other. While all containers of the cluster are only in the default network, it has no
-//! objects in the kernel.
+//! Isolates the networks of containers from each other. While all containers of the cluster are only in the default network, the
+//! feature has no objects in the kernel.
 //!
 //! ```text
 //! names/ ── members ──▶ event_loop ───▶ compilation ──────▶ kernel ─▶ table    inet heddle_networks
@@ -8,10 +8,14 @@
 //!   │                     │    └─▶ peer_file ─▶ Docker's driver
 //!   └──────── routes ─────┘◀── plugin, Docker's driver, commands
 //! ```
+//!
+//! A *member* is an address of a container that has another network than the default one. The calls to the real kernel
+//! are in `host`.
 
 mod compilation;
 mod connections;
 mod event_loop;
+mod host;
 mod kernel;
 mod ledger;
 mod limits;
@@ -29,6 +33,7 @@ use node_api::config::Config;
 use node_host::tables::NETWORKS_TABLE;
 
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
+use self::host::LinuxHost;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, State, produces};
 use crate::nft::delete_table;
@@ -43,10 +48,11 @@ impl Feature for NetworksFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         context.track::<RulesProblem>();
-        // Without `names`, running containers keep their networks.
+        // Without `names`, running containers keep their networks. The ledger's file exists while there are any.
         if config.names || config.run_dir.join(admission::FILE).exists() {
-            let event_loop = EventLoop::new(&config, &context.state)?;
-            // A write to the kernel can block for seconds.
+            let host = LinuxHost::new(&context.state);
+            let event_loop = EventLoop::new(&config, &context.state, host)?;
+            // The loop has its own thread, because a write to the kernel can block for seconds.
             context.spawn_thread("networks", event_loop.run())?;
         } else {
             for table in self.tables() {

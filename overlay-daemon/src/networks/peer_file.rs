@@ -1,4 +1,5 @@
-//! Writes the file [`network_members`]. The daemon cannot change the routes of a container itself: it lacks `CAP_SYS_ADMIN`.
+//! Writes the file [`network_members`], from which Docker's driver makes the routes in containers with several
+//! interfaces. The daemon cannot change the routes of a container itself: it lacks `CAP_SYS_ADMIN`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +16,7 @@ use crate::names::outputs::LocalMember;
 #[derive(Debug)]
 pub(super) struct PeerFile {
     run_dir: PathBuf,
-    /// `None` if the content is unknown.
+    /// The content of the file; `None` until this daemon has written it.
     written: Option<NetworkMembers>,
 }
 
@@ -27,7 +28,8 @@ impl PeerFile {
         }
     }
 
-    /// After a failure, connections have another address of the same container, and the next call tries again.
+    /// Writes the file for these members, unless it is current. After a failure, connections may have another address of
+    /// the same container as their source, and the next call tries again.
     pub fn update(
         &mut self,
         local: &BTreeMap<IpAddr, Arc<LocalMember>>,
@@ -44,6 +46,7 @@ impl PeerFile {
     }
 }
 
+/// The addresses, on all nodes, in each network of the local containers whose interfaces have different networks.
 fn content(
     local: &BTreeMap<IpAddr, Arc<LocalMember>>,
     remote: &BTreeMap<String, Arc<Members>>,
@@ -61,7 +64,8 @@ fn content(
     if networks.is_empty() {
         return networks;
     }
-    for (address, member) in local.chain(remote.values().flat_map(|members| members.iter())) {
+    let remote = remote.values().flat_map(|members| members.iter());
+    for (address, member) in local.chain(remote) {
         for name in member.attached.names() {
             if let Some(addresses) = networks.get_mut(name) {
                 addresses.insert(*address);

@@ -1,4 +1,4 @@
-//! The HTTP routes. A failure is one sentence of plain text.
+//! The HTTP routes, for the plugins, the drivers and `heddle networks`. A failure is one sentence of plain text.
 
 use std::net::IpAddr;
 
@@ -17,13 +17,14 @@ use crate::core::{Produced, State};
 use crate::names::directory::Directory;
 use crate::names::outputs::Refresh;
 
+/// The status and the text of an error response.
 type Rejection = (StatusCode, String);
 
 pub(super) fn router() -> Router<State> {
-    Router::new().route(PATH, get(list).post(admit)).route(
-        &format!("{REFUSAL_PATH}/{{source}}/{{destination}}"),
-        get(explain),
-    )
+    let refusal_path = format!("{REFUSAL_PATH}/{{source}}/{{destination}}");
+    Router::new()
+        .route(PATH, get(list).post(admit))
+        .route(&refusal_path, get(explain))
 }
 
 async fn list(
@@ -38,36 +39,43 @@ async fn list(
 /// Responds when the rules for the attachment are in force.
 async fn admit(
     extract::State(state): extract::State<State>,
-    Json(new): Json<Admission>,
+    Json(admission): Json<Admission>,
 ) -> Result<StatusCode, Rejection> {
+    // The plugin has just written the lease, which `names` may not have read yet.
     ask(&state, Refresh).await?;
-    ask(&state, |reply| NetworkRequest::Admit(new, reply))
-        .await?
-        .map_err(rejection)?;
+    let verdict = ask(&state, |reply| NetworkRequest::Admit { admission, reply }).await?;
+    verdict.map_err(rejection)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Responds with the reason for which this node refuses a connection, or with `null` if it allows the connection.
 async fn explain(
     extract::State(state): extract::State<State>,
     Path((source, destination)): Path<(IpAddr, IpAddr)>,
 ) -> Result<Json<Option<&'static str>>, Rejection> {
-    ask(&state, |reply| {
-        NetworkRequest::Explain([source, destination], reply)
-    })
-    .await
-    .map(Json)
+    let request = |reply| NetworkRequest::Explain {
+        source,
+        destination,
+        reply,
+    };
+    let reason = ask(&state, request).await?;
+    Ok(Json(reason))
 }
 
+/// Sends a message to the task that reads its queue, and waits for the reply. `message` makes the message from the
+/// sender for the reply.
 async fn ask<M: Produced + Send, T>(
     state: &State,
     message: impl FnOnce(oneshot::Sender<T>) -> M,
 ) -> Result<T, Rejection> {
     let (reply, result) = oneshot::channel();
-    // Without `names`, the message is dropped together with `reply`.
-    drop(state.queue().send(message(reply)).await);
+    // Both channels are closed only while the task does not run, because `names` is off.
+    let sent = state.queue().send(message(reply)).await;
+    sent.map_err(|_| rejection(Refusal::Unavailable))?;
     result.await.map_err(|_| rejection(Refusal::Unavailable))
 }
 
+/// The response for a refusal. The plugin asks the runtime to try again only after the status 503.
 fn rejection(refusal: Refusal) -> Rejection {
     match refusal {
         Refusal::NoRules(_) => (StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()),

@@ -1,19 +1,17 @@
 //! The table `bridge heddle_networks` applies the compiled rules to the frames that the bridge forwards, which netfilter may not see.
 //!
-//! It compares ports, so no address or route in a container matters. Containers with the same chain in the rules form a class, whose set
-//! has the ports that they may reach. The rules are symmetric, so it needs no connection tracking.
+//! The table compares ports, so no address or route in a container matters. Containers with the same chain in the rules form a class, whose set
+//! has the ports that they may reach. The rules are symmetric, so the table needs no connection tracking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnetwork::IpNetwork;
+use ipnetwork::{IpNetwork, Ipv6Network};
 use netlink::nft::{
-    Chain, Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
+    Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
-
-use crate::enforcement::compiled::{Operation, change};
 
 pub(super) const TABLE: Table = Table {
     family: Family::Bridge,
@@ -30,186 +28,204 @@ const REFUSE: &str = "refuse";
 const ETHER_TYPE_IPV4: u16 = 0x0800;
 const ETHER_TYPE_ARP: u16 = 0x0806;
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
-/// The refused frames that are logged: per second, and at once.
-const LOG_RATE: (u64, u32) = (1000, 5000);
+/// How many refused frames are logged per second, and at once.
+const LOG_RATE: u64 = 1000;
+const LOG_BURST: u32 = 5000;
+/// The priority `filter` of the family `bridge` is -200 (`NF_BR_PRI_FILTER_BRIDGED`).
+const FORWARD_HOOK: Hook = Hook::FORWARD.shifted(-200);
+/// The addresses that IPv6 assigns for the link.
+const LINK_LOCAL: Ipv6Network =
+    Ipv6Network::new_checked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64)
+        .expect("a valid prefix length");
 
 /// The ports of the local members, by name.
-pub(super) type Ports = BTreeMap<String, Port>;
+pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 
+/// The port of a local member on the bridge.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Port {
-    /// One of its addresses.
+pub(super) struct BridgePort {
+    /// One of the member's addresses.
     pub address: IpAddr,
+    /// The name of the member's chain in the compiled rules. The chain and the set of the class have this name too.
     pub class: String,
+    /// Whether the member is outside the default network.
     pub is_closed: bool,
 }
 
 /// The content of the table.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
-    pub ports: Ports,
-    /// The ports that each class reaches.
+    pub ports: BridgePorts,
+    /// The names of the ports that each class reaches.
     reached: BTreeMap<String, Vec<String>>,
 }
 
+/// A port in a set or in the map.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PortElement<'a> {
+    set: &'a str,
+    port: &'a str,
+    /// In the map: the chain to which the port leads.
+    chain: Option<&'a str>,
+}
+
 impl Segment {
-    pub fn new(ports: Ports, isolation: &Isolation) -> Self {
-        let classes: BTreeMap<&String, IpAddr> = ports
+    /// Asks the compiled rules which classes reach each other.
+    pub fn new(ports: BridgePorts, isolation: &Isolation) -> Self {
+        // The rules treat all members of a class alike, so one address stands for each class.
+        let examples: BTreeMap<&String, IpAddr> = ports
             .values()
             .map(|port| (&port.class, port.address))
             .collect();
-        let reached_from = |from: IpAddr| {
-            let allowed: BTreeSet<&String> = classes
+        let mut reached = BTreeMap::new();
+        for (&class, &source) in &examples {
+            let reached_classes: BTreeSet<&String> = examples
                 .iter()
-                .filter(|(_, to)| isolation.refusal(from, **to).is_none())
+                .filter(|(_, destination)| isolation.refusal(source, **destination).is_none())
                 .map(|(class, _)| *class)
                 .collect();
-            ports
+            let reached_ports = ports
                 .iter()
-                .filter(|(_, port)| allowed.contains(&port.class))
+                .filter(|(_, port)| reached_classes.contains(&port.class))
                 .map(|(name, _)| name.clone())
-                .collect()
-        };
-        let reached = classes
-            .iter()
-            .map(|(class, from)| ((*class).clone(), reached_from(*from)))
-            .collect();
+                .collect();
+            reached.insert(class.clone(), reached_ports);
+        }
         Self { ports, reached }
     }
 
-    /// `log_group` is `None` if the kernel cannot log packets.
+    /// Adds the whole content to an empty table. `log_group` is `None` if the kernel cannot log packets.
     pub fn fill(&self, transaction: &mut Transaction, log_group: Option<u16>) {
         transaction.add_verdict_map(CLASSES, Type::InterfaceName);
         transaction.add_set(CLOSED, Type::InterfaceName);
-        for (name, hook, rules) in [
-            (REFUSE, None, refuse_rules(log_group)),
-            (FORWARD, Some(Hook::FORWARD.shifted(-200)), forward_rules()),
-            (INPUT, Some(Hook::LATE_INPUT), input_rules()),
-        ] {
-            transaction.add_chain(&Chain { name, hook });
-            rules
-                .into_iter()
-                .for_each(|rule| transaction.add_rule(name, rule, None));
-        }
+        transaction.add_regular_chain(REFUSE);
+        add_rules(transaction, REFUSE, refuse_rules(log_group));
+        transaction.add_base_chain(FORWARD, FORWARD_HOOK);
+        add_rules(transaction, FORWARD, forward_rules());
+        transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
+        add_rules(transaction, INPUT, input_rules());
         self.update(transaction, &Self::default());
     }
 
+    /// Adds the changes that turn the content `old` into this one. The elements refer to the chains of the classes, so
+    /// new classes come first, and former ones go last.
     pub fn update(&self, transaction: &mut Transaction, old: &Self) {
-        for name in self
-            .reached
-            .keys()
-            .filter(|class| !old.reached.contains_key(*class))
-        {
-            transaction.add_set(name, Type::InterfaceName);
-            transaction.add_regular_chain(name);
-            transaction.add_rule(
-                name,
-                Expr::output_interface_in_set(name).then(Expr::accept()),
-                None,
-            );
+        for class in self.classes_missing_in(old) {
+            transaction.add_set(class, Type::InterfaceName);
+            transaction.add_regular_chain(class);
+            let rule = Expr::output_interface_in_set(class).then(Expr::accept());
+            transaction.add_rule(class, rule, None);
         }
-        let (before, after) = (old.elements(), self.elements());
-        for (operation, elements) in [
-            (Operation::Delete, &before - &after),
-            (Operation::Add, &after - &before),
-        ] {
-            for (set, port, chain) in elements {
-                let value = chain
-                    .filter(|_| operation == Operation::Add)
-                    .map(|chain| Value::Jump(chain.to_owned()));
-                change(
-                    transaction,
-                    operation,
-                    set,
-                    &[Element {
-                        value,
-                        ..Key::interface(port).into()
-                    }],
-                );
-            }
+        let old_elements = old.elements();
+        let new_elements = self.elements();
+        for removed in old_elements.difference(&new_elements) {
+            let element = Element::from(Key::interface(removed.port));
+            transaction.delete_elements(removed.set, &[element]);
         }
-        for name in old
-            .reached
-            .keys()
-            .filter(|class| !self.reached.contains_key(*class))
-        {
-            transaction.flush_chain(name);
-            transaction.delete_chain(name);
-            transaction.delete_set(name);
+        for added in new_elements.difference(&old_elements) {
+            let element = Element {
+                value: added.chain.map(|chain| Value::Jump(chain.to_owned())),
+                ..Key::interface(added.port).into()
+            };
+            transaction.add_elements(added.set, &[element]);
+        }
+        for class in old.classes_missing_in(self) {
+            transaction.flush_chain(class);
+            transaction.delete_chain(class);
+            transaction.delete_set(class);
         }
     }
 
-    /// Set, port, and in the map the chain.
-    fn elements(&self) -> BTreeSet<(&str, &str, Option<&str>)> {
-        let mut all = BTreeSet::new();
-        for (name, port) in &self.ports {
-            all.insert((CLASSES, name.as_str(), Some(port.class.as_str())));
+    /// The classes of this content that `other` lacks.
+    fn classes_missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
+        let classes = self.reached.keys();
+        classes.filter(|class| !other.reached.contains_key(*class))
+    }
+
+    /// The elements of all sets and of the map.
+    fn elements(&self) -> BTreeSet<PortElement<'_>> {
+        let mut elements = BTreeSet::new();
+        for (name, port) in self.ports.iter() {
+            elements.insert(PortElement {
+                set: CLASSES,
+                port: name,
+                chain: Some(&port.class),
+            });
             if port.is_closed {
-                all.insert((CLOSED, name.as_str(), None));
+                elements.insert(PortElement {
+                    set: CLOSED,
+                    port: name,
+                    chain: None,
+                });
             }
         }
         for (class, ports) in &self.reached {
-            all.extend(
-                ports
-                    .iter()
-                    .map(|port| (class.as_str(), port.as_str(), None)),
-            );
+            for port in ports {
+                elements.insert(PortElement {
+                    set: class,
+                    port,
+                    chain: None,
+                });
+            }
         }
-        all
+        elements
     }
 }
 
-/// A frame for the host gets here only if `br_netfilter` has translated its destination, as for a published port.
+fn add_rules(transaction: &mut Transaction, chain: &str, rules: Vec<Expr>) {
+    for rule in rules {
+        transaction.add_rule(chain, rule, None);
+    }
+}
+
+/// The rules for frames between ports: the chain of the source's class accepts some, and the others are refused if
+/// either port is closed.
 fn forward_rules() -> Vec<Expr> {
-    let refused = [
-        Expr::input_interface_in_set(CLOSED),
-        Expr::output_interface_in_set(CLOSED),
-    ];
-    let refused = refused.map(|frames| {
+    // A frame for the host gets here only if `br_netfilter` has translated its destination, as for a published port.
+    let refuse = |frames: Expr| {
         frames
             .then(Expr::frame_is_for_other_hosts())
             .then(Expr::goto(REFUSE))
-    });
-    [Expr::input_interface_vmap(CLASSES)]
-        .into_iter()
-        .chain(refused)
-        .collect()
+    };
+    vec![
+        Expr::input_interface_vmap(CLASSES),
+        refuse(Expr::input_interface_in_set(CLOSED)),
+        refuse(Expr::output_interface_in_set(CLOSED)),
+    ]
 }
 
-/// The source check also admits these sources, by which `inet heddle_networks` cannot recognise a container.
+/// The rules for frames to the host. They refuse a closed port the link-local and the unspecified source address: the
+/// source check admits these, but `inet heddle_networks` cannot recognise a container by them.
 fn input_rules() -> Vec<Expr> {
-    let link_local =
-        IpNetwork::new(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0).into(), 64).into_iter();
-    let sources = link_local.map(|range| (ETHER_TYPE_IPV6, FrameSource::Ipv6, range));
-    let sources = sources.chain([(
-        ETHER_TYPE_IPV4,
-        FrameSource::Ipv4,
-        IpNetwork::V4(Ipv4Addr::UNSPECIFIED.into()),
-    )]);
-    sources
-        .map(|(protocol, source, range)| {
-            Expr::protocol(protocol)
-                .then(Expr::frame_address_in(source, range))
-                .then(Expr::input_interface_in_set(CLOSED))
-                .then(Expr::goto(REFUSE))
-        })
-        .collect()
+    let refuse = |ether_type: u16, field: FrameSource, sources: IpNetwork| {
+        Expr::protocol(ether_type)
+            .then(Expr::frame_address_in(field, sources))
+            .then(Expr::input_interface_in_set(CLOSED))
+            .then(Expr::goto(REFUSE))
+    };
+    let unspecified = IpNetwork::V4(Ipv4Addr::UNSPECIFIED.into());
+    vec![
+        refuse(
+            ETHER_TYPE_IPV6,
+            FrameSource::Ipv6,
+            IpNetwork::V6(LINK_LOCAL),
+        ),
+        refuse(ETHER_TYPE_IPV4, FrameSource::Ipv4, unspecified),
+    ]
 }
 
-/// Neighbours are found, so that the refused packet is that of the connection.
+/// The rules that log and drop a refused frame.
 fn refuse_rules(log_group: Option<u16>) -> Vec<Expr> {
-    let discovery = Expr::neighbour_discovery()
-        .into_iter()
-        .chain([Expr::protocol(ETHER_TYPE_ARP)]);
-    let mut rules: Vec<Expr> = discovery
-        .map(|frames| frames.then(Expr::accept()))
-        .collect();
+    let mut rules = Vec::new();
+    // NDP and ARP pass, so that the refused and logged packet is that of the connection.
+    for frames in Expr::neighbour_discovery() {
+        rules.push(frames.then(Expr::accept()));
+    }
+    rules.push(Expr::protocol(ETHER_TYPE_ARP).then(Expr::accept()));
     if let Some(group) = log_group {
-        let excess = Expr::over_rate(LOG_RATE.0, LOG_RATE.1).then(Expr::drop_packet());
-        rules.extend(
-            [excess, Expr::log(group, NO_COMMON_NETWORK)]
-                .map(|rule| Expr::frame_is_unicast().then(rule)),
-        );
+        let drop_excess = Expr::over_rate(LOG_RATE, LOG_BURST).then(Expr::drop_packet());
+        rules.push(Expr::frame_is_unicast().then(drop_excess));
+        rules.push(Expr::frame_is_unicast().then(Expr::log(group, NO_COMMON_NETWORK)));
     }
     rules.push(Expr::default().counted().then(Expr::drop_packet()));
     rules

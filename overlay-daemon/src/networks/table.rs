@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
-use ipnetwork::IpNetwork;
+use ipnetwork::{IpNetwork, Ipv6Network};
 use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::gateway;
 use node_host::resolver_files::DNS_PORT;
@@ -35,17 +35,26 @@ const CHAINS: [(&str, Option<Hook>); 6] = [
     (HOST_SOURCES, Some(Hook::EARLY_SNAT_POSTROUTING)),
 ];
 
+/// The destinations that do not leave a link: fe80::/16 for unicast, and ff02::/16 for multicast.
+const LINK_SCOPES: [Ipv6Network; 2] = [
+    Ipv6Network::new_checked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 16)
+        .expect("a valid prefix length"),
+    Ipv6Network::new_checked(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0), 16)
+        .expect("a valid prefix length"),
+];
+
 /// What the fixed rules depend on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Surroundings {
     pub cluster_cidrs: Vec<IpNetwork>,
+    /// The pod CIDRs of this node.
     pub pod_cidrs: Vec<IpNetwork>,
     /// The underlay addresses by which the peers know this host.
     pub endpoints: Vec<IpAddr>,
     pub names_port: u16,
 }
 
-/// `log_group` is `None` if the kernel cannot log packets.
+/// Adds the whole content to an empty table. `log_group` is `None` if the kernel cannot log packets.
 pub(super) fn fill(
     transaction: &mut Transaction,
     node: &Surroundings,
@@ -57,7 +66,7 @@ pub(super) fn fill(
     }
     compiled::add(transaction, rules);
     for family in IpFamily::ALL {
-        transaction.add_set(members(family), Type::address(family));
+        transaction.add_set(member_set(family), Type::address(family));
     }
     change_members(transaction, Operation::Add, &rules.known);
 
@@ -74,6 +83,11 @@ pub(super) fn fill(
     for cidr in &node.pod_cidrs {
         transaction.add_rule(HOST_SOURCES, host_source_rule(*cidr, &node.endpoints), None);
     }
+    add_deny_rules(transaction, node, log_group);
+}
+
+/// Fills the chain for the packets that the compiled rules deny, and the one that logs them.
+fn add_deny_rules(transaction: &mut Transaction, node: &Surroundings, log_group: Option<u16>) {
     for packets in exceptions(node) {
         transaction.add_rule(DENY, packets.then(Expr::accept()), None);
     }
@@ -99,11 +113,12 @@ pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &R
     change_members(transaction, Operation::Add, &changes.added_known);
 }
 
-/// The set with the addresses of all members.
-fn members(family: IpFamily) -> &'static str {
+/// The name of the set with the addresses of all members.
+fn member_set(family: IpFamily) -> &'static str {
     family.choose("members4", "members6")
 }
 
+/// Adds addresses to the sets of members, or deletes them there.
 fn change_members(
     transaction: &mut Transaction,
     operation: Operation,
@@ -115,11 +130,12 @@ fn change_members(
             .filter(|address| IpFamily::of(**address) == family)
             .map(|address| Key::from(*address).into())
             .collect();
-        compiled::change(transaction, operation, members(family), &elements);
+        compiled::change(transaction, operation, member_set(family), &elements);
     }
 }
 
-/// A query to port 53 of the name server is evaluated only if it has not been redirected.
+/// Adds the rules for DNS. A query to port 53 of the name server passes `prerouting`, and is evaluated later, only if
+/// it has not been redirected.
 fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
     for server in gateways(node).chain([NAME_SERVERS.into()]) {
         for query in to_port(server, DNS_PORT) {
@@ -134,6 +150,7 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
         .then(Expr::udp_destination_port(DNS_PORT))
         .then(Expr::dns_message_to_be_repeated());
     if node.names_port == DNS_PORT {
+        // A redirected query has the same port, and must pass.
         forwarded = forwarded.then(Expr::ct_status_without_dnat());
     }
     transaction.add_rule(DOCKER_QUERIES, forwarded.then(Expr::drop_packet()), None);
@@ -143,37 +160,42 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
 /// such as the temporary ones of IPv6, get the address of its VXLAN device.
 fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
     let family = IpFamily::of(pod_cidr.ip());
-    let mut rule = Expr::destination_in_set(family, members(family))
+    let mut rule = Expr::destination_in_set(family, member_set(family))
         .then(Expr::destination(pod_cidr, Op::NotEqual))
         .then(Expr::source(pod_cidr, Op::NotEqual));
-    for endpoint in endpoints.iter().filter(|it| IpFamily::of(**it) == family) {
-        rule = rule.then(Expr::source((*endpoint).into(), Op::NotEqual));
+    for &endpoint in endpoints {
+        if IpFamily::of(endpoint) == family {
+            rule = rule.then(Expr::source(endpoint.into(), Op::NotEqual));
+        }
     }
     rule.then(Expr::source_is_local(Op::Equal))
         .then(Expr::snat_to(pod_cidr.network()))
 }
 
-/// What passes whatever the networks are.
+/// The packets that pass whatever the networks are: related ones such as ICMP errors, neighbour discovery, and queries
+/// to the daemon's DNS server.
 fn exceptions(node: &Surroundings) -> Vec<Expr> {
-    let mut all = vec![Expr::ct_state_related()];
-    // Only on the link: a routed message could carry data out of an internal network.
-    let scopes = [0xfe80, 0xff02]
-        .into_iter()
-        .flat_map(|first| IpNetwork::new(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), 16));
-    for range in scopes.chain(node.pod_cidrs.iter().copied().filter(IpNetwork::is_ipv6)) {
-        all.extend(
-            Expr::neighbour_discovery()
-                .map(|packets| Expr::destination(range, Op::Equal).then(packets)),
-        );
+    let mut exceptions = vec![Expr::ct_state_related()];
+    // Neighbour discovery passes only on the link: a routed message could carry data out of an internal network.
+    let link_scopes = LINK_SCOPES.into_iter().map(IpNetwork::V6);
+    let own_cidrs = node.pod_cidrs.iter().copied().filter(IpNetwork::is_ipv6);
+    for range in link_scopes.chain(own_cidrs) {
+        for packets in Expr::neighbour_discovery() {
+            exceptions.push(Expr::destination(range, Op::Equal).then(packets));
+        }
     }
-    all.extend(gateways(node).flat_map(|server| to_port(server, node.names_port)));
-    all
+    for server in gateways(node) {
+        exceptions.extend(to_port(server, node.names_port));
+    }
+    exceptions
 }
 
+/// The gateway addresses of this node, each as a range of one address.
 fn gateways(node: &Surroundings) -> impl Iterator<Item = IpNetwork> {
     node.pod_cidrs.iter().map(|cidr| gateway(*cidr).into())
 }
 
+/// The matches for UDP and for TCP to a port of a server.
 fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
     [Protocol::Udp, Protocol::Tcp].map(|protocol| {
         let ports = Expr::destination_ports(protocol.number(), port, port);
@@ -181,6 +203,8 @@ fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
     })
 }
 
+/// The rules that log a denied packet with its reason. A packet to a container lacks a common network; one to this
+/// host or out of the cluster is denied because its network is internal.
 fn log_rules(cluster_cidrs: &[IpNetwork], group: u16) -> Vec<Expr> {
     let mut rules = log_limit::rules_for_refusals(cluster_cidrs);
     rules.extend(cluster_cidrs.iter().map(|cidr| {

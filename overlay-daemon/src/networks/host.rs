@@ -1,0 +1,86 @@
+//! The calls of this feature to the kernel. Unit tests replace them by a fake.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use netlink::conntrack::{self, Addresses};
+use netlink::nft::Table;
+
+use crate::core::State;
+use crate::enforcement::Bypass;
+use crate::fast_path::RecordedPaths;
+use crate::nft::{KernelTable, ManagedTable, Monitor};
+
+/// The tables, the addresses and the connections of this host. Clones share them.
+pub(super) trait Host: Clone {
+    type Table: ManagedTable;
+
+    fn has_table(&self, table: Table) -> netlink::Result<bool>;
+
+    /// Opens a table. `on_drift` is called, on any thread, when another program has changed the table.
+    fn manage(
+        &self,
+        table: Table,
+        on_drift: impl Fn() + Send + 'static,
+    ) -> netlink::Result<Self::Table>;
+
+    /// The addresses of all interfaces.
+    fn own_addresses(&self) -> netlink::Result<BTreeSet<IpAddr>>;
+
+    /// Deletes the conntrack entries that `is_refused` selects.
+    fn delete_connections(&self, is_refused: impl Fn(&Addresses) -> bool) -> netlink::Result<()>;
+
+    /// Removes the recorded paths of the fast path that `is_refused` selects by source and destination.
+    fn remove_paths(&self, is_refused: impl Fn(IpAddr, IpAddr) -> bool);
+}
+
+/// The real kernel.
+#[derive(Clone)]
+pub(super) struct LinuxHost {
+    monitor: Monitor,
+    paths: RecordedPaths,
+}
+
+impl LinuxHost {
+    pub fn new(state: &State) -> Self {
+        Self {
+            monitor: state.shared(),
+            paths: state.shared(),
+        }
+    }
+}
+
+impl Host for LinuxHost {
+    type Table = KernelTable;
+
+    fn has_table(&self, table: Table) -> netlink::Result<bool> {
+        netlink::nft::Handle::new()?.has_table(table)
+    }
+
+    fn manage(
+        &self,
+        table: Table,
+        on_drift: impl Fn() + Send + 'static,
+    ) -> netlink::Result<KernelTable> {
+        self.monitor.manage(table, on_drift)
+    }
+
+    fn own_addresses(&self) -> netlink::Result<BTreeSet<IpAddr>> {
+        let addresses = netlink::Handle::new()?.addresses(None)?;
+        Ok(addresses
+            .iter()
+            .map(|address| address.network.ip())
+            .collect())
+    }
+
+    fn delete_connections(&self, is_refused: impl Fn(&Addresses) -> bool) -> netlink::Result<()> {
+        let mut conntrack = conntrack::Handle::new()?;
+        let refused = conntrack.entries(is_refused)?;
+        conntrack.delete_entries(refused)
+    }
+
+    fn remove_paths(&self, is_refused: impl Fn(IpAddr, IpAddr) -> bool) {
+        self.paths
+            .remove_refused(&mut |_, packet| is_refused(packet.source, packet.destination));
+    }
+}
