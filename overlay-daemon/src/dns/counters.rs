@@ -6,8 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// What became of a query. The order is that of [`LABELS`].
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
+    /// This node knows the name.
     Answered,
+    /// The name does not exist.
     Missing,
+    /// Another server has responded.
     Forwarded,
     /// No server has responded, or the names of the other nodes are not known yet.
     Failed,
@@ -15,9 +18,11 @@ pub enum Outcome {
     Refused,
     /// The client has too many connections or pending queries.
     Limited,
+    /// The message is not a valid query.
     Malformed,
 }
 
+/// The values of the metric's label, in the order of [`Outcome`].
 const LABELS: [&str; 7] = [
     "answered",
     "missing",
@@ -28,7 +33,7 @@ const LABELS: [&str; 7] = [
     "malformed",
 ];
 
-/// Clones share their values.
+/// A counter for each [`Outcome`]. Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub struct QueryCounters(Arc<[AtomicU64; LABELS.len()]>);
 
@@ -37,6 +42,7 @@ impl QueryCounters {
         self.0[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// The label and the count of each outcome.
     pub fn values(&self) -> impl Iterator<Item = (&'static str, u64)> {
         LABELS
             .into_iter()

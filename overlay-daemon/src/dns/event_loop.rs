@@ -1,32 +1,35 @@
 //! Makes the sockets and the redirection follow this node's CIDRs.
+//!
+//! For each set of gateway addresses, the loop binds the sockets and starts to serve them. Then it keeps three things
+//! in force until the addresses change: the stored sockets, the table of the redirection, and the registration with
+//! systemd-resolved.
 
 use std::convert::Infallible;
-use std::future::pending;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::future::{pending, ready};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Protocol;
+use base::{IpFamily, Protocol};
 use futures_util::FutureExt;
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use node_api::config::Config;
 use node_api::{Problem, gateway};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::host::Host;
 use super::redirect::{self, Docker};
-use super::resolved::Registration;
-use super::server::Server;
 use super::sockets::Listener;
-use super::store::SocketStore;
 use crate::core::ports::Binding;
 use crate::core::{ExitGuard, State, publish};
 use crate::membership::source::Membership;
-use crate::nft::Monitor;
+use crate::nft::ManagedTable;
 
+/// The time between a failure and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why containers do not reach the server.
@@ -34,197 +37,218 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct ServerFailure(pub Option<Problem>);
 
 #[derive(Debug)]
-pub struct EventLoop {
-    pub config: Config,
+pub struct EventLoop<H> {
     pub state: State,
-    pub server: Arc<Server>,
-    pub registration: Registration,
-    pub store: SocketStore,
+    pub host: H,
+    /// The setting `names_port`.
+    pub port: u16,
+    /// All sockets of the server; at first, those of the previous daemon.
     pub listeners: Vec<Listener>,
 }
 
-impl EventLoop {
+impl<H: Host> EventLoop<H> {
+    /// Serves until the daemon wants to exit. `guard` then delays the exit until the received queries are answered.
     pub async fn run(mut self, mut guard: ExitGuard) -> Infallible {
         tokio::select! {
             biased;
             () = guard.requested() => {}
             never = self.follow_cidrs() => match never {},
         }
-        // They stay open for the program that replaces this one in a reload.
+        // The sockets stay open for the program that replaces this one in a reload.
         std::mem::forget(self.listeners);
-        self.server.finish().await;
+        self.host.finish_queries().await;
         drop(guard);
         pending().await
     }
 
+    /// Serves the gateway addresses, and starts over whenever they change.
     async fn follow_cidrs(&mut self) -> Infallible {
         let mut membership = self.state.watch::<Membership>();
-        // Those of the previous daemon are valid until the source names others.
-        let inherited = self.listeners.iter().map(|listener| listener.address.ip());
-        let mut gateways: Vec<IpAddr> = inherited
-            .filter(|ip| !ip.is_loopback())
+        // The gateways of the previous daemon are valid until membership reports others.
+        let mut gateways: Vec<IpAddr> = self
+            .listeners
+            .iter()
+            .map(|listener| listener.address.ip())
+            .filter(|address| !address.is_loopback())
             .sorted()
             .dedup()
             .collect();
         loop {
-            let change = async {
-                loop {
-                    let cidrs = membership.borrow_and_update().own_cidrs.clone();
-                    let wanted: Vec<_> = cidrs.into_iter().map(gateway).sorted().collect();
-                    if !wanted.is_empty() && wanted != gateways {
-                        return wanted;
-                    }
-                    if membership.changed().await.is_err() {
-                        pending::<()>().await;
-                    }
-                }
-            };
             gateways = tokio::select! {
                 biased;
-                wanted = change => wanted,
+                others = wait_for_other_gateways(&mut membership, &gateways) => others,
                 never = self.serve(&gateways), if !gateways.is_empty() => match never {},
             };
         }
     }
 
+    /// Answers the queries to these gateway addresses until the future is dropped.
     async fn serve(&mut self, gateways: &[IpAddr]) -> Infallible {
-        let servers = server_addresses(gateways);
-        self.bind(&servers).await;
-        // A set of tasks aborts them when it is dropped.
-        let _tasks = loop {
-            let mut tasks = JoinSet::new();
-            let listen = |listener: &Listener| {
-                self.server
-                    .listen(&listener.socket, listener.protocol, &mut tasks)
-            };
-            match self.listeners.iter().try_for_each(listen) {
-                Ok(()) => break tasks,
-                Err(error) => report(&self.state, Some(Problem::new("socket", error))),
-            }
-            sleep(RETRY_DELAY).await;
-        };
-        let store = async {
-            loop {
-                self.store.replace(&self.listeners);
-                self.store.lost().await;
-            }
-        };
-        let redirection = async {
-            loop {
-                let Err(error) =
-                    maintain_table(&self.state, &servers, self.config.names_port).await;
-                report(&self.state, Some(error.into()));
-                sleep(RETRY_DELAY).await;
-            }
-        };
+        let servers = self.server_addresses(gateways);
+        self.bind_sockets(&servers).await;
+        // The set aborts its tasks when it is dropped.
+        let _tasks = self.start_tasks().await;
         tokio::select! {
-            never = store => never,
-            never = redirection => never,
-            never = self.registration.maintain(gateways) => never,
+            never = self.host.keep_stored(&self.listeners) => never,
+            never = self.maintain_table(&servers) => never,
+            never = self.host.keep_registered(gateways) => never,
         }
     }
 
-    /// Waits until this process has the sockets for these addresses, and no others.
-    async fn bind(&mut self, servers: &[IpAddr]) {
-        let number = self.config.names_port;
-        let addresses = servers.iter().map(|ip| SocketAddr::new(*ip, number));
-        let wanted: Vec<_> = addresses
+    /// The gateways, and the loopback address of a family without one: dockerd sends its queries in the family of the
+    /// host's name server.
+    fn server_addresses(&self, gateways: &[IpAddr]) -> Vec<IpAddr> {
+        let mut servers = gateways.to_vec();
+        for loopback in [
+            IpAddr::V4(Ipv4Addr::LOCALHOST),
+            IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ] {
+            let family = IpFamily::of(loopback);
+            let has_gateway = gateways
+                .iter()
+                .any(|gateway| IpFamily::of(*gateway) == family);
+            if !has_gateway && self.host.has_loopback(loopback) {
+                servers.push(loopback);
+            }
+        }
+        servers
+    }
+
+    /// Waits until this process has a UDP and a TCP socket for each of these addresses, and no other sockets.
+    async fn bind_sockets(&mut self, servers: &[IpAddr]) {
+        let wanted: Vec<(SocketAddr, Protocol)> = servers
+            .iter()
+            .map(|server| SocketAddr::new(*server, self.port))
             .cartesian_product([Protocol::Udp, Protocol::Tcp])
             .collect();
         self.listeners
             .retain(|listener| wanted.contains(&listener.key()));
         for (address, protocol) in wanted {
-            if self
+            let is_bound = self
                 .listeners
                 .iter()
-                .any(|listener| listener.key() == (address, protocol))
-            {
-                continue;
+                .any(|listener| listener.key() == (address, protocol));
+            if !is_bound {
+                let listener = self.bind_socket(address, protocol).await;
+                self.listeners.push(listener);
             }
-            let port = Binding {
-                protocol,
-                ..Binding::new(
-                    node_api::ports::DNS,
-                    number,
-                    "containers cannot resolve names",
-                )
-            };
-            let ports = self.state.ports();
-            let mut bind =
-                pin!(ports.bind(port, || async move { Listener::bind(address, protocol) }));
-            let listener = match bind.as_mut().now_or_never() {
-                Some(listener) => listener,
-                None => {
-                    // The other process must not receive the queries.
-                    report(
-                        &self.state,
-                        redirect::remove(&self.config.cluster_cidrs)
-                            .err()
-                            .map(Problem::from),
-                    );
-                    bind.await
-                }
-            };
-            self.listeners.push(listener);
         }
     }
-}
 
-/// The gateways, and the loopback address of a family without one: dockerd sends its queries in the family of the host's name server.
-fn server_addresses(gateways: &[IpAddr]) -> Vec<IpAddr> {
-    let loopback = [
-        IpAddr::from(Ipv4Addr::LOCALHOST),
-        Ipv6Addr::LOCALHOST.into(),
-    ]
-    .into_iter()
-    .filter(|ip| {
-        gateways
-            .iter()
-            .all(|gateway| gateway.is_ipv4() != ip.is_ipv4())
-    })
-    .filter(|ip| UdpSocket::bind((*ip, 0)).is_ok());
-    gateways.iter().copied().chain(loopback).collect()
-}
+    /// Opens one socket. While another process holds its port, waits without the redirection.
+    async fn bind_socket(&self, address: SocketAddr, protocol: Protocol) -> Listener {
+        let effect = "containers cannot resolve names";
+        let binding = Binding {
+            protocol,
+            ..Binding::new(node_api::ports::DNS, address.port(), effect)
+        };
+        let ports = self.state.ports();
+        let attempt = || ready(self.host.bind(address, protocol));
+        let mut attempts = pin!(ports.bind(binding, attempt));
+        let first_attempt = attempts.as_mut().now_or_never();
+        if let Some(listener) = first_attempt {
+            return listener;
+        }
+        // The other process must not receive the queries. `ports` warns of that process.
+        let removed = self.host.remove_table();
+        self.report(removed.map_err(Problem::from));
+        attempts.await
+    }
 
-async fn maintain_table(
-    state: &State,
-    servers: &[IpAddr],
-    port: u16,
-) -> netlink::Result<Infallible> {
-    let drift = Arc::new(Notify::new());
-    let notify = Arc::clone(&drift);
-    let mut table = state
-        .shared::<Monitor>()
-        .manage(redirect::TABLE, move || notify.notify_one())?;
-    loop {
-        let docker = Docker::detect();
-        let problem = redirect::install(&mut table, servers, port, docker)
-            .err()
-            .map(Problem::from);
-        let has_failed = problem.is_some();
-        report(state, problem);
-        tokio::select! {
-            () = drift.notified() => {}
-            () = sleep(RETRY_DELAY), if has_failed => {}
-            () = wait_for_docker(), if docker == Docker::Absent => {}
+    /// Starts a task for each socket. After a failure, aborts them all and tries again.
+    async fn start_tasks(&self) -> JoinSet<()> {
+        loop {
+            let mut tasks = JoinSet::new();
+            let started = self
+                .listeners
+                .iter()
+                .try_for_each(|listener| self.host.serve(listener, &mut tasks));
+            match started {
+                Ok(()) => return tasks,
+                Err(error) => self.report(Err(Problem::new("socket", error))),
+            }
+            sleep(RETRY_DELAY).await;
         }
     }
-}
 
-/// Docker creates a link at its start, and for each container.
-async fn wait_for_docker() {
-    let mut links = crate::system::link_events::LinkEvents::subscribe();
-    while Docker::detect() == Docker::Absent {
-        links.wait(Duration::from_secs(10)).await;
+    /// Keeps the table of the redirection in force: writes it again after drift, after a failure, and when Docker
+    /// starts.
+    async fn maintain_table(&self, servers: &[IpAddr]) -> Infallible {
+        let drift = Arc::new(Notify::new());
+        let mut table = self.open_table(&drift).await;
+        loop {
+            let docker = self.host.detect_docker();
+            let written = self.write_table(&mut table, servers, docker);
+            let has_failed = written.is_err();
+            self.report(written.map_err(Problem::from));
+            tokio::select! {
+                () = drift.notified() => {}
+                () = sleep(RETRY_DELAY), if has_failed => {}
+                () = self.host.wait_for_docker(), if docker == Docker::Absent => {}
+            }
+        }
+    }
+
+    /// Tries to open the table until that succeeds. `drift` is notified when another program has changed the table.
+    async fn open_table(&self, drift: &Arc<Notify>) -> H::Table {
+        loop {
+            let drift = Arc::clone(drift);
+            match self.host.manage_table(move || drift.notify_one()) {
+                Ok(table) => return table,
+                Err(error) => self.report(Err(error.into())),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Writes the table unless the kernel has it, and then ends the connections that would bypass the new table.
+    fn write_table(
+        &self,
+        table: &mut H::Table,
+        servers: &[IpAddr],
+        docker: Docker,
+    ) -> netlink::Result<()> {
+        let is_replaced = table.verify_or_replace(|transaction| {
+            redirect::fill(transaction, servers, self.port, docker);
+        })?;
+        if is_replaced {
+            let gateways: Vec<IpNetwork> = servers
+                .iter()
+                .filter(|server| !server.is_loopback())
+                .map(|gateway| IpNetwork::from(*gateway))
+                .collect();
+            self.host.delete_stale_connections(&gateways, self.port);
+        }
+        Ok(())
+    }
+
+    /// Publishes the result of the last step as the [`ServerFailure`]. Logs a problem unless it is the published one.
+    fn report(&self, result: Result<(), Problem>) {
+        let output = self.state.output::<ServerFailure>();
+        if let Err(problem) = &result
+            && output.borrow().0.as_ref() != Some(problem)
+        {
+            warn!(%problem, "containers cannot resolve names");
+        }
+        publish(&output, ServerFailure(result.err()));
     }
 }
 
-fn report(state: &State, problem: Option<Problem>) {
-    let output = state.output::<ServerFailure>();
-    if let Some(problem) = &problem
-        && output.borrow().0.as_ref() != Some(problem)
-    {
-        warn!(%problem, "containers cannot resolve names");
+/// Waits until this node has CIDRs whose gateway addresses differ from `current`, and returns these addresses, sorted.
+async fn wait_for_other_gateways(
+    membership: &mut watch::Receiver<Membership>,
+    current: &[IpAddr],
+) -> Vec<IpAddr> {
+    let gateways_of = |membership: &Membership| -> Vec<IpAddr> {
+        let cidrs = membership.own_cidrs.iter().copied();
+        cidrs.map(gateway).sorted().collect()
+    };
+    let has_other_gateways = |membership: &Membership| {
+        !membership.own_cidrs.is_empty() && gateways_of(membership) != current
+    };
+    if let Ok(membership) = membership.wait_for(has_other_gateways).await {
+        return gateways_of(&membership);
     }
-    publish(&output, ServerFailure(problem));
+    // The output ends only with the daemon.
+    pending().await
 }

@@ -16,29 +16,47 @@ use nix::sys::socket::{SockaddrIn, connect};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep_until};
+use tracing::debug;
 
 use super::message::Query;
 use super::stream;
 
 /// The time after which the next server is asked too.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// Less than the 5 s for which glibc and musl wait.
+/// The time for all servers together. It is less than the 5 s for which glibc and musl wait.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// Some servers exceed the size that the client has announced.
+/// The minimum size of the buffer for a response, because some servers exceed the size that the client has stated.
 const MIN_BUFFER: u16 = 4096;
-/// For each address family.
+/// The number of sockets that are kept for reuse, for each address family.
 const MAX_IDLE_SOCKETS: usize = 64;
 
-type Response = (ResponseCode, Vec<u8>);
+/// The response of a server, with the client's id.
+struct Response {
+    code: ResponseCode,
+    bytes: Vec<u8>,
+}
 
+impl Response {
+    /// Whether another server may have a better response.
+    fn is_server_error(&self) -> bool {
+        matches!(
+            self.code,
+            ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused
+        )
+    }
+}
+
+/// Asks other servers. Disconnected UDP sockets are reused, because opening, registering and closing one takes four
+/// system calls.
 #[derive(Debug, Default)]
 pub struct Forwarder {
-    /// Disconnected UDP sockets for IPv4 and IPv6. Opening, registering and closing one takes four system calls.
-    idle: [Mutex<Vec<UdpSocket>>; 2],
+    idle_ipv4: Mutex<Vec<UdpSocket>>,
+    idle_ipv6: Mutex<Vec<UdpSocket>>,
 }
 
 impl Forwarder {
-    /// The first usable response, otherwise the last error response. The servers are asked in their order.
+    /// Sends the query with the id `id` to the servers in their order: to the next one when an attempt has failed, or
+    /// after [`FAILOVER_DELAY`]. Returns the first usable response, or else the last error response, if there is any.
     pub async fn forward(
         &self,
         query: &Query,
@@ -47,32 +65,38 @@ impl Forwarder {
     ) -> Option<Vec<u8>> {
         let deadline = Instant::now() + TIMEOUT;
         let mut timer = pin!(sleep_until(deadline));
-        let (mut attempts, mut servers) = (FuturesUnordered::new(), servers.iter());
-        let mut failure = None;
+        let mut unasked = servers.iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut error_response = None;
         loop {
-            attempts.extend(servers.next().map(|server| self.ask(query, id, *server)));
-            if servers.len() > 0 {
-                timer
-                    .as_mut()
-                    .reset(deadline.min(Instant::now() + FAILOVER_DELAY));
-            } else if timer.deadline() != deadline {
-                timer.as_mut().reset(deadline);
+            if let Some(server) = unasked.next() {
+                attempts.push(self.ask(query, id, *server));
+            }
+            let wake_at = if unasked.len() > 0 {
+                deadline.min(Instant::now() + FAILOVER_DELAY)
+            } else {
+                deadline
+            };
+            if timer.deadline() != wake_at {
+                timer.as_mut().reset(wake_at);
             }
             tokio::select! {
                 biased;
                 result = attempts.next() => match result {
-                    Some(Ok((ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused, response))) => failure = Some(response),
-                    Some(Ok((_, response))) => return Some(response),
-                    Some(Err(_)) => {}
-                    None => return failure,
+                    Some(Ok(response)) if response.is_server_error() => error_response = Some(response.bytes),
+                    Some(Ok(response)) => return Some(response.bytes),
+                    Some(Err(error)) => debug!(%error, "cannot forward a DNS query to a server"),
+                    // All attempts have ended.
+                    None => return error_response,
                 },
-                () = &mut timer => if timer.deadline() == deadline {
-                    return failure;
+                () = &mut timer => if wake_at == deadline {
+                    return error_response;
                 }
             }
         }
     }
 
+    /// Asks one server, by the protocol that the client has used.
     async fn ask(&self, query: &Query, id: [u8; 2], server: SocketAddr) -> io::Result<Response> {
         match query.protocol {
             Protocol::Udp => self.ask_by_udp(query, id, server).await,
@@ -86,12 +110,16 @@ impl Forwarder {
         id: [u8; 2],
         server: SocketAddr,
     ) -> io::Result<Response> {
-        let reused = self.idle(server).pop();
-        let socket = reused.map_or_else(|| open(server), Ok)?;
-        // Directly, because the runtime would first wait for a new socket to be writable.
+        let reused = self.idle_sockets(server).pop();
+        let socket = match reused {
+            Some(socket) => socket,
+            None => open_socket(server)?,
+        };
+        // These calls bypass tokio, because the runtime would first wait for a new socket to be writable.
         SockRef::from(&socket).connect(&server.into())?;
         SockRef::from(&socket).send(&query.with_id(id))?;
-        let mut response = vec![0; query.payload().max(MIN_BUFFER).into()];
+        let mut response = vec![0; query.max_udp_size().max(MIN_BUFFER).into()];
+        // Datagrams that are no response to this query are ignored.
         let code = loop {
             let length = socket.recv(&mut response).await?;
             if let Some(code) = query.adopt(id, &mut response[..length]) {
@@ -99,16 +127,31 @@ impl Forwarder {
                 break code;
             }
         };
-        let mut idle = self.idle(server);
-        if idle.len() < MAX_IDLE_SOCKETS && disconnect(&socket).is_ok() {
-            idle.push(socket);
-        }
-        Ok((code, response))
+        self.keep_for_reuse(socket, server);
+        Ok(Response {
+            code,
+            bytes: response,
+        })
     }
 
-    fn idle(&self, server: SocketAddr) -> MutexGuard<'_, Vec<UdpSocket>> {
-        let idle = &self.idle[usize::from(server.is_ipv6())];
-        idle.lock()
+    /// Adds a socket that was connected to `server` to the idle ones, or closes it if there are enough.
+    fn keep_for_reuse(&self, socket: UdpSocket, server: SocketAddr) {
+        let mut idle = self.idle_sockets(server);
+        if idle.len() >= MAX_IDLE_SOCKETS {
+            return;
+        }
+        match disconnect(&socket) {
+            Ok(()) => idle.push(socket),
+            Err(error) => debug!(%error, "cannot reuse a socket for DNS queries"),
+        }
+    }
+
+    /// The idle sockets of a server's address family.
+    fn idle_sockets(&self, server: SocketAddr) -> MutexGuard<'_, Vec<UdpSocket>> {
+        match server {
+            SocketAddr::V4(_) => self.idle_ipv4.lock(),
+            SocketAddr::V6(_) => self.idle_ipv6.lock(),
+        }
     }
 }
 
@@ -119,10 +162,14 @@ async fn ask_by_tcp(query: &Query, id: [u8; 2], server: SocketAddr) -> io::Resul
     let code = query
         .adopt(id, &mut response)
         .ok_or(io::ErrorKind::InvalidData)?;
-    Ok((code, response))
+    Ok(Response {
+        code,
+        bytes: response,
+    })
 }
 
-fn open(server: SocketAddr) -> io::Result<UdpSocket> {
+/// An unbound UDP socket of a server's address family.
+fn open_socket(server: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(server), Type::DGRAM.nonblocking(), None)?;
     UdpSocket::from_std(socket.into())
 }

@@ -9,20 +9,23 @@ use names::{Entry, Origin, Record, Table};
 use node_host::resolver_files::{ChosenServers, parse_servers};
 
 use super::host_files::Hosts;
-use super::message::Query;
+use super::message::{InvalidQuery, Query};
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::names::directory::Directory;
 use crate::names::scope::Viewer;
 
-/// A query, a response of a server, and the host's files. Each response of ours is a valid message that the client can receive.
+/// Takes the bytes for a query, for the response of a server, and for the host's files. Each response of ours is a valid message that the client can receive.
 pub fn dns(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     assert!(!parse_servers(&text).is_empty());
     ChosenServers::parse(&text);
+    let hosts = Hosts::parse(&text);
     let response = match Query::parse(bytes, Protocol::Udp) {
-        Ok(query) => respond(&query, bytes, &Hosts::parse(&text)),
-        Err(Some(response)) => response,
-        Err(None) => return drop(Hosts::parse(&text)),
+        Ok(query) => respond(&query, bytes, &hosts),
+        Err(InvalidQuery {
+            response: Some(response),
+        }) => response,
+        Err(InvalidQuery { response: None }) => return,
     };
     let message = Message::from_vec(&response);
     assert!(
@@ -31,6 +34,7 @@ pub fn dns(bytes: &[u8]) {
     );
 }
 
+/// Answers a query from the zone or from `hosts`, and checks the response as that of another server, also cut off.
 fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
     let zone = zone();
     let lookup = match zone.look_up(query, &Viewer::Host) {
@@ -41,7 +45,7 @@ fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
         Lookup::Found(records) => zone.respond(query, Some(&records)),
         _ => zone.respond(query, None),
     };
-    assert!(response.len() <= query.payload().into());
+    assert!(response.len() <= query.max_udp_size().into());
     let id = [bytes[0], bytes[1]];
     assert!(query.adopt(id, &mut response.clone()).is_some());
     assert!(query.adopt(id, &mut query.with_id(id)).is_none());
@@ -51,8 +55,9 @@ fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
     response
 }
 
-/// `web` is 10.32.0.2, and `many.prod` has the next 100 addresses.
+/// A complete zone in which `web` is 10.32.0.2, and `many.prod` has the next 100 addresses.
 pub(super) fn zone() -> Zone {
+    // Both texts are valid.
     let cidrs: Vec<_> = ["10.32.0.0/16", "fd32::/48"]
         .iter()
         .filter_map(|text| text.parse().ok())

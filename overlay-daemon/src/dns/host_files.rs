@@ -5,15 +5,18 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, Read};
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cni::files::is_missing;
 use node_host::resolver_files::words;
+use tracing::debug;
 
+/// The minimum time between two looks at a file's metadata.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The rest of a larger file is ignored.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -22,17 +25,28 @@ pub const MAX_SERVERS: usize = 3;
 
 /// The parsed content of a file. A missing file is empty.
 #[derive(Debug)]
-pub struct Followed<T> {
+pub struct FollowedFile<T> {
     path: PathBuf,
     parse: fn(&str) -> T,
     content: Arc<T>,
-    /// Device, inode, size, and time of the last change.
-    version: Option<(u64, u64, u64, i64, i64)>,
+    /// The version from which `content` was read; `None` for a missing file.
+    version: Option<FileVersion>,
     interval: Duration,
     next_check: Instant,
 }
 
-impl<T> Followed<T> {
+/// The metadata that change when a file is written or replaced.
+#[derive(Debug, PartialEq, Eq)]
+struct FileVersion {
+    device: u64,
+    inode: u64,
+    size: u64,
+    change_seconds: i64,
+    change_nanoseconds: i64,
+}
+
+impl<T> FollowedFile<T> {
+    /// The first call of [`Self::read`] reads the file.
     pub fn new(path: impl Into<PathBuf>, parse: fn(&str) -> T) -> Self {
         Self {
             path: path.into(),
@@ -52,73 +66,94 @@ impl<T> Followed<T> {
         }
     }
 
-    pub fn current(&mut self) -> Arc<T> {
+    /// Returns the content. If the interval has passed and the file has changed, reads it again first.
+    pub fn read(&mut self) -> Arc<T> {
         let now = Instant::now();
         if now >= self.next_check {
             self.next_check = now + self.interval;
-            self.refresh();
+            if let Err(error) = self.refresh() {
+                // The last content stays in force, and the next check tries again.
+                debug!(%error, path = ?self.path, "cannot read a file for DNS");
+            }
         }
         Arc::clone(&self.content)
     }
 
-    fn refresh(&mut self) {
-        let metadata = fs::metadata(&self.path).ok().filter(fs::Metadata::is_file);
-        let version = metadata.map(|file| {
-            (
-                file.dev(),
-                file.ino(),
-                file.len(),
-                file.ctime(),
-                file.ctime_nsec(),
-            )
-        });
+    /// Parses the file again if its version has changed.
+    fn refresh(&mut self) -> io::Result<()> {
+        let version = self.current_version();
         if version == self.version {
-            return;
+            return Ok(());
         }
         let mut bytes = Vec::new();
-        let mut read = || {
-            File::open(&self.path)?
-                .take(MAX_FILE_SIZE)
-                .read_to_end(&mut bytes)
-        };
-        if version.is_none() || read().is_ok() {
-            self.content = Arc::new((self.parse)(&String::from_utf8_lossy(&bytes)));
-            self.version = version;
+        if version.is_some() {
+            let file = File::open(&self.path)?;
+            file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
         }
+        self.content = Arc::new((self.parse)(&String::from_utf8_lossy(&bytes)));
+        self.version = version;
+        Ok(())
+    }
+
+    /// `None` unless the path leads to a regular file.
+    fn current_version(&self) -> Option<FileVersion> {
+        let metadata = match fs::metadata(&self.path) {
+            Ok(metadata) => metadata,
+            Err(error) => {
+                // A path that cannot be followed counts as missing, until a later check succeeds.
+                if !is_missing(&error) {
+                    debug!(%error, path = ?self.path, "cannot examine a file for DNS");
+                }
+                return None;
+            }
+        };
+        metadata.is_file().then(|| FileVersion {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.len(),
+            change_seconds: metadata.ctime(),
+            change_nanoseconds: metadata.ctime_nsec(),
+        })
     }
 }
 
 /// The entries of hosts(5) that mean the same in a container.
 #[derive(Debug, Default)]
 pub struct Hosts {
+    /// The addresses of each name, which is in lower case.
     pub addresses: HashMap<String, Vec<IpAddr>>,
+    /// The first name of each address.
     pub names: HashMap<IpAddr, String>,
 }
 
 impl Hosts {
+    /// Skips the lines that do not begin with an address, and invalid names.
     pub fn parse(text: &str) -> Self {
         let mut hosts = Self::default();
         for line in text.lines() {
             let mut words = words(line);
-            let Some(address) = words
-                .next()
-                .and_then(|word| word.parse().ok())
-                .filter(is_global)
-            else {
+            let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) else {
                 continue;
             };
-            for name in words
-                .map(str::to_ascii_lowercase)
-                .filter(|name| names::is_valid_name(name))
-            {
-                hosts.names.entry(address).or_insert_with(|| name.clone());
-                let addresses = hosts.addresses.entry(name).or_default();
-                if !addresses.contains(&address) {
-                    addresses.push(address);
+            if !is_global(&address) {
+                continue;
+            }
+            for word in words {
+                let name = word.to_ascii_lowercase();
+                if names::is_valid_name(&name) {
+                    hosts.add(name, address);
                 }
             }
         }
         hosts
+    }
+
+    fn add(&mut self, name: String, address: IpAddr) {
+        self.names.entry(address).or_insert_with(|| name.clone());
+        let addresses = self.addresses.entry(name).or_default();
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
     }
 }
 

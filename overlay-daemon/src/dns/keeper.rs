@@ -1,6 +1,6 @@
 //! Without systemd, the process `heddle keep-sockets` holds the sockets from one daemon to the next.
 //!
-//! It inherits them, and as its stdin a Unix socket that listens in `run_dir`. Its client is the daemon, which sends requests of one byte.
+//! The keeper inherits the sockets, and as its stdin a Unix socket that listens in `run_dir`. Its client is the daemon, which sends requests of one byte.
 //! Each daemon takes the sockets of the previous keeper, starts its own, and dismisses the previous one.
 
 use std::fs;
@@ -15,15 +15,16 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{ControlMessage, MsgFlags, getsockopt, recvmsg, sendmsg, sockopt};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, geteuid};
+use tracing::debug;
 
-use super::sockets;
+use super::sockets::{self, Listener};
 use crate::system::poll::wait_readable;
 
-/// The response is one byte with the sockets.
+/// The request for the sockets. The response is one byte, with the sockets attached.
 const HAND_OVER: u8 = b's';
-/// The keeper closes the sockets, responds with its process id, and exits.
+/// The request to end: the keeper closes the sockets, responds with its process id, and exits.
 const DISMISS: u8 = b'q';
-/// Without a daemon. Clients have long given up their queries by then.
+/// How long a keeper runs without a daemon. Clients have long given up their queries by then.
 const LIFETIME: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// UDP and TCP for both address families.
@@ -36,6 +37,7 @@ const MAX_SOCKETS: usize = 4;
 pub fn keep_sockets() -> io::Result<()> {
     let listeners = sockets::take_inherited();
     let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    // This call fails if stdin is no Unix socket.
     control.local_addr()?;
     let mut daemon: Option<UnixStream> = None;
     let mut deadline = Instant::now() + LIFETIME;
@@ -44,46 +46,66 @@ pub fn keep_sockets() -> io::Result<()> {
             Some(daemon) => wait_readable([control.as_fd(), daemon.as_fd()], None),
             None => wait_readable([control.as_fd()], Some(deadline)),
         }
-        daemon = accept(&control).or(daemon);
+        // Usually no connection is waiting. A daemon that is not accepted logs that it cannot take over the sockets.
+        if let Ok(new_daemon) = accept_daemon(&control) {
+            daemon = Some(new_daemon);
+        }
         let Some(mut client) = daemon.as_ref() else {
             if Instant::now() >= deadline {
                 return Ok(());
             }
             continue;
         };
-        let mut request = [0];
-        match (client.read(&mut request), request) {
-            (Ok(1), [HAND_OVER]) => {
-                let descriptors = sockets::descriptors(&listeners);
-                let (data, rights) = (
-                    [IoSlice::new(&request)],
-                    [ControlMessage::ScmRights(&descriptors)],
-                );
-                let _ = sendmsg::<()>(
-                    client.as_raw_fd(),
-                    &data,
-                    &rights,
-                    MsgFlags::MSG_NOSIGNAL,
-                    None,
-                );
+        match read_request(client) {
+            Ok(HAND_OVER) => {
+                // The keeper has no log. The daemon notices that the response is missing.
+                let _ = send_sockets(client, &listeners);
             }
-            (Ok(1), [DISMISS]) => {
+            Ok(DISMISS) => {
                 drop(listeners);
                 return client.write_all(&process::id().to_ne_bytes());
             }
-            (Err(error), _) if error.kind() == ErrorKind::WouldBlock => {}
-            _ => (daemon, deadline) = (None, Instant::now() + LIFETIME),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            // The daemon has ended, or speaks another protocol. The keeper waits for the next one.
+            Ok(_) | Err(_) => {
+                daemon = None;
+                deadline = Instant::now() + LIFETIME;
+            }
         }
     }
 }
 
-fn accept(control: &UnixListener) -> Option<UnixStream> {
-    let (client, _) = control.accept().ok()?;
-    client.set_nonblocking(true).ok()?;
-    let peer = getsockopt(&client, sockopt::PeerCredentials).ok()?;
-    [0, geteuid().as_raw()]
-        .contains(&peer.uid())
-        .then_some(client)
+/// Accepts a waiting connection, if it comes from root or from the user of this process.
+fn accept_daemon(control: &UnixListener) -> io::Result<UnixStream> {
+    const ROOT: u32 = 0;
+    let (client, _) = control.accept()?;
+    client.set_nonblocking(true)?;
+    let user = getsockopt(&client, sockopt::PeerCredentials)?.uid();
+    if user != ROOT && user != geteuid().as_raw() {
+        return Err(ErrorKind::PermissionDenied.into());
+    }
+    Ok(client)
+}
+
+fn read_request(mut daemon: &UnixStream) -> io::Result<u8> {
+    let mut request = [0];
+    daemon.read_exact(&mut request)?;
+    Ok(request[0])
+}
+
+/// Sends the response to [`HAND_OVER`].
+fn send_sockets(daemon: &UnixStream, listeners: &[Listener]) -> nix::Result<()> {
+    let descriptors = sockets::descriptors(listeners);
+    let data = [IoSlice::new(&[HAND_OVER])];
+    let rights = [ControlMessage::ScmRights(&descriptors)];
+    sendmsg::<()>(
+        daemon.as_raw_fd(),
+        &data,
+        &rights,
+        MsgFlags::MSG_NOSIGNAL,
+        None,
+    )?;
+    Ok(())
 }
 
 /// The connection to a keeper.
@@ -91,7 +113,7 @@ fn accept(control: &UnixListener) -> Option<UnixStream> {
 pub(super) struct Keeper(UnixStream);
 
 impl Keeper {
-    /// Starts a keeper with all sockets of the server.
+    /// Starts a keeper, which inherits all sockets of the server, and connects to it.
     pub fn start(run_dir: &Path) -> io::Result<Self> {
         Self::remove_socket(run_dir);
         let control = UnixListener::bind(path(run_dir))?;
@@ -115,21 +137,27 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// Fails if none is running.
+    /// Connects to the running keeper. Fails if there is none.
     pub fn connect(run_dir: &Path) -> io::Result<Self> {
         let connection = UnixStream::connect(path(run_dir))?;
         connection.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self(connection))
     }
 
+    /// Removes the file of the control socket, so that no daemon finds the keeper.
     pub fn remove_socket(run_dir: &Path) {
-        let _ = fs::remove_file(path(run_dir));
+        if let Err(error) = fs::remove_file(path(run_dir))
+            && error.kind() != ErrorKind::NotFound
+        {
+            debug!(%error, "cannot remove the socket of `heddle keep-sockets`");
+        }
     }
 
-    /// Copies its sockets into this process, for [`sockets::take_inherited`].
+    /// Copies the keeper's sockets into this process, for [`sockets::take_inherited`].
     pub fn receive_sockets(&mut self) -> io::Result<()> {
         self.0.write_all(&[HAND_OVER])?;
-        let (mut byte, mut rights) = ([0], nix::cmsg_space!([RawFd; MAX_SOCKETS]));
+        let mut byte = [0];
+        let mut rights = nix::cmsg_space!([RawFd; MAX_SOCKETS]);
         let mut data = [IoSliceMut::new(&mut byte)];
         recvmsg::<()>(
             self.0.as_raw_fd(),
@@ -140,26 +168,27 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns when it has closed its sockets.
+    /// Ends the keeper, and returns when it has closed its sockets.
     pub fn dismiss(mut self) -> io::Result<()> {
         let mut pid = [0; 4];
         self.0.set_nonblocking(false)?;
         self.0.write_all(&[DISMISS])?;
         self.0.read_exact(&mut pid)?;
-        // After a reload, it is a child of this process.
+        // After a reload, the keeper is a child of this process and must be reaped. If it is none, the call fails.
         let _ = waitpid(Pid::from_raw(i32::from_ne_bytes(pid)), None);
         Ok(())
     }
 
     /// Returns when the keeper has closed the connection, for example because it was killed.
-    pub async fn lost(&self) -> io::Result<()> {
+    pub async fn wait_until_lost(&self) -> io::Result<()> {
         self.0.set_nonblocking(true)?;
-        tokio::net::UnixStream::from_std(self.0.try_clone()?)?
-            .readable()
-            .await
+        let connection = tokio::net::UnixStream::from_std(self.0.try_clone()?)?;
+        // The keeper sends nothing unasked, so the connection becomes readable only at its end.
+        connection.readable().await
     }
 }
 
+/// The path of the control socket.
 fn path(run_dir: &Path) -> PathBuf {
     run_dir.join("dns-keeper.sock")
 }

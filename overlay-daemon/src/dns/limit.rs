@@ -11,7 +11,7 @@ const SCARCITY_DIVISOR: usize = 16;
 
 /// A limit for each client, and one for all. Clones share their counts.
 #[derive(Clone, Debug)]
-pub struct Limit {
+pub struct ClientLimit {
     per_client: usize,
     total: usize,
     used: Arc<Mutex<Used>>,
@@ -26,11 +26,11 @@ struct Used {
 /// One unit of the resource, until it is dropped.
 #[derive(Debug)]
 pub struct Permit {
-    limit: Limit,
+    limit: ClientLimit,
     client: IpAddr,
 }
 
-impl Limit {
+impl ClientLimit {
     pub fn new(per_client: usize, total: usize) -> Self {
         Self {
             per_client,
@@ -39,18 +39,20 @@ impl Limit {
         }
     }
 
+    /// Takes one unit for a client; `None` if the client or all clients together have reached their limit.
     pub fn acquire(&self, client: IpAddr) -> Option<Permit> {
         let mut used = self.lock();
-        let divisor = if used.total > self.total / 2 {
-            SCARCITY_DIVISOR
+        let is_scarce = used.total > self.total / 2;
+        let client_limit = if is_scarce {
+            self.per_client / SCARCITY_DIVISOR
         } else {
-            1
+            self.per_client
         };
-        let own = used.by_client.get(&client).copied().unwrap_or_default();
-        if used.total >= self.total || own >= self.per_client / divisor {
+        let used_by_client = used.by_client.get(&client).copied().unwrap_or(0);
+        if used.total >= self.total || used_by_client >= client_limit {
             return None;
         }
-        used.by_client.insert(client, own + 1);
+        used.by_client.insert(client, used_by_client + 1);
         used.total += 1;
         Some(Permit {
             limit: self.clone(),
@@ -71,8 +73,10 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut used = self.limit.lock();
         used.total -= 1;
-        if let Some(own @ 2..) = used.by_client.remove(&self.client) {
-            used.by_client.insert(self.client, own - 1);
+        // A client without permits has no entry, so that the map does not grow.
+        let used_by_client = used.by_client.remove(&self.client).unwrap_or(0);
+        if used_by_client > 1 {
+            used.by_client.insert(self.client, used_by_client - 1);
         }
     }
 }
@@ -83,7 +87,7 @@ mod tests {
 
     #[test]
     fn greedy_clients_leave_room_for_others() {
-        let limit = Limit::new(32, 256);
+        let limit = ClientLimit::new(32, 256);
         let take_all = |host| {
             Vec::from_iter(std::iter::from_fn(|| {
                 limit.acquire([10, 32, 0, host].into())

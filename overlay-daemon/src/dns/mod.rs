@@ -1,6 +1,6 @@
 //! The DNS server for containers, on the gateway addresses and on its own thread.
 //!
-//! - `event_loop`, `sockets`, `redirect`: port 53 of the gateway addresses leads to the server
+//! - `event_loop`, `host`, `sockets`, `redirect`: port 53 of the gateway addresses leads to the server
 //! - `resolved`: the host asks the server for the names of containers
 //! - `store`, `keeper`: the sockets outlive the daemon, so that a restart only delays responses
 //! - `server`, `stream`, `limit`, `counters`: the clients
@@ -11,6 +11,7 @@ mod event_loop;
 mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod host;
 mod host_files;
 mod keeper;
 mod limit;
@@ -32,17 +33,17 @@ use netlink::nft::Table;
 use node_api::config::Config;
 use node_api::status::{About, Status, Warning};
 use node_api::{Problem, Severity};
-use node_host::resolver_files::DNS_PORT;
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tracing::debug;
 
 use self::counters::QueryCounters;
 use self::event_loop::{EventLoop, ServerFailure};
+use self::host::LinuxHost;
 use self::keeper::Keeper;
 pub use self::keeper::keep_sockets;
-use self::resolved::Registration;
+use self::resolved::ResolvedRegistration;
 use self::resolver::Resolver;
 use self::server::Server;
 use self::store::SocketStore;
@@ -58,7 +59,8 @@ pub struct Dns;
 
 impl Feature for Dns {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
         if !config.names {
             if let Err(error) = withdraw(&config) {
@@ -72,22 +74,28 @@ impl Feature for Dns {
         let random = StdRng::try_from_rng(&mut SysRng)
             .map_err(|error| Problem::new("random numbers", error))?;
         let resolver = Resolver::new(&config, &state, random);
-        let registration = Registration {
+        let registration = ResolvedRegistration {
             bridge: config.bridge.clone(),
             zones: resolver.zones(),
         };
         let server = Arc::new(Server::new(&config, &state, resolver));
         let guard = state.exit_guard();
-        let event_loop = EventLoop {
-            config,
-            state,
+        let host = LinuxHost {
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            monitor: state.shared(),
             server,
             registration,
-            store,
+            store: Mutex::new(store),
+        };
+        let event_loop = EventLoop {
+            state,
+            host,
+            port: config.names_port,
             listeners,
         };
         context.track::<ServerFailure>();
-        // Until the daemon handles SIGTERM, a received query could be lost.
+        // Until the daemon handles SIGTERM, a received query could be lost. So the thread waits for a task, which runs
+        // only after the start of all features. The channel fails only if the daemon is exiting already.
         let (started, start) = oneshot::channel();
         context.spawn(async move {
             let _ = started.send(());
@@ -106,19 +114,7 @@ impl Feature for Dns {
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         let failure = state.watch::<ServerFailure>().borrow().0.clone();
-        conditions.warn(failure.map(|problem| {
-            Warning::new(
-                About::PORTS,
-                Severity::Error,
-                format!(
-                    "containers cannot resolve names: {}: {}",
-                    problem.subject, problem.cause
-                ),
-                problem
-                    .remedy
-                    .unwrap_or_else(|| "correct that; the daemon tries again every second".into()),
-            )
-        }));
+        conditions.warn(failure.map(failure_warning));
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
@@ -133,19 +129,31 @@ impl Feature for Dns {
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
         cleanup.record("nftables table inet heddle_dns", withdraw(config));
-        if let Ok(keeper) = Keeper::connect(&config.run_dir) {
-            let failed = |error| {
-                Problem::new(
-                    "heddle keep-sockets",
-                    format!("cannot end the process: {error}"),
-                )
-            };
-            cleanup.record(
-                "process heddle keep-sockets",
-                keeper.dismiss().map(|()| true).map_err(failed),
-            );
-        }
+        // The connection fails if no keeper runs, as under systemd. A keeper that was missed ends by itself.
+        let Ok(keeper) = Keeper::connect(&config.run_dir) else {
+            return;
+        };
+        let existed = match keeper.dismiss() {
+            Ok(()) => Ok(true),
+            Err(error) => {
+                let cause = format!("cannot end the process: {error}");
+                Err(Problem::new("heddle keep-sockets", cause))
+            }
+        };
+        cleanup.record("process heddle keep-sockets", existed);
     }
+}
+
+/// The warning for the status while containers do not reach the server.
+fn failure_warning(problem: Problem) -> Warning {
+    let text = format!(
+        "containers cannot resolve names: {}: {}",
+        problem.subject, problem.cause
+    );
+    let remedy = problem
+        .remedy
+        .unwrap_or_else(|| "correct that; the daemon tries again every second".into());
+    Warning::new(About::PORTS, Severity::Error, text, remedy)
 }
 
 /// Makes no more queries reach the server. Returns whether its table existed.

@@ -15,70 +15,77 @@ use nix::libc::{AF_INET, AF_INET6};
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
+use crate::system::link_events::LinkEvents;
+
 const SERVICE: &str = "org.freedesktop.resolve1";
 /// The runtime directory of systemd-resolved.
 const DIRECTORY: &str = "/run/systemd/resolve";
-/// systemd-resolved may start later, or lose its settings. It ignores a call that changes nothing.
+/// The interval at which the settings are sent again: systemd-resolved may start later, or lose them. It ignores a call that changes nothing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The zones of the server, and the link that has its addresses.
 #[derive(Clone, Debug)]
-pub struct Registration {
+pub struct ResolvedRegistration {
     pub bridge: String,
     pub zones: Vec<String>,
 }
 
-impl Registration {
+/// A call of a method of systemd-resolved. Its first argument is the index of the link.
+struct LinkCall<'a> {
+    method: &'static str,
+    second_argument: Option<Argument<'a>>,
+}
+
+impl ResolvedRegistration {
     /// Keeps the settings in force while the bridge is in use. They outlive the daemon, and end with the bridge.
     pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
-        let mut last: Option<(Bridge, Instant)> = None;
-        let mut reported = None;
-        let mut links = crate::system::link_events::LinkEvents::subscribe();
+        // The state of the bridge for which the last calls were made, and their time.
+        let mut last_calls: Option<(Bridge, Instant)> = None;
+        let mut last_error = None;
+        let mut links = LinkEvents::subscribe();
         loop {
-            let is_due = |bridge: &Bridge| {
-                last.is_none_or(|(known, time)| {
-                    known != *bridge || time.elapsed() > REPEAT_INTERVAL
-                })
+            let is_due = |bridge: &Bridge| match last_calls {
+                Some((known, time)) => known != *bridge || time.elapsed() > REPEAT_INTERVAL,
+                None => true,
             };
-            if let Some(bridge) = Bridge::read(&self.bridge).filter(is_due) {
-                let (own, gateways) = (self.clone(), gateways.to_vec());
-                let call = move || match bridge.is_in_use {
-                    true => bridge.call_all(own.settings(&gateways)),
-                    false => bridge.revert(),
-                };
-                let error = spawn_blocking(call)
-                    .await
-                    .unwrap_or_else(|error| Err(error.into()))
-                    .err()
-                    .map(|error| error.to_string());
-                if let Some(error) = error.as_ref().filter(|_| error != reported) {
+            if let Some(bridge) = Bridge::find(&self.bridge).filter(is_due) {
+                let result = self.apply(bridge, gateways).await;
+                let error = result.err().map(|error| error.to_string());
+                if error != last_error
+                    && let Some(error) = &error
+                {
                     warn!(
                         error,
                         "the host cannot resolve the names of containers through systemd-resolved"
                     );
                 }
-                (last, reported) = (Some((bridge, Instant::now())), error);
+                last_calls = Some((bridge, Instant::now()));
+                last_error = error;
             }
             // The first container creates the bridge, and the last one takes its carrier away.
             links.wait(REPEAT_INTERVAL).await;
         }
     }
 
-    /// Methods with their second argument. The servers come last, because a link without domains is a default route.
-    fn settings(&self, gateways: &[IpAddr]) -> Vec<(&'static str, Option<Argument<'_>>)> {
-        let domain = |zone| vec![Argument::String(zone), Argument::Bool(true)];
-        let server = |address: &IpAddr| match address {
-            IpAddr::V4(v4) => vec![
-                Argument::Integer(AF_INET),
-                Argument::Bytes(v4.octets().into()),
-            ],
-            IpAddr::V6(v6) => vec![
-                Argument::Integer(AF_INET6),
-                Argument::Bytes(v6.octets().into()),
-            ],
+    /// Sends the settings for a bridge that is in use, and removes those of an unused one. The calls block, so they run
+    /// on another thread.
+    async fn apply(&self, bridge: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
+        let registration = self.clone();
+        let gateways = gateways.to_vec();
+        let call = move || {
+            if bridge.is_in_use {
+                bridge.call_all(registration.settings(&gateways))
+            } else {
+                bridge.revert()
+            }
         };
-        let domains = self.zones.iter().map(String::as_str).map(domain).collect();
-        let servers = gateways.iter().map(server).collect();
+        spawn_blocking(call).await?
+    }
+
+    /// The calls that register the server. The addresses come last, because a link without domains is a default route.
+    fn settings(&self, gateways: &[IpAddr]) -> Vec<LinkCall<'_>> {
+        let domains = self.zones.iter().map(|zone| routing_domain(zone)).collect();
+        let servers = gateways.iter().map(server_fields).collect();
         let settings = [
             ("SetLinkDefaultRoute", Argument::Bool(false)),
             ("SetLinkDNSSEC", Argument::String("no")),
@@ -86,13 +93,41 @@ impl Registration {
             ("SetLinkDomains", Argument::Structures("sb", domains)),
             ("SetLinkDNS", Argument::Structures("iay", servers)),
         ];
-        settings.map(|(method, value)| (method, Some(value))).into()
+        settings
+            .into_iter()
+            .map(|(method, value)| LinkCall {
+                method,
+                second_argument: Some(value),
+            })
+            .collect()
+    }
+}
+
+/// The fields of a domain in `SetLinkDomains`: its name, and that it only routes queries and is not searched.
+fn routing_domain(zone: &str) -> Vec<Argument<'_>> {
+    vec![Argument::String(zone), Argument::Bool(true)]
+}
+
+/// The fields of a server in `SetLinkDNS`: its address family and its address.
+fn server_fields<'a>(address: &IpAddr) -> Vec<Argument<'a>> {
+    match address {
+        IpAddr::V4(v4) => vec![
+            Argument::Integer(AF_INET),
+            Argument::Bytes(v4.octets().into()),
+        ],
+        IpAddr::V6(v6) => vec![
+            Argument::Integer(AF_INET6),
+            Argument::Bytes(v6.octets().into()),
+        ],
     }
 }
 
 /// Removes the settings of a bridge that stays.
-pub fn revert(bridge: &str) {
-    if let Some(Err(error)) = Bridge::read(bridge).map(Bridge::revert) {
+pub fn revert(name: &str) {
+    let Some(bridge) = Bridge::find(name) else {
+        return;
+    };
+    if let Err(error) = bridge.revert() {
         debug!(%error, "cannot remove the settings from systemd-resolved");
     }
 }
@@ -101,38 +136,53 @@ pub fn revert(bridge: &str) {
 #[derive(Clone, Copy, PartialEq)]
 struct Bridge {
     index: i32,
-    /// Whether it has a carrier and an address. systemd-resolved disregards the domains of other links, and lists their servers in
-    /// its resolv.conf for all queries (`write_resolv_conf_server`, src/resolve/resolved-resolv-conf.c).
+    /// Whether the bridge has a carrier and an address. systemd-resolved disregards the domains of other links, and
+    /// lists their servers in its resolv.conf for all queries (`write_resolv_conf_server`,
+    /// src/resolve/resolved-resolv-conf.c).
     is_in_use: bool,
 }
 
 impl Bridge {
-    /// `None` also on a host without systemd-resolved.
-    fn read(name: &str) -> Option<Self> {
-        let mut handle = Path::new(DIRECTORY).exists().then(Handle::new)?.ok()?;
-        let link = handle.link(name).ok()??;
-        let is_usable = |address: &Address| {
-            let is_link_local =
-                matches!(address.network.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local());
-            !address.tentative && !is_link_local
+    /// `None` on a host without systemd-resolved, and if the bridge is missing or cannot be read.
+    fn find(name: &str) -> Option<Self> {
+        if !Path::new(DIRECTORY).exists() {
+            return None;
+        }
+        match Self::read(name) {
+            Ok(bridge) => bridge,
+            Err(error) => {
+                debug!(%error, "cannot read the bridge for systemd-resolved");
+                None
+            }
+        }
+    }
+
+    /// Reads the bridge from the kernel; `None` if it is missing.
+    fn read(name: &str) -> netlink::Result<Option<Self>> {
+        let mut handle = Handle::new()?;
+        let Some(link) = handle.link(name)? else {
+            return Ok(None);
         };
-        Some(Self {
-            index: link.index.try_into().ok()?,
-            // A bridge that has never lost its carrier has the operational state UNKNOWN, which systemd counts as up.
-            is_in_use: link.carrier
-                && handle
-                    .addresses(Some(link.index))
-                    .ok()?
-                    .iter()
-                    .any(is_usable),
-        })
+        // The carrier decides, not the operational state: a bridge that has never lost its carrier has the state
+        // UNKNOWN, which systemd counts as up.
+        let is_in_use = link.carrier && handle.addresses(Some(link.index))?.iter().any(is_usable);
+        Ok(Some(Self {
+            // The kernel's index is a positive `int`.
+            index: link.index.cast_signed(),
+            is_in_use,
+        }))
     }
 
+    /// Removes all settings of the bridge from systemd-resolved.
     fn revert(self) -> io::Result<()> {
-        self.call_all(vec![("RevertLink", None)])
+        self.call_all(vec![LinkCall {
+            method: "RevertLink",
+            second_argument: None,
+        }])
     }
 
-    fn call_all(self, calls: Vec<(&str, Option<Argument>)>) -> io::Result<()> {
+    /// Makes the calls for this bridge, until one fails. Does nothing unless systemd-resolved is running.
+    fn call_all(self, calls: Vec<LinkCall>) -> io::Result<()> {
         let Some(mut bus) = Bus::connect()? else {
             return Ok(());
         };
@@ -140,19 +190,27 @@ impl Bridge {
         if !bus.has_owner(SERVICE)? {
             return Ok(());
         }
-        for (member, value) in calls {
+        for call in calls {
             let method = Method {
                 destination: SERVICE,
                 path: "/org/freedesktop/resolve1",
                 interface: "org.freedesktop.resolve1.Manager",
-                member,
+                member: call.method,
             };
-            let arguments =
-                Vec::from_iter([Argument::Integer(self.index)].into_iter().chain(value));
-            if let Reply::Error { message, .. } = bus.call(method, &arguments)? {
-                return Err(io::Error::other(format!("{member}: {message}")));
+            let mut arguments = vec![Argument::Integer(self.index)];
+            arguments.extend(call.second_argument);
+            let reply = bus.call(method, &arguments)?;
+            if let Reply::Error { message, .. } = reply {
+                return Err(io::Error::other(format!("{}: {message}", call.method)));
             }
         }
         Ok(())
     }
+}
+
+/// Whether an address makes its link relevant to systemd-resolved.
+fn is_usable(address: &Address) -> bool {
+    let is_link_local =
+        matches!(address.network.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local());
+    !address.tentative && !is_link_local
 }

@@ -1,4 +1,7 @@
 //! Produces the response to a query: at once, or after waiting for other nodes or for the host's servers.
+//!
+//! The client's address tells which networks it sees. The name is then looked up in the zone of the containers, and in
+//! the host's `/etc/hosts`. What neither has is forwarded to the servers that the container has chosen, or to the host's.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -19,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::counters::{Outcome, QueryCounters};
 use super::forward::Forwarder;
-use super::host_files::{Followed, Hosts, MAX_SERVERS};
+use super::host_files::{FollowedFile, Hosts, MAX_SERVERS};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
@@ -33,51 +36,60 @@ const NAMES_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct Resolver {
     zone: Zone,
-    /// The cluster CIDRs with the prefix length of a node CIDR.
+    /// Each cluster CIDR, with the prefix length of the pod CIDRs in it.
     node_prefixes: Vec<(IpNetwork, u8)>,
     local_members: watch::Receiver<LocalMembers>,
+    /// The path of the daemon's socket, beside which the networks keep the file with the addresses that have rules.
     socket: PathBuf,
-    servers: Mutex<Followed<Vec<SocketAddr>>>,
-    chosen_servers: Mutex<Followed<ChosenServers>>,
-    hosts: Mutex<Followed<Hosts>>,
+    /// The servers of the host.
+    servers: Mutex<FollowedFile<Vec<SocketAddr>>>,
+    /// The servers of `docker run --dns`.
+    chosen_servers: Mutex<FollowedFile<ChosenServers>>,
+    hosts: Mutex<FollowedFile<Hosts>>,
     forwarder: Forwarder,
     random: Mutex<StdRng>,
     counters: QueryCounters,
 }
 
+/// The result of [`Resolver::respond`].
+#[derive(Debug)]
+pub enum Resolution {
+    /// The response.
+    Ready(Vec<u8>),
+    /// [`Resolver::complete`] has to wait for the response.
+    Pending(Awaited),
+}
+
 /// What a query has to wait for.
 #[derive(Clone, Debug)]
-pub enum Pending {
+pub enum Awaited {
+    /// The names of the other nodes.
     Names,
+    /// The response of one of these servers.
     Servers(Vec<SocketAddr>),
 }
 
 impl Resolver {
     pub fn new(config: &Config, state: &State, random: StdRng) -> Self {
-        let node_cidrs = config.cidrs_of_slot(0).into_iter();
+        // The first pod CIDR of each cluster CIDR shows the prefix length of all.
+        let prefixes = config
+            .cidrs_of_slot(0)
+            .into_iter()
+            .map(|cidr| cidr.prefix());
+        let chosen_servers = config.run_dir.join(ChosenServers::FILE);
+        let chosen_servers = FollowedFile::new(chosen_servers, ChosenServers::parse);
         Self {
             zone: Zone {
                 domain: config.names_domain.clone(),
                 cluster_cidrs: config.cluster_cidrs.clone(),
                 directory: state.shared(),
             },
-            node_prefixes: config
-                .cluster_cidrs
-                .iter()
-                .copied()
-                .zip(node_cidrs.map(|cidr| cidr.prefix()))
-                .collect(),
+            node_prefixes: config.cluster_cidrs.iter().copied().zip(prefixes).collect(),
             local_members: state.watch(),
             socket: config.run_dir.join(SOCKET),
-            servers: Mutex::new(Followed::new("/etc/resolv.conf", parse_servers)),
-            chosen_servers: Mutex::new(
-                Followed::new(
-                    config.run_dir.join(ChosenServers::FILE),
-                    ChosenServers::parse,
-                )
-                .without_delay(),
-            ),
-            hosts: Mutex::new(Followed::new("/etc/hosts", Hosts::parse)),
+            servers: Mutex::new(FollowedFile::new("/etc/resolv.conf", parse_servers)),
+            chosen_servers: Mutex::new(chosen_servers.without_delay()),
+            hosts: Mutex::new(FollowedFile::new("/etc/hosts", Hosts::parse)),
             forwarder: Forwarder::default(),
             random: Mutex::new(random),
             counters: state.shared(),
@@ -89,67 +101,72 @@ impl Resolver {
         self.zone.apexes()
     }
 
-    /// The response, if this node knows it.
-    pub fn respond(&self, query: &Query, client: IpAddr) -> Result<Vec<u8>, Pending> {
+    /// Responds to a query if this node knows the answer, and otherwise says what to wait for.
+    pub fn respond(&self, query: &Query, client: IpAddr) -> Resolution {
         if query.is_to_be_repeated() {
-            return Ok(query.error(ResponseCode::ServFail));
+            // The failure makes the container ask again from its own address, by which its networks are known.
+            return Resolution::Ready(query.error(ResponseCode::ServFail));
         }
         let Some(viewer) = self.viewer(query, client) else {
-            return Ok(self.failure(query));
+            return Resolution::Ready(self.fail(query));
         };
-        let lookup = match self.zone.look_up(query, &viewer) {
-            // As with Docker's own internal networks.
-            Lookup::Foreign if viewer.is_internal() => return Ok(self.failure(query)),
-            Lookup::Foreign => match self.chosen_by(client) {
-                Some(servers) => return Err(Pending::Servers(servers)),
-                None => look_up_in_hosts(query, &self.hosts.lock().current()),
-            },
-            lookup => lookup,
-        };
+        let mut lookup = self.zone.look_up(query, &viewer);
+        if matches!(lookup, Lookup::Foreign) {
+            // As with Docker's own internal networks, other names do not resolve.
+            if viewer.is_internal() {
+                return Resolution::Ready(self.fail(query));
+            }
+            if let Some(servers) = self.servers_chosen_by(client) {
+                return Resolution::Pending(Awaited::Servers(servers));
+            }
+            lookup = look_up_in_hosts(query, &self.hosts.lock().read());
+        }
         match lookup {
             Lookup::Found(mut records) => {
                 records.shuffle(&mut *self.random.lock());
                 self.counters.count(Outcome::Answered);
-                Ok(self.zone.respond(query, Some(&records)))
+                Resolution::Ready(self.zone.respond(query, Some(&records)))
             }
             Lookup::Missing => {
                 self.counters.count(Outcome::Missing);
-                Ok(self.zone.respond(query, None))
+                Resolution::Ready(self.zone.respond(query, None))
             }
-            Lookup::Undecided => Err(Pending::Names),
-            Lookup::Foreign => Err(Pending::Servers(self.servers_of_host())),
+            Lookup::Undecided => Resolution::Pending(Awaited::Names),
+            Lookup::Foreign => Resolution::Pending(Awaited::Servers(self.servers_of_host())),
         }
     }
 
-    /// The response to a query for which [`Self::respond`] had none.
-    pub async fn complete(&self, query: &Query, client: IpAddr, pending: Pending) -> Vec<u8> {
-        let response = match pending {
-            Pending::Names => self.wait_for_names(query, client).await,
-            Pending::Servers(servers) => self.ask(query, &servers).await,
+    /// Waits for the response to a query for which [`Self::respond`] had none. After a timeout, that is SERVFAIL.
+    pub async fn complete(&self, query: &Query, client: IpAddr, awaited: Awaited) -> Vec<u8> {
+        let response = match awaited {
+            Awaited::Names => self.wait_for_names(query, client).await,
+            Awaited::Servers(servers) => self.forward(query, &servers).await,
         };
-        response.unwrap_or_else(|| self.failure(query))
+        response.unwrap_or_else(|| self.fail(query))
     }
 
-    fn failure(&self, query: &Query) -> Vec<u8> {
+    /// Counts a failure, and returns the response SERVFAIL.
+    fn fail(&self, query: &Query) -> Vec<u8> {
         self.counters.count(Outcome::Failed);
         query.error(ResponseCode::ServFail)
     }
 
-    /// A marked query from the host is that of some container in the default network. `None` if the client's networks are unknown.
+    /// Who asks. A marked query from the host is that of some container in the default network. `None` if the client's
+    /// networks are unknown.
     fn viewer(&self, query: &Query, client: IpAddr) -> Option<Viewer> {
-        let is_host = self
-            .node_cidr(client)
-            .is_none_or(|cidr| overlay_addresses(cidr).any(|own| own == client));
-        if is_host && !query.is_marked() {
+        if self.is_host(client) && !query.is_marked() {
             return Some(Viewer::Host);
         }
-        // The directory lacks the local members while this node does not know its CIDRs.
-        let local_members = self.local_members.borrow();
-        if let Some(local) = local_members.0.as_ref().and_then(|all| all.get(&client)) {
-            return Some(Viewer::Container(local.member.networks.clone()));
-        }
-        let are_leases_readable = local_members.0.is_some();
-        drop(local_members);
+        // The leases come first: the directory lacks the local members while this node does not know its CIDRs.
+        let are_leases_readable = match &self.local_members.borrow().0 {
+            Some(members) => {
+                if let Some(local) = members.get(&client) {
+                    return Some(Viewer::Container(local.member.networks.clone()));
+                }
+                true
+            }
+            None => false,
+        };
         let networks = self.zone.directory.read().networks(client);
         if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
             return None;
@@ -157,57 +174,78 @@ impl Resolver {
         Some(Viewer::Container(networks))
     }
 
-    fn may_have_rules(&self, client: IpAddr) -> bool {
-        admission::ruled_addresses(&self.socket).map_or(true, |ruled| ruled.contains_key(&client))
+    /// Whether an address is outside the cluster CIDRs, or one that a node has itself in its pod CIDR.
+    fn is_host(&self, address: IpAddr) -> bool {
+        match self.pod_cidr_of(address) {
+            Some(cidr) => overlay_addresses(cidr).any(|of_node| of_node == address),
+            None => true,
+        }
     }
 
+    /// Whether the kernel's rules may give a local address other networks than the default one.
+    fn may_have_rules(&self, client: IpAddr) -> bool {
+        match admission::ruled_addresses(&self.socket) {
+            Ok(ruled) => ruled.contains_key(&client),
+            // The query then fails, rather than be answered for the wrong network. `names` warns of the leases.
+            Err(_) => true,
+        }
+    }
+
+    /// Looks the name up again until the directory has it or is complete. `None` after [`MAX_WAIT_FOR_NAMES`].
     async fn wait_for_names(&self, query: &Query, client: IpAddr) -> Option<Vec<u8>> {
         let deadline = Instant::now() + MAX_WAIT_FOR_NAMES;
         while Instant::now() < deadline {
             sleep(NAMES_POLL_INTERVAL).await;
-            if let Ok(response) = self.respond(query, client) {
+            if let Resolution::Ready(response) = self.respond(query, client) {
                 return Some(response);
             }
         }
         None
     }
 
-    async fn ask(&self, query: &Query, servers: &[SocketAddr]) -> Option<Vec<u8>> {
+    /// Asks other servers, with a random id. `None` if none has responded.
+    async fn forward(&self, query: &Query, servers: &[SocketAddr]) -> Option<Vec<u8>> {
         let id = self.random.lock().random();
         let response = self.forwarder.forward(query, id, servers).await?;
         self.counters.count(Outcome::Forwarded);
         Some(response)
     }
 
+    /// The first servers in the host's resolv.conf, without those of Heddle.
     fn servers_of_host(&self) -> Vec<SocketAddr> {
-        let listed = self.servers.lock().current();
+        let listed = self.servers.lock().read();
         let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
         others.take(MAX_SERVERS).copied().collect()
     }
 
-    /// `None` if the client resolves other names as the host does, which a gateway address among its servers means too.
-    fn chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
-        let all = self.chosen_servers.lock().current();
-        let servers = all.0.get(&client)?.iter().take(MAX_SERVERS);
+    /// The servers that a container has chosen with `docker run --dns`. `None` if it resolves other names as the host
+    /// does: it has chosen no servers, or a gateway address is among them.
+    fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
+        let by_container = self.chosen_servers.lock().read();
+        let servers = by_container.0.get(&client)?.iter().take(MAX_SERVERS);
         let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
-        (!has_gateway).then(|| {
-            servers
-                .map(|server| SocketAddr::new(*server, DNS_PORT))
-                .collect()
-        })
+        if has_gateway {
+            return None;
+        }
+        let with_port = servers.map(|server| SocketAddr::new(*server, DNS_PORT));
+        Some(with_port.collect())
     }
 
-    /// Hosts may list the server of any node, which would forward the query back.
+    /// Whether an address is the gateway address of any node. Hosts may list such a server, which would forward the
+    /// query back.
     fn is_gateway(&self, address: IpAddr) -> bool {
-        self.node_cidr(address)
+        self.pod_cidr_of(address)
             .is_some_and(|cidr| gateway(cidr) == address)
     }
 
-    fn node_cidr(&self, address: IpAddr) -> Option<IpNetwork> {
-        let (_, prefix) = self
+    /// The pod CIDR that contains an address, whether or not a node owns it. `None` outside the cluster CIDRs.
+    fn pod_cidr_of(&self, address: IpAddr) -> Option<IpNetwork> {
+        let &(_, prefix) = self
             .node_prefixes
             .iter()
-            .find(|(range, _)| range.contains(address))?;
-        IpNetwork::new(IpNetwork::new(address, *prefix).ok()?.network(), *prefix).ok()
+            .find(|(cluster_cidr, _)| cluster_cidr.contains(address))?;
+        // Neither call fails, because the prefix length is that of a CIDR of the same family.
+        let first_address = IpNetwork::new(address, prefix).ok()?.network();
+        IpNetwork::new(first_address, prefix).ok()
     }
 }

@@ -1,4 +1,7 @@
 //! Receives queries by UDP and TCP, and decides which clients are served.
+//!
+//! Each socket has a task. A UDP query is answered within that task if this node knows the answer. A query that has to
+//! wait, and each TCP connection, gets a task of its own and a permit, whose number is limited.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,24 +17,27 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::debug;
 
 use super::counters::{Outcome, QueryCounters};
-use super::limit::{Limit, Permit};
-use super::message::{MAX_QUERY, Query};
-use super::resolver::Resolver;
+use super::limit::ClientLimit;
+use super::message::{InvalidQuery, MAX_QUERY, Query};
+use super::resolver::{Resolution, Resolver};
 use super::stream;
 use crate::core::State;
 use crate::membership::source::{Membership, OwnNode};
 
-/// Limits for pending UDP queries (per client, total).
-const MAX_PENDING: (usize, usize) = (256, 2048);
-/// TCP connection limits (per client, total); one query in flight on each.
-const MAX_CONNECTIONS: (usize, usize) = (32, 512);
-/// For a whole query or response in a connection, including the idle time before it.
+// The limits for UDP queries that wait.
+const MAX_PENDING_PER_CLIENT: usize = 256;
+const MAX_PENDING: usize = 2048;
+// The limits for TCP connections; each has one query in flight.
+const MAX_CONNECTIONS_PER_CLIENT: usize = 32;
+const MAX_CONNECTIONS: usize = 512;
+/// The time for a whole query or response in a connection, including the idle time before it.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the query of an accepted connection may still take when the daemon exits.
 const LAST_QUERY_TIMEOUT: Duration = Duration::from_millis(100);
-/// After a failure of accept(2), for example for lack of file descriptors.
+/// The pause after a failure of accept(2), for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -41,8 +47,9 @@ pub struct Server {
     cluster_cidrs: Vec<IpNetwork>,
     membership: watch::Receiver<Membership>,
     own_node: OwnNode,
-    pending: Limit,
-    connections: Limit,
+    /// Counts the UDP queries that wait.
+    pending: ClientLimit,
+    connections: ClientLimit,
     counters: QueryCounters,
     is_exiting: watch::Sender<bool>,
 }
@@ -54,29 +61,31 @@ impl Server {
             cluster_cidrs: config.cluster_cidrs.clone(),
             membership: state.watch(),
             own_node: state.shared(),
-            pending: Limit::new(MAX_PENDING.0, MAX_PENDING.1),
-            connections: Limit::new(MAX_CONNECTIONS.0, MAX_CONNECTIONS.1),
+            pending: ClientLimit::new(MAX_PENDING_PER_CLIENT, MAX_PENDING),
+            connections: ClientLimit::new(MAX_CONNECTIONS_PER_CLIENT, MAX_CONNECTIONS),
             counters: state.shared(),
             is_exiting: watch::Sender::default(),
         }
     }
 
-    /// Serves a socket by one of `tasks`. Aborting it loses no query: those that were received have tasks of their own.
+    /// Serves a socket by a task in `tasks`. Aborting that task loses no query: those that were received have tasks of their own.
     pub fn listen(
         self: &Arc<Self>,
         socket: &Socket,
         protocol: Protocol,
         tasks: &mut JoinSet<()>,
     ) -> io::Result<()> {
-        let (server, socket) = (Arc::clone(self), socket.try_clone()?);
+        let server = Arc::clone(self);
+        let socket = socket.try_clone()?;
         // systemd passes sockets in blocking mode.
         socket.set_nonblocking(true)?;
-        match protocol {
-            Protocol::Udp => {
-                tasks.spawn(server.receive(Arc::new(UdpSocket::from_std(socket.into())?)))
-            }
-            _ => tasks.spawn(server.accept(TcpListener::from_std(socket.into())?)),
-        };
+        if protocol == Protocol::Udp {
+            let socket = UdpSocket::from_std(socket.into())?;
+            tasks.spawn(server.receive_datagrams(Arc::new(socket)));
+        } else {
+            let listener = TcpListener::from_std(socket.into())?;
+            tasks.spawn(server.accept_connections(listener));
+        }
         Ok(())
     }
 
@@ -88,19 +97,25 @@ impl Server {
         }
     }
 
-    async fn receive(self: Arc<Self>, socket: Arc<UdpSocket>) {
+    async fn receive_datagrams(self: Arc<Self>, socket: Arc<UdpSocket>) {
         // One more byte reveals a message that is too large.
         let mut buffer = vec![0; MAX_QUERY + 1];
         loop {
-            if let Ok((length, client)) = socket.recv_from(&mut buffer).await
-                && let Some(response) = self.handle_datagram(&buffer[..length], client, &socket)
-            {
+            let (length, client) = match socket.recv_from(&mut buffer).await {
+                Ok(received) => received,
+                Err(error) => {
+                    debug!(%error, "cannot receive a DNS query");
+                    continue;
+                }
+            };
+            let response = self.handle_datagram(&buffer[..length], client, &socket);
+            if let Some(response) = response {
                 send(&socket, &response, client);
             }
         }
     }
 
-    /// Returns the response, unless there is none or a task sends it later.
+    /// Returns the response to a datagram, unless it gets none or a task sends it later.
     fn handle_datagram(
         self: &Arc<Self>,
         bytes: &[u8],
@@ -109,62 +124,67 @@ impl Server {
     ) -> Option<Vec<u8>> {
         let query = match self.parse(bytes, Protocol::Udp) {
             Ok(query) => query,
-            Err(response) => return response,
+            Err(invalid) => return invalid.response,
         };
-        if !self.is_member(client.ip()) {
+        if !self.is_in_cluster(client.ip()) {
             self.counters.count(Outcome::Refused);
             return Some(query.error(ResponseCode::Refused));
         }
-        let pending = match self.resolver.respond(&query, client.ip()) {
-            Ok(response) => return Some(response),
-            Err(pending) => pending,
+        let awaited = match self.resolver.respond(&query, client.ip()) {
+            Resolution::Ready(response) => return Some(response),
+            Resolution::Pending(awaited) => awaited,
         };
         let Some(permit) = self.pending.acquire(client.ip()) else {
             self.counters.count(Outcome::Limited);
             return Some(query.error(ResponseCode::ServFail));
         };
-        let (server, socket) = (Arc::clone(self), Arc::clone(socket));
+        let server = Arc::clone(self);
+        let socket = Arc::clone(socket);
         tokio::spawn(async move {
-            send(
-                &socket,
-                &server.resolver.complete(&query, client.ip(), pending).await,
-                client,
-            );
+            let response = server.resolver.complete(&query, client.ip(), awaited).await;
+            send(&socket, &response, client);
             drop(permit);
         });
         None
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+    async fn accept_connections(self: Arc<Self>, listener: TcpListener) {
         loop {
-            let Ok((connection, client)) = listener.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            if !self.is_member(client.ip()) {
-                self.counters.count(Outcome::Refused);
-            } else if let Some(permit) = self.connections.acquire(client.ip()) {
-                tokio::spawn(Arc::clone(&self).converse(connection, client.ip(), permit));
-            } else {
-                self.counters.count(Outcome::Limited);
+            match listener.accept().await {
+                Ok((connection, client)) => self.admit_connection(connection, client.ip()),
+                Err(error) => {
+                    debug!(%error, "cannot accept a connection for DNS");
+                    sleep(ACCEPT_PAUSE).await;
+                }
             }
         }
     }
 
-    /// Any error ends the connection.
-    async fn converse(
-        self: Arc<Self>,
-        mut connection: TcpStream,
-        client: IpAddr,
-        _permit: Permit,
-    ) -> io::Result<()> {
+    /// Starts a task for a connection, or closes the connection if its client is an outsider or has too many.
+    fn admit_connection(self: &Arc<Self>, connection: TcpStream, client: IpAddr) {
+        if !self.is_in_cluster(client) {
+            self.counters.count(Outcome::Refused);
+            return;
+        }
+        let Some(permit) = self.connections.acquire(client) else {
+            self.counters.count(Outcome::Limited);
+            return;
+        };
+        let server = Arc::clone(self);
+        tokio::spawn(async move {
+            // Each connection ends with an error unless the daemon exits: usually, its client has closed it.
+            let _ = server.serve_connection(connection, client).await;
+            drop(permit);
+        });
+    }
+
+    /// Answers the queries of a connection one by one, until any error occurs or the daemon exits.
+    async fn serve_connection(&self, mut connection: TcpStream, client: IpAddr) -> io::Result<()> {
         connection.set_nodelay(true)?;
         let exit = async {
-            let _ = self
-                .is_exiting
-                .subscribe()
-                .wait_for(|is_exiting| *is_exiting)
-                .await;
+            let mut is_exiting = self.is_exiting.subscribe();
+            // The wait fails only without a sender, which the server keeps.
+            let _ = is_exiting.wait_for(|is_exiting| *is_exiting).await;
             sleep(LAST_QUERY_TIMEOUT).await;
         };
         let mut exit = std::pin::pin!(exit);
@@ -176,10 +196,12 @@ impl Server {
             };
             let response = match self.parse(&bytes, Protocol::Tcp) {
                 Ok(query) => match self.resolver.respond(&query, client) {
-                    Ok(response) => response,
-                    Err(pending) => self.resolver.complete(&query, client, pending).await,
+                    Resolution::Ready(response) => response,
+                    Resolution::Pending(awaited) => {
+                        self.resolver.complete(&query, client, awaited).await
+                    }
                 },
-                Err(response) => response.ok_or(io::ErrorKind::InvalidData)?,
+                Err(invalid) => invalid.response.ok_or(io::ErrorKind::InvalidData)?,
             };
             tokio::select! {
                 biased;
@@ -191,27 +213,28 @@ impl Server {
         }
     }
 
-    fn parse(&self, bytes: &[u8], protocol: Protocol) -> Result<Query, Option<Vec<u8>>> {
+    /// Parses a query, and counts an invalid one.
+    fn parse(&self, bytes: &[u8], protocol: Protocol) -> Result<Query, InvalidQuery> {
         Query::parse(bytes, protocol).inspect_err(|_| self.counters.count(Outcome::Malformed))
     }
 
     /// Whether the address is that of a container or a node. The overlay's guards drop forged addresses of the cluster CIDRs.
-    fn is_member(&self, client: IpAddr) -> bool {
-        self.cluster_cidrs
-            .iter()
-            .any(|range| range.contains(client))
-            || client.is_loopback()
-            || self.own_node.endpoints.borrow().contains(&client)
-            || self
-                .membership
-                .borrow()
-                .nodes
-                .iter()
-                .any(|node| node.endpoints.contains(&client))
+    fn is_in_cluster(&self, client: IpAddr) -> bool {
+        let mut cluster_cidrs = self.cluster_cidrs.iter();
+        if cluster_cidrs.any(|cidr| cidr.contains(client)) {
+            return true;
+        }
+        if client.is_loopback() || self.own_node.endpoints.borrow().contains(&client) {
+            return true;
+        }
+        let membership = self.membership.borrow();
+        let mut peers = membership.nodes.iter();
+        peers.any(|peer| peer.endpoints.contains(&client))
     }
 }
 
-/// Never waits: a full buffer is a lost datagram, which the client repeats.
+/// Sends a response without waiting.
 fn send(socket: &UdpSocket, response: &[u8], client: SocketAddr) {
+    // A full buffer or another error is a lost datagram, after which the client repeats its query.
     let _ = SockRef::from(socket).send_to(response, &client.into());
 }

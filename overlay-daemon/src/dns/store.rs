@@ -5,25 +5,30 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::keeper::Keeper;
 use super::sockets::{self, Listener};
 use crate::system::notify::{has_service_manager, notify};
 
+/// The time between the loss of a keeper and the start of the next one.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct SocketStore {
     run_dir: PathBuf,
+    /// `None` under systemd, without sockets, and if no keeper could be started.
     keeper: Option<Keeper>,
 }
 
 impl SocketStore {
-    /// Also returns the sockets of the previous daemon.
+    /// Opens the store, and returns it with the sockets of the previous daemon.
     pub fn open(run_dir: PathBuf) -> (Self, Vec<Listener>) {
+        // The connection fails if no keeper runs: at the first start, and under systemd.
         let mut keeper = Keeper::connect(&run_dir).ok();
-        if let Some(Err(error)) = keeper.as_mut().map(Keeper::receive_sockets) {
+        if let Some(keeper) = &mut keeper
+            && let Err(error) = keeper.receive_sockets()
+        {
             warn!(%error, "cannot take over the DNS sockets of the previous daemon");
         }
         (Self { run_dir, keeper }, sockets::take_inherited())
@@ -41,18 +46,28 @@ impl SocketStore {
                 &sockets::descriptors(listeners),
             );
         } else {
-            let failed = |error: &_| warn!(%error, "cannot start `heddle keep-sockets`: DNS queries fail during a restart");
-            self.keeper = Keeper::start(&self.run_dir).inspect_err(failed).ok();
+            match Keeper::start(&self.run_dir) {
+                Ok(keeper) => self.keeper = Some(keeper),
+                Err(error) => {
+                    warn!(%error, "cannot start `heddle keep-sockets`: DNS queries fail during a restart");
+                }
+            }
         }
-        // It fails if that keeper has already ended.
-        let _ = previous.map(Keeper::dismiss);
+        if let Some(previous) = previous {
+            // The call fails if that keeper has already ended.
+            let _ = previous.dismiss();
+        }
     }
 
-    /// Returns if the sockets have to be stored again.
-    pub async fn lost(&self) {
-        match &self.keeper {
-            Some(keeper) if keeper.lost().await.is_ok() => sleep(RESTART_DELAY).await,
-            _ => pending().await,
+    /// Returns when the sockets have to be stored again, because the keeper has ended. Without a keeper, never returns.
+    pub async fn wait_until_lost(&self) {
+        let Some(keeper) = &self.keeper else {
+            return pending().await;
+        };
+        if let Err(error) = keeper.wait_until_lost().await {
+            debug!(%error, "cannot watch `heddle keep-sockets`");
+            return pending().await;
         }
+        sleep(RESTART_DELAY).await;
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// Reads one message. Fails if it is longer than `max_length`.
 pub async fn read(connection: &mut TcpStream, max_length: usize) -> io::Result<Vec<u8>> {
     let length = usize::from(connection.read_u16().await?);
     if length > max_length {
@@ -15,6 +16,7 @@ pub async fn read(connection: &mut TcpStream, max_length: usize) -> io::Result<V
     Ok(message)
 }
 
+/// Writes one message with its length, in one call.
 pub async fn write(connection: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| ErrorKind::InvalidInput)?;
     connection

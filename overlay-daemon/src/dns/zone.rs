@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use names::is_valid_name;
 
 use super::host_files::Hosts;
-use super::message::{Data, Query};
+use super::message::{Query, RecordData};
 use crate::names::directory::{Content, Directory};
 use crate::names::scope::{ScopedName, Viewer};
 
@@ -27,45 +27,39 @@ pub struct Zone {
     pub directory: Directory,
 }
 
+/// What this node knows about the name of a query.
 #[derive(Debug)]
 pub enum Lookup {
-    /// The name exists. It may have no record of the type.
-    Found(Vec<Data>),
+    /// The name exists, with these records of the requested type. There may be none.
+    Found(Vec<RecordData>),
+    /// The name does not exist.
     Missing,
     /// The name is unknown, but so are the names of some nodes.
     Undecided,
-    /// The host's servers are responsible for it.
+    /// The host's servers are responsible for the name.
     Foreign,
 }
 
 impl Zone {
-    /// A name in the domain, the reverse name of an address of the cluster, and `localhost` are never [`Lookup::Foreign`].
+    /// Looks up the name of a query, as `viewer` sees it. A name in the domain, the reverse name of an address of the
+    /// cluster, and `localhost` are never [`Lookup::Foreign`].
     pub fn look_up(&self, query: &Query, viewer: &Viewer) -> Lookup {
         if let Some(lookup) = look_up_localhost(query) {
             return lookup;
         }
         if asks_for(query, RecordType::SOA) && self.apex(&query.name) == Some(&query.name) {
-            return Lookup::Found(vec![Data::Authority(0)]);
+            return Lookup::Found(vec![RecordData::Authority(0)]);
         }
         let names = self.directory.read();
-        if let Some(relative) = relative(&query.name, &self.domain) {
-            let addresses = viewer.addresses(&names.index, relative);
-            // NXDOMAIN would deny all names below this one (RFC 8020).
-            let exists = relative.is_empty()
-                || !addresses.is_empty()
-                || names.is_complete && viewer.has_descendants(&names.index, relative);
-            return if exists {
-                address_records(query, &addresses)
-            } else {
-                unknown(&names)
-            };
+        if let Some(relative) = relative_name(&query.name, &self.domain) {
+            return look_up_in_domain(query, relative, &names, viewer);
         }
-        if let Some(reverse) =
-            Reverse::parse(&query.name).filter(|reverse| self.contains(reverse.network))
+        if let Some(reverse) = ReverseName::parse(&query.name)
+            && self.is_in_cluster(reverse.network)
         {
             return self.look_up_reverse(query, &reverse, &names, viewer);
         }
-        // For containers without the search domain.
+        // A name without the domain resolves too, for containers that lack the search domain.
         if is_for_addresses(query) {
             let addresses = viewer.addresses_of_short_name(&names.index, &query.name);
             if !addresses.is_empty() {
@@ -75,8 +69,8 @@ impl Zone {
         Lookup::Foreign
     }
 
-    /// The response for a name that exists, with its records of the type, or for one that does not.
-    pub fn respond(&self, query: &Query, records: Option<&[Data]>) -> Vec<u8> {
+    /// Makes the response. `records` has those of the requested type, and is `None` if the name does not exist.
+    pub fn respond(&self, query: &Query, records: Option<&[RecordData]>) -> Vec<u8> {
         let zone = || self.apex(&query.name).unwrap_or(&query.name);
         match records {
             None => query.denial(ResponseCode::NXDomain, zone()),
@@ -94,36 +88,44 @@ impl Zone {
         reverse.chain([self.domain.clone()]).collect()
     }
 
-    /// The one of [`Self::apexes`] that contains a name.
+    /// The zone that contains a name: its shortest suffix that is one of [`Self::apexes`].
     fn apex<'a>(&self, name: &'a str) -> Option<&'a str> {
-        let starts = name.rmatch_indices('.').map(|(dot, _)| dot + 1).chain([0]);
-        starts.map(|start| &name[start..]).find(|suffix| {
-            *suffix == self.domain
-                || Reverse::parse(suffix).is_some_and(|reverse| self.contains(reverse.network))
-        })
+        let after_dots = name.rmatch_indices('.').map(|(dot, _)| &name[dot + 1..]);
+        let mut suffixes = after_dots.chain([name]);
+        suffixes.find(|suffix| *suffix == self.domain || self.is_reverse_name_of_cluster(suffix))
     }
 
+    fn is_reverse_name_of_cluster(&self, name: &str) -> bool {
+        ReverseName::parse(name).is_some_and(|reverse| self.is_in_cluster(reverse.network))
+    }
+
+    /// Looks up a name in a reverse zone of the cluster.
     fn look_up_reverse(
         &self,
         query: &Query,
-        reverse: &Reverse,
+        reverse: &ReverseName,
         names: &Content,
         viewer: &Viewer,
     ) -> Lookup {
-        match reverse.address() {
-            Some(address) => {
-                let records = names.index.names(address);
-                let name = viewer
-                    .visible(&records)
-                    .map(|name| self.pointer_target(query, name))
-                    .find(|name| is_valid_name(name));
-                name.map_or_else(|| unknown(names), |name| pointer_record(query, name))
-            }
-            None if reverse.has_other_labels => Lookup::Missing,
-            None => Lookup::Found(Vec::new()),
+        if reverse.has_other_labels {
+            return Lookup::Missing;
+        }
+        let Some(address) = reverse.address() else {
+            // The name of a range exists, because the names of its addresses are below it.
+            return Lookup::Found(Vec::new());
+        };
+        let records = names.index.names(address);
+        let target = viewer
+            .visible(&records)
+            .map(|name| self.pointer_target(query, name))
+            .find(|target| is_valid_name(target));
+        match target {
+            Some(target) => pointer_record(query, target),
+            None => unknown(names),
         }
     }
 
+    /// The name in the answer to a reverse query: the full one, or for Docker the one without the domain.
     /// Docker's resolver calls a local container `NAME.NETWORK`, and access rules must match wherever the container runs.
     fn pointer_target(&self, query: &Query, name: ScopedName) -> String {
         if query.is_marked() && name.network != DEFAULT {
@@ -133,13 +135,29 @@ impl Zone {
         }
     }
 
-    fn contains(&self, network: IpNetwork) -> bool {
+    /// Whether a cluster CIDR contains the whole range.
+    fn is_in_cluster(&self, network: IpNetwork) -> bool {
         let mut ranges = self.cluster_cidrs.iter();
         ranges.any(|range| range.prefix() <= network.prefix() && range.contains(network.ip()))
     }
 }
 
-fn relative<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+/// Looks up a name in the domain. `relative` is the name without the domain.
+fn look_up_in_domain(query: &Query, relative: &str, names: &Content, viewer: &Viewer) -> Lookup {
+    let addresses = viewer.addresses(&names.index, relative);
+    let is_apex = relative.is_empty();
+    if is_apex || !addresses.is_empty() {
+        return address_records(query, &addresses);
+    }
+    // NXDOMAIN would deny all names below this one (RFC 8020).
+    if names.is_complete && viewer.has_descendants(&names.index, relative) {
+        return Lookup::Found(Vec::new());
+    }
+    unknown(names)
+}
+
+/// A name without its domain; empty for the domain itself, and `None` outside the domain.
+fn relative_name<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let rest = name.strip_suffix(domain)?;
     if rest.is_empty() {
         Some(rest)
@@ -148,64 +166,63 @@ fn relative<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     }
 }
 
-/// RFC 6761, section 6.3.
+/// Answers for `localhost`, the names below it, and the reverse names of loopback addresses (RFC 6761, section 6.3).
+/// `None` for all other names.
 fn look_up_localhost(query: &Query) -> Option<Lookup> {
-    if relative(&query.name, LOCALHOST).is_some() {
+    if relative_name(&query.name, LOCALHOST).is_some() {
         return Some(address_records(query, &LOOPBACK));
     }
-    let address = Reverse::parse(&query.name)?.address()?;
+    let address = ReverseName::parse(&query.name)?.address()?;
     address
         .is_loopback()
         .then(|| pointer_record(query, LOCALHOST.to_owned()))
 }
 
-/// A label has 8 bits for IPv4 and 4 for IPv6, so a range with another prefix length has several zones.
-fn reverse_zones(range: IpNetwork) -> impl Iterator<Item = String> {
-    let (first, width, suffix) = match range.network() {
-        IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, 8, "in-addr.arpa"),
-        IpAddr::V6(address) => (address.to_bits(), 4, "ip6.arpa"),
+/// The reverse zones that cover a range exactly. A label has 8 bits for IPv4 and 4 for IPv6, so a range with another
+/// prefix length has several zones.
+fn reverse_zones(range: IpNetwork) -> Vec<String> {
+    let (format, first_address) = match range.network() {
+        IpAddr::V4(address) => (IPV4_FORMAT, u128::from(address.to_bits())),
+        IpAddr::V6(address) => (IPV6_FORMAT, address.to_bits()),
     };
-    let prefix = range.prefix().max(1).next_multiple_of(width);
-    (0..1 << (prefix - range.prefix())).map(move |offset: u128| {
-        let number = (first >> (128 - prefix)) + offset;
-        let digits = (0..prefix / width).map(|place| (number >> (place * width)) % (1 << width));
-        let label = |digit| {
-            if range.is_ipv4() {
-                format!("{digit}.")
-            } else {
-                format!("{digit:x}.")
-            }
-        };
-        digits.map(label).collect::<String>() + suffix
-    })
+    // The prefix length of each zone: that of the range, rounded up to whole labels, of which there is at least one.
+    let zone_prefix = range.prefix().max(1).next_multiple_of(format.label_bits);
+    let first_zone = first_address >> (format.address_bits - zone_prefix);
+    let zone_count: u128 = 1 << (zone_prefix - range.prefix());
+    let label_count = zone_prefix / format.label_bits;
+    (0..zone_count)
+        .map(|offset| format.name(first_zone + offset, label_count))
+        .collect()
 }
 
+/// Looks up a name in the host's `/etc/hosts`.
 /// As in the C libraries, the file has only addresses and their names, and an entry hides the addresses that DNS has for its name.
 pub fn look_up_in_hosts(query: &Query, hosts: &Hosts) -> Lookup {
-    let found = if is_for_addresses(query) {
-        hosts
-            .addresses
-            .get(&query.name)
-            .map(|addresses| address_records(query, addresses))
-    } else if query.kind == RecordType::PTR {
-        let address = Reverse::parse(&query.name).and_then(|reverse| reverse.address());
-        address
-            .and_then(|address| hosts.names.get(&address))
-            .map(|name| pointer_record(query, name.clone()))
-    } else {
-        None
-    };
-    found.unwrap_or(Lookup::Foreign)
+    if is_for_addresses(query)
+        && let Some(addresses) = hosts.addresses.get(&query.name)
+    {
+        return address_records(query, addresses);
+    }
+    if query.kind == RecordType::PTR
+        && let Some(reverse) = ReverseName::parse(&query.name)
+        && let Some(address) = reverse.address()
+        && let Some(name) = hosts.names.get(&address)
+    {
+        return pointer_record(query, name.clone());
+    }
+    Lookup::Foreign
 }
 
 fn is_for_addresses(query: &Query) -> bool {
     matches!(query.kind, RecordType::A | RecordType::AAAA)
 }
 
+/// Whether a record of this type answers the query.
 fn asks_for(query: &Query, kind: RecordType) -> bool {
     query.class == DNSClass::IN && [kind, RecordType::ANY].contains(&query.kind)
 }
 
+/// The result for a name with these addresses: the records of the types that the query asks for.
 fn address_records(query: &Query, addresses: &[IpAddr]) -> Lookup {
     let kind = |address: &IpAddr| {
         if address.is_ipv4() {
@@ -217,15 +234,19 @@ fn address_records(query: &Query, addresses: &[IpAddr]) -> Lookup {
     let wanted = addresses
         .iter()
         .filter(|address| asks_for(query, kind(address)));
-    Lookup::Found(wanted.copied().map(Data::Address).collect())
+    Lookup::Found(wanted.copied().map(RecordData::Address).collect())
 }
 
+/// The result for a reverse name that points to `name`. The result has no record if the query asks for another type.
 fn pointer_record(query: &Query, name: String) -> Lookup {
-    Lookup::Found(Vec::from_iter(
-        asks_for(query, RecordType::PTR).then_some(Data::Pointer(name)),
-    ))
+    if asks_for(query, RecordType::PTR) {
+        Lookup::Found(vec![RecordData::Pointer(name)])
+    } else {
+        Lookup::Found(Vec::new())
+    }
 }
 
+/// The result for a name that the directory lacks.
 fn unknown(names: &Content) -> Lookup {
     if names.is_complete {
         Lookup::Missing
@@ -234,50 +255,106 @@ fn unknown(names: &Content) -> Lookup {
     }
 }
 
-/// A name below `in-addr.arpa` or `ip6.arpa`.
-struct Reverse {
-    /// What the last labels of the name stand for.
-    network: IpNetwork,
+/// How the addresses of a family are written as reverse names: a label for each group of bits, the lowest bits first.
+#[derive(Clone, Copy)]
+struct ReverseFormat {
+    zone: &'static str,
+    address_bits: u8,
+    label_bits: u8,
+    /// The radix in which a label is written.
+    radix: u32,
+}
+
+const IPV4_FORMAT: ReverseFormat = ReverseFormat {
+    zone: "in-addr.arpa",
+    address_bits: 32,
+    label_bits: 8,
+    radix: 10,
+};
+const IPV6_FORMAT: ReverseFormat = ReverseFormat {
+    zone: "ip6.arpa",
+    address_bits: 128,
+    label_bits: 4,
+    radix: 16,
+};
+
+/// The start of an address, as the labels of a reverse name give it.
+#[derive(Default)]
+struct AddressPrefix {
+    /// The address, in which the unknown bits are zero.
+    bits: u128,
+    /// The number of known bits.
+    length: u8,
+    /// Whether the name has further labels, which are no part of an address.
     has_other_labels: bool,
 }
 
-impl Reverse {
-    fn parse(name: &str) -> Option<Self> {
-        if let Some(labels) = name.strip_suffix(".in-addr.arpa") {
-            let (bits, prefix, has_other_labels) = read_digits(labels, 10, 8, 32);
-            let network =
-                IpNetwork::new(Ipv4Addr::from(u32::try_from(bits).ok()?).into(), prefix).ok()?;
-            return Some(Self {
-                network,
-                has_other_labels,
-            });
+impl ReverseFormat {
+    /// The name with `label_count` labels for a prefix. `prefix` has only the bits of these labels.
+    fn name(self, prefix: u128, label_count: u8) -> String {
+        let mut name = String::new();
+        for position in 0..label_count {
+            let value = (prefix >> (position * self.label_bits)) % (1 << self.label_bits);
+            let label = match self.radix {
+                16 => format!("{value:x}."),
+                _ => format!("{value}."),
+            };
+            name.push_str(&label);
         }
-        let (bits, prefix, has_other_labels) =
-            read_digits(name.strip_suffix(".ip6.arpa")?, 16, 4, 128);
-        let network = IpNetwork::new(Ipv6Addr::from(bits).into(), prefix).ok()?;
-        Some(Self {
-            network,
-            has_other_labels,
-        })
+        name + self.zone
     }
 
-    fn address(&self) -> Option<IpAddr> {
-        let address = self.network.ip();
-        (!self.has_other_labels && self.network == address.into()).then_some(address)
+    /// Reads the labels of a name from its end. `None` if the name is not below this format's zone.
+    fn read(self, name: &str) -> Option<AddressPrefix> {
+        let labels = name.strip_suffix(self.zone)?.strip_suffix('.')?;
+        let mut prefix = AddressPrefix::default();
+        for label in labels.rsplit('.') {
+            let is_complete = prefix.length == self.address_bits;
+            match u128::from_str_radix(label, self.radix) {
+                Ok(value) if value >> self.label_bits == 0 && !is_complete => {
+                    prefix.length += self.label_bits;
+                    prefix.bits |= value << (self.address_bits - prefix.length);
+                }
+                // The label is no number, too large, or one too many.
+                _ => {
+                    prefix.has_other_labels = true;
+                    break;
+                }
+            }
+        }
+        Some(prefix)
     }
 }
 
-/// Reads labels of `width` bits from the end. Returns an address of `length` bits, the number of its known bits, and whether labels remain.
-fn read_digits(labels: &str, radix: u32, width: u8, length: u8) -> (u128, u8, bool) {
-    let (mut bits, mut prefix) = (0, 0);
-    for label in labels.rsplit('.') {
-        match u128::from_str_radix(label, radix) {
-            Ok(value) if value >> width == 0 && prefix < length => {
-                prefix += width;
-                bits |= value << (length - prefix);
+/// A name below `in-addr.arpa` or `ip6.arpa`.
+struct ReverseName {
+    /// The range that the last labels of the name stand for.
+    network: IpNetwork,
+    /// Whether the name begins with labels that are no part of an address.
+    has_other_labels: bool,
+}
+
+impl ReverseName {
+    /// `None` for a name in neither zone.
+    fn parse(name: &str) -> Option<Self> {
+        // The format limits the bits and the length of a prefix, so the cast loses nothing and the range is valid.
+        let (address, prefix) = match IPV4_FORMAT.read(name) {
+            Some(prefix) => (IpAddr::V4(Ipv4Addr::from(prefix.bits as u32)), prefix),
+            None => {
+                let prefix = IPV6_FORMAT.read(name)?;
+                (IpAddr::V6(Ipv6Addr::from(prefix.bits)), prefix)
             }
-            _ => return (bits, prefix, true),
-        }
+        };
+        Some(Self {
+            network: IpNetwork::new(address, prefix.length).ok()?,
+            has_other_labels: prefix.has_other_labels,
+        })
     }
-    (bits, prefix, false)
+
+    /// The address, if the name is exactly that of one address.
+    fn address(&self) -> Option<IpAddr> {
+        let address = self.network.ip();
+        let is_one_address = self.network == IpNetwork::from(address);
+        (is_one_address && !self.has_other_labels).then_some(address)
+    }
 }
