@@ -50,6 +50,7 @@ pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
     }
 }
 
+/// Serves the read-only routes on the TCP address of the setting `http`, if there is one.
 async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> Infallible {
     let Some(address) = address else {
         return pending().await;
@@ -83,12 +84,14 @@ fn read_only_routes() -> Router<DaemonState> {
         .route("/metrics", get(metrics))
 }
 
+/// The routes of the Unix sockets: the read-only ones, and those of the features.
 fn root_routes(state: DaemonState) -> Router {
     let routes = read_only_routes().merge(state.routes());
     for_this_host(routes.with_state(state).layer(from_fn(reject_browsers)))
 }
 
-/// All users of a workstation can reach the port to which SSH forwards a socket.
+/// Rejects every method that can change something, for the socket of the page: all users of a workstation can
+/// reach the port to which SSH forwards that socket.
 async fn reject_changes(request: Request, next: Next) -> Response {
     if !request.method().is_safe() {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
@@ -96,7 +99,8 @@ async fn reject_changes(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Browsers send `Origin` with a POST: a web page must not use a socket that the operator forwards to a local port.
+/// Rejects a POST with the header `Origin`, which browsers send: a web page must not use a socket that the
+/// operator forwards to a local port.
 async fn reject_browsers(request: Request, next: Next) -> Response {
     if request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
         return StatusCode::FORBIDDEN.into_response();
@@ -110,8 +114,8 @@ pub(crate) async fn serve_connection(stream: tokio::net::UnixStream, state: Daem
     http_connections::serve_connection(stream, root_routes(state)).await;
 }
 
-/// The socket gets its final name after its permissions are set. This replaces the socket of an earlier daemon, which no
-/// longer runs, because this daemon holds the lock.
+/// Listens on a Unix socket that only its owner can use. The socket gets its final name after its permissions are
+/// set. This replaces the socket of an earlier daemon, which has ended, because this daemon holds the lock.
 fn bind_socket(path: &Path) -> Result<UnixListener, Problem> {
     let failed = |error: std::io::Error| {
         Problem::new(
@@ -120,7 +124,7 @@ fn bind_socket(path: &Path) -> Result<UnixListener, Problem> {
         )
     };
     let temporary = path.with_extension("new");
-    // It exists only after a crash. Otherwise `bind` reports the error.
+    // The temporary file exists only after a crash. If it cannot be removed, `bind` reports the error.
     let _ = std::fs::remove_file(&temporary);
     let socket = UnixListener::bind(&temporary).map_err(failed)?;
     std::fs::set_permissions(&temporary, Permissions::from_mode(0o600)).map_err(failed)?;

@@ -1,6 +1,6 @@
 //! The web page at `/`: one HTML document, whose Content Security Policy forbids all other scripts, styles and resources.
 //!
-//! The files in `page/` are joined to one script and one style. They share a scope, and `main.js` starts the page.
+//! The files in `page/` are joined to one script and one style. The scripts share a scope, and `main.js` starts the page.
 
 use std::sync::LazyLock;
 

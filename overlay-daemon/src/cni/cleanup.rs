@@ -10,6 +10,7 @@ use node_host::leases;
 use super::conflist::Conflist;
 use crate::core::Cleanup;
 
+/// Removes the conflist, the bridge, the rules of former pods, and the directory of the leases if it has none.
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let conflist = Conflist::new(config);
     cleanup.record(conflist.path().display(), conflist.remove());
@@ -20,12 +21,13 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         "rules of former pods",
         repaired.map_err(|error| Problem::new("rules of former pods", error)),
     );
-    // `host-local` keeps its lock and the last address there.
+    // `host-local` keeps its lock and the last address in this directory.
     if leases::leases(&config.network).is_ok_and(|leases| leases.is_empty()) {
         cleanup.remove_directory(&leases::directory(&config.network));
     }
 }
 
+/// Deletes the bridge if `heddle-bridge` created it. Returns whether there was such a bridge.
 fn delete_bridge(config: &Config) -> Result<bool, Problem> {
     let Some(index) = unused_bridge(config)? else {
         return Ok(false);
@@ -36,7 +38,7 @@ fn delete_bridge(config: &Config) -> Result<bool, Problem> {
     }
 }
 
-/// The index of the bridge, if `heddle-bridge` created it.
+/// The index of the bridge, if `heddle-bridge` created it. Fails if the bridge still has pods.
 pub(super) fn unused_bridge(config: &Config) -> Result<Option<u32>, Problem> {
     let mut handle = Handle::new()?;
     let bridge = handle.link(&config.bridge)?;

@@ -8,12 +8,12 @@ use cni::files::{self, Durability};
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::{Handle, features, link};
+use netlink::{Handle, Link, features, link};
 use node_api::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
 use node_api::{Problem, gateway, same_family};
 use node_host::is_pod_port;
 use serde_json::{Value, json};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::foreign_plugins;
 use super::status_file::StatusFile;
@@ -36,7 +36,7 @@ pub struct Conflist {
     reserved_addresses: u16,
     /// The socket of the daemon, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
-    /// The same, if it isolates networks.
+    /// The socket of the daemon, if it isolates networks.
     network_socket: Option<PathBuf>,
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
@@ -87,7 +87,7 @@ impl Conflist {
         }
     }
 
-    /// Its path.
+    /// The path of the file.
     pub fn path(&self) -> PathBuf {
         self.path.clone()
     }
@@ -100,18 +100,19 @@ impl Conflist {
     /// Whether the file has the content for these pod CIDRs and this MTU, in any layout.
     pub(super) fn is_current(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> bool {
         // Runtimes cannot read a file with a byte order mark, so this parser must not skip it.
-        let bytes = files::read(&self.path()).unwrap_or_default();
-        serde_json::from_slice(&bytes)
-            .is_ok_and(|old: Value| old == self.render(pod_cidrs, mtu, &old))
+        // A missing, unreadable or damaged file is not current, so it is written again.
+        let Ok(bytes) = files::read(&self.path()) else {
+            return false;
+        };
+        let Ok(old) = serde_json::from_slice::<Value>(&bytes) else {
+            return false;
+        };
+        old == self.render(pod_cidrs, mtu, &old)
     }
 
     /// Whether neither the configuration nor another program has added a plugin.
     pub(super) fn has_only_own_plugins(&self) -> bool {
-        self.chained_plugins.is_empty()
-            && foreign_plugins::of(&self.stored(), &[])
-                .into_iter()
-                .next()
-                .is_none()
+        self.chained_plugins.is_empty() && foreign_plugins::of(&self.stored(), &[]).is_empty()
     }
 
     /// Writes the conflist for these pod CIDRs and this MTU, and waits for the disk.
@@ -138,7 +139,7 @@ impl Conflist {
     /// Deletes the bridge if the conflist has other pod CIDRs than these.
     ///
     /// # Errors
-    /// If it still has pods.
+    /// If the bridge still has pods.
     pub(super) fn delete_outdated_bridge(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
         if self.has_other_cidrs(pod_cidrs) {
             self.delete_bridge(&self.cidrs_of(&self.stored()), pod_cidrs)?;
@@ -153,15 +154,24 @@ impl Conflist {
         self.cidrs_of(&self.stored()).iter().any(is_replaced)
     }
 
-    /// The content of the file.
+    /// The content of the file; `null` if it is missing or unusable.
     fn stored(&self) -> Value {
         read(&self.path()).unwrap_or_default()
     }
 
-    /// Runtimes discard the warnings of plugins, so the daemon logs this one. The probe blocks for an RCU grace period.
+    /// Logs a warning if the kernel cannot do the source check. Runtimes discard the warnings of plugins, so the
+    /// daemon logs this one. The test of the kernel blocks for an RCU grace period.
     pub(super) fn warn_without_bridge_filter(&self) {
-        if !self.source_check || !matches!(features::has_bridge_filter(), Ok(false)) {
+        if !self.source_check {
             return;
+        }
+        match features::has_bridge_filter() {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(error) => {
+                debug!(%error, "cannot find out whether the kernel supports the source check");
+                return;
+            }
         }
         let feature = features::BRIDGE_FILTER.name;
         match self.source_check_required_by {
@@ -172,6 +182,8 @@ impl Conflist {
         }
     }
 
+    /// Replaces the file atomically.
+    ///
     /// containerd reads its configuration again whenever a file in the directory is written, renamed or removed, and logs an error if
     /// there is no complete one. It ignores files that are moved into the directory. So the file is written in a subdirectory, which is
     /// removed when the file is in its place.
@@ -193,13 +205,12 @@ impl Conflist {
         if self.exists() || read(&self.disabled_path).is_none() {
             return Ok(());
         }
-        match fs::rename(&self.disabled_path, self.path()) {
-            Ok(()) => Ok(()),
-            Err(error) => Err(Problem::new(
+        fs::rename(&self.disabled_path, self.path()).map_err(|error| {
+            Problem::new(
                 self.path().display(),
                 format!("cannot rename the conflist: {error}"),
-            )),
-        }
+            )
+        })
     }
 
     /// Deletes the conflist if the daemon has written it. Returns whether there was one.
@@ -217,28 +228,10 @@ impl Conflist {
         Ok(removed)
     }
 
-    /// The foreign plugins of `old` stay at the end.
+    /// The conflist for these pod CIDRs and this MTU. The foreign plugins of the `old` conflist stay at the end.
     fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Value {
-        let ranges: Vec<Value> = pod_cidrs
-            .iter()
-            .map(|cidr| json!([{"subnet": cidr.to_string()}]))
-            .collect();
-        // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
         let mut plugins = vec![
-            json!({
-                "type": "heddle-bridge",
-                "bridge": self.bridge,
-                "isDefaultGateway": true,
-                "hairpinMode": true,
-                "sourceCheck": self.source_check,
-                "macFromAddress": true,
-                "multicastSnooping": self.has_multicast,
-                // Without it, frames between pods of this node bypass netfilter.
-                "portIsolation": self.ingress_policy == Some(IngressPolicy::Isolated),
-                "mtu": mtu,
-                "statusFile": self.status_file,
-                "ipam": {"type": "heddle-host-local", "ranges": ranges},
-            }),
+            self.bridge_plugin(pod_cidrs, mtu),
             json!({
                 "type": "heddle-portmap",
                 "capabilities": {"portMappings": true},
@@ -247,50 +240,13 @@ impl Conflist {
             }),
             json!({"type": "heddle-bandwidth", "capabilities": {"bandwidth": true}}),
         ];
-        if self.has_fast_path {
-            // Adding it to the link of a running pod would drop packets.
-            plugins[0]["clsact"] = json!(true);
-            plugins[0]["capabilities"]["bandwidth"] = json!(true);
-        }
-        // Another interface of the pod may get its default route, for example from Multus or a VPN client.
-        let is_routed =
-            |range: &&IpNetwork| same_family(pod_cidrs, **range).is_some_and(|own| own != **range);
-        let routes = self.cluster_cidrs.iter().filter(is_routed);
-        plugins[0]["ipam"]["routes"] = routes.map(|range| json!({"dst": range})).collect();
-        if self.reserved_addresses > 0 {
-            plugins[0]["ipam"]["reservedAddresses"] = json!(self.reserved_addresses);
-        }
-        if self.stores_names {
-            plugins[0]["ipam"]["storeNames"] = json!(true);
-        }
-        if let Some(domain) = &self.names_domain {
-            let gateways = pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect_vec();
-            plugins[0]["dns"] = json!({"nameservers": gateways, "search": [domain]});
-            plugins[0]["capabilities"]["aliases"] = json!(true);
-        }
-        if self.source_check && self.source_check_required_by.is_none() {
-            plugins[0]["sourceCheckOptional"] = json!(true);
-        }
-        if self.source_check && !self.source_exemptions.is_empty() {
-            plugins[0]["sourceExemptions"] = json!(self.source_exemptions);
-            plugins[0]["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
-        }
-        if let Some(socket) = &self.network_socket {
-            plugins[0]["networkSocket"] = json!(socket);
-        }
-        if let Some(socket) = &self.policy_socket {
-            plugins[0]["policySocket"] = json!(socket);
-        } else if self.has_services {
-            // Replies from an endpoint on the same bridge have to pass NAT.
-            plugins[0]["subnetViaGateway"] = json!(true);
-        }
-        plugins.extend(self.ingress_policy.map(|policy| {
-            json!({
+        if let Some(policy) = self.ingress_policy {
+            plugins.push(json!({
                 "type": "heddle-firewall",
                 "ingressPolicy": policy,
                 "clusterCIDRs": self.cluster_cidrs,
-            })
-        }));
+            }));
+        }
         plugins.extend(self.chained_plugins.iter().cloned());
         plugins.extend(foreign_plugins::of(old, &self.chained_plugins));
         let mut conflist = json!({
@@ -305,6 +261,78 @@ impl Conflist {
         conflist
     }
 
+    /// The configuration of `heddle-bridge`, the first plugin of the list.
+    fn bridge_plugin(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Value {
+        // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
+        let mut plugin = json!({
+            "type": "heddle-bridge",
+            "bridge": self.bridge,
+            "isDefaultGateway": true,
+            "hairpinMode": true,
+            "sourceCheck": self.source_check,
+            "macFromAddress": true,
+            "multicastSnooping": self.has_multicast,
+            // Without port isolation, frames between pods of this node bypass netfilter.
+            "portIsolation": self.ingress_policy == Some(IngressPolicy::Isolated),
+            "mtu": mtu,
+            "statusFile": self.status_file,
+            "ipam": self.ipam(pod_cidrs),
+        });
+        if self.has_fast_path {
+            // Adding the qdisc to the link of a running pod would drop packets.
+            plugin["clsact"] = json!(true);
+            plugin["capabilities"]["bandwidth"] = json!(true);
+        }
+        if let Some(domain) = &self.names_domain {
+            let gateways = pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect_vec();
+            plugin["dns"] = json!({"nameservers": gateways, "search": [domain]});
+            plugin["capabilities"]["aliases"] = json!(true);
+        }
+        if self.source_check && self.source_check_required_by.is_none() {
+            plugin["sourceCheckOptional"] = json!(true);
+        }
+        if self.source_check && !self.source_exemptions.is_empty() {
+            plugin["sourceExemptions"] = json!(self.source_exemptions);
+            plugin["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+        }
+        if let Some(socket) = &self.network_socket {
+            plugin["networkSocket"] = json!(socket);
+        }
+        if let Some(socket) = &self.policy_socket {
+            plugin["policySocket"] = json!(socket);
+        } else if self.has_services {
+            // Replies from an endpoint on the same bridge have to pass NAT.
+            plugin["subnetViaGateway"] = json!(true);
+        }
+        plugin
+    }
+
+    /// The configuration of `heddle-host-local`, which assigns the addresses of these pod CIDRs.
+    fn ipam(&self, pod_cidrs: &[IpNetwork]) -> Value {
+        let ranges: Vec<Value> = pod_cidrs
+            .iter()
+            .map(|cidr| json!([{"subnet": cidr.to_string()}]))
+            .collect();
+        // Pods get a route to each cluster CIDR that is larger than their own subnet, because another interface of the
+        // pod may get its default route, for example from Multus or a VPN client.
+        let needs_route =
+            |range: &&IpNetwork| same_family(pod_cidrs, **range).is_some_and(|own| own != **range);
+        let routes: Vec<Value> = self
+            .cluster_cidrs
+            .iter()
+            .filter(needs_route)
+            .map(|range| json!({"dst": range}))
+            .collect();
+        let mut ipam = json!({"type": "heddle-host-local", "ranges": ranges, "routes": routes});
+        if self.reserved_addresses > 0 {
+            ipam["reservedAddresses"] = json!(self.reserved_addresses);
+        }
+        if self.stores_names {
+            ipam["storeNames"] = json!(true);
+        }
+        ipam
+    }
+
     /// The pod CIDRs in a conflist that the daemon has written; none for other files.
     fn cidrs_of(&self, conflist: &Value) -> Vec<IpNetwork> {
         let bridge = &conflist["plugins"][0];
@@ -313,6 +341,7 @@ impl Conflist {
         }
         let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
         let subnets = sets.filter_map(|set| set[0]["subnet"].as_str());
+        // The daemon writes only valid subnets, so any other is not one of its pod CIDRs.
         subnets.filter_map(|subnet| subnet.parse().ok()).collect()
     }
 
@@ -324,15 +353,7 @@ impl Conflist {
         };
         let links = handle.links()?;
         let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
-        let pods: Vec<_> = ports
-            .map(|port| {
-                let label = port.alias.as_deref().and_then(identity::parse_label);
-                label.map_or_else(
-                    || port.name.clone(),
-                    |(_, attachment)| attachment.container_id,
-                )
-            })
-            .collect();
+        let pods: Vec<String> = ports.map(pod_name).collect();
         if !pods.is_empty() {
             let cause = format!(
                 "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
@@ -351,8 +372,26 @@ impl Conflist {
     }
 }
 
+/// The container id in the alias of the host end of a veth pair, or else the name of that link.
+fn pod_name(host_end: &Link) -> String {
+    match host_end.alias.as_deref().and_then(identity::parse_label) {
+        Some((_, attachment)) => attachment.container_id,
+        None => host_end.name.clone(),
+    }
+}
+
+/// The content of a conflist; `None` if the file is missing, or as useless to a runtime as a missing one.
 fn read(path: &Path) -> Option<Value> {
-    serde_json::from_str(&files::read_text(path).ok()?).ok()
+    let parsed = files::read_text(path)
+        .and_then(|text| serde_json::from_str(&text).map_err(io::Error::from));
+    match parsed {
+        Ok(conflist) => Some(conflist),
+        Err(error) if files::is_missing(&error) => None,
+        Err(error) => {
+            debug!(file = %path.display(), %error, "cannot read the conflist");
+            None
+        }
+    }
 }
 
 fn remove_file(path: &Path) -> Result<(), Problem> {
@@ -364,6 +403,7 @@ fn remove_file(path: &Path) -> Result<(), Problem> {
     })
 }
 
+/// The ports of the daemon, in the form `8472/udp` that `portmap` expects.
 fn reserved_ports(config: &Config) -> Vec<String> {
     let udp = [config.vxlan_port, config.gossip_port, config.probe_port];
     let tcp = [

@@ -38,7 +38,8 @@ pub struct Cni;
 
 impl Feature for Cni {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         context.track::<ConflistState>();
         context.track::<PluginFiles>();
         context.track::<PluginRules>();
@@ -49,7 +50,7 @@ impl Feature for Cni {
         Ok(())
     }
 
-    /// The plugins use the same name in each family.
+    /// The table of the source check. The plugins use the same name for their tables in each family.
     fn tables(&self) -> &'static [Table] {
         &[source_check::TABLE]
     }
@@ -93,7 +94,8 @@ impl Feature for Cni {
     }
 
     fn check_cleanup(&self, config: &Config) -> Result<(), Problem> {
-        cleanup::unused_bridge(config).map(drop)
+        cleanup::unused_bridge(config)?;
+        Ok(())
     }
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {

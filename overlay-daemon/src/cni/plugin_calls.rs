@@ -59,28 +59,33 @@ pub async fn run(config: Config, durations: CallDurations) -> Infallible {
     let mut interval = ticks::every(READ_INTERVAL);
     loop {
         interval.tick().await;
-        let size = fs::metadata(&file).map(|metadata| metadata.len());
-        if size.as_ref().is_ok_and(|size| *size == 0) {
-            continue;
-        }
-        // The file was deleted.
-        if size.is_err() && create(&file).is_ok() {
-            continue;
-        }
-        match replace_by_empty(&file) {
-            Ok(mut old) => {
-                tokio::time::sleep(WRITE_TIMEOUT).await;
-                let mut bytes = Vec::new();
-                // After an error, the part that could be read is counted.
-                let _ = old.by_ref().take(MAX_FILE_SIZE).read_to_end(&mut bytes);
-                let lines = String::from_utf8_lossy(&bytes);
-                lines.lines().for_each(|line| counter.count(line));
-            }
-            Err(error) => warn!(file = %file.display(), %error, "cannot read plugin calls"),
+        if let Err(error) = count_new_calls(&file, &mut counter).await {
+            warn!(file = %file.display(), %error, "cannot read plugin calls");
         }
     }
 }
 
+/// Empties the file, and counts the calls that it contained. Creates the file again if it was deleted.
+async fn count_new_calls(file: &Path, counter: &mut CallCounter) -> io::Result<()> {
+    match fs::metadata(file) {
+        Ok(metadata) if metadata.len() == 0 => return Ok(()),
+        Ok(_) => {}
+        // The file was deleted. With any other cause, `create` reports the error.
+        Err(_) => return create(file),
+    }
+    let old = replace_by_empty(file)?;
+    tokio::time::sleep(WRITE_TIMEOUT).await;
+    let mut bytes = Vec::new();
+    let read = old.take(MAX_FILE_SIZE).read_to_end(&mut bytes);
+    // After an error, the part that could be read is counted.
+    for line in String::from_utf8_lossy(&bytes).lines() {
+        counter.count(line);
+    }
+    read?;
+    Ok(())
+}
+
+/// Creates the file, unless it exists.
 fn create(file: &Path) -> io::Result<()> {
     File::options()
         .append(true)
@@ -91,14 +96,15 @@ fn create(file: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the old file, which no longer has a name. The rename ensures that plugins always find a file.
+/// Replaces the file by an empty one, and returns the old one. The rename ensures that plugins always find a
+/// file.
 fn replace_by_empty(file: &Path) -> io::Result<File> {
     let old = File::open(file)?;
     files::replace(file, b"", 0o600, files::Durability::None)?;
     Ok(old)
 }
 
-/// Counts calls. It limits the number of labels, because each combination uses memory until the daemon ends.
+/// Counts calls. The number of labels is limited, because each combination uses memory until the daemon ends.
 #[derive(Debug)]
 pub(crate) struct CallCounter {
     durations: CallDurations,
@@ -115,6 +121,7 @@ impl CallCounter {
 
     /// Counts the call of a line, `PLUGIN COMMAND RESULT MICROSECONDS`. Other lines are ignored.
     pub(crate) fn count(&mut self, line: &str) {
+        // A fifth word keeps the pattern from matching.
         let words: Vec<&str> = line.splitn(5, ' ').collect();
         let [plugin, command, result, micros] = words[..] else {
             return;
@@ -122,7 +129,11 @@ impl CallCounter {
         let Ok(micros) = micros.parse::<u32>() else {
             return;
         };
-        if !COMMANDS.contains(&command) || !RESULTS.contains(&result) || !self.is_plugin(plugin) {
+        if !COMMANDS.contains(&command) || !RESULTS.contains(&result) {
+            return;
+        }
+        let is_registered = self.register_plugin(plugin);
+        if !is_registered {
             return;
         }
         let labels = CallLabels {
@@ -140,12 +151,20 @@ impl CallCounter {
         self.plugins.len()
     }
 
-    fn is_plugin(&mut self, name: &str) -> bool {
+    /// Adds a name to the known plugins, unless it is invalid or there are too many. Returns whether it is among
+    /// them.
+    fn register_plugin(&mut self, name: &str) -> bool {
         if self.plugins.contains(name) {
             return true;
         }
-        let is_name = name.bytes().all(|c| c.is_ascii_lowercase() || c == b'-');
-        let is_new = is_name && name.len() <= MAX_NAME_LENGTH && self.plugins.len() < MAX_PLUGINS;
-        is_new && self.plugins.insert(name.to_owned())
+        let is_valid = name.len() <= MAX_NAME_LENGTH
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+        if !is_valid || self.plugins.len() >= MAX_PLUGINS {
+            return false;
+        }
+        self.plugins.insert(name.to_owned());
+        true
     }
 }

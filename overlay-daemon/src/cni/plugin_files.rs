@@ -26,9 +26,15 @@ pub(super) struct PluginFiles {
     pub problems: Vec<Problem>,
 }
 
-/// The inode and the time of the last change of a file, if it exists.
-type Stamp = Option<(u64, i64, i64)>;
+/// What changes when a file is replaced or written.
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    ctime_seconds: i64,
+    ctime_nanoseconds: i64,
+}
 
+/// Repairs the plugins whenever their files have changed, and publishes the damage that remains.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
     let remedy = if config.membership == MembershipKind::Kubernetes {
         upkeep::REMEDY_ON_KUBERNETES
@@ -37,23 +43,15 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     };
     let directories = upkeep::directories();
     let mut interval = ticks::every(CHECK_INTERVAL);
-    let mut intact_at = None;
+    let mut stamps_when_intact = None;
     let mut last_program = None;
     loop {
         interval.tick().await;
         let stamps = stamps(&directories);
-        if intact_at.as_ref() == Some(&stamps) {
+        if stamps_when_intact.as_ref() == Some(&stamps) {
             continue;
         }
-        let mut problems = Vec::new();
-        for bin in &directories {
-            let (bin, state) = (bin.clone(), state.clone());
-            match spawn_blocking(move || restore(&bin, &state)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(problem)) => problems.push(problem),
-                Err(panic) => problems.push(Problem::new("the repair of the plugins", panic)),
-            }
-        }
+        let mut problems = restore_all(&directories, &state).await;
         // The manifest may have been removed with the program. A host that never had the program uses a directory that is not known here.
         let mut programs = directories.iter().map(|bin| upkeep::program_in(bin));
         match (programs.find(|program| program.exists()), &last_program) {
@@ -66,7 +64,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
             }
             (None, _) => {}
         }
-        intact_at = problems.is_empty().then_some(stamps);
+        stamps_when_intact = problems.is_empty().then_some(stamps);
         let problems = problems
             .into_iter()
             .map(|problem| problem.with_remedy(remedy));
@@ -75,17 +73,39 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     }
 }
 
-/// A changed link changes its directory, but a program that is overwritten in place does not.
-fn stamps(directories: &BTreeSet<PathBuf>) -> Vec<Stamp> {
+/// Repairs each directory on another thread. Returns the essential damage that remains.
+async fn restore_all(directories: &BTreeSet<PathBuf>, state: &State) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for bin in directories {
+        let bin = bin.clone();
+        let state = state.clone();
+        match spawn_blocking(move || restore(&bin, &state)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(problem)) => problems.push(problem),
+            Err(panic) => problems.push(Problem::new("the repair of the plugins", panic)),
+        }
+    }
+    problems
+}
+
+/// The stamps of each directory and of the program in it. A changed link changes its directory, but a program
+/// that is overwritten in place does not.
+fn stamps(directories: &BTreeSet<PathBuf>) -> Vec<Option<Stamp>> {
     let files = directories
         .iter()
         .flat_map(|bin| [bin.clone(), upkeep::program_in(bin)]);
-    files
-        .map(|file| {
-            let metadata = file.metadata().ok()?;
-            Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
-        })
-        .collect()
+    files.map(|file| stamp(&file)).collect()
+}
+
+/// `None` if the file is missing or inaccessible. That differs from every stamp, so the change causes a
+/// comparison.
+fn stamp(file: &Path) -> Option<Stamp> {
+    let metadata = file.metadata().ok()?;
+    Some(Stamp {
+        inode: metadata.ino(),
+        ctime_seconds: metadata.ctime(),
+        ctime_nanoseconds: metadata.ctime_nsec(),
+    })
 }
 
 /// Repairs a directory. Fails if essential damage remains.
@@ -115,13 +135,15 @@ fn restore(bin: &Path, state: &State) -> Result<(), Problem> {
     }
 }
 
-/// A directory that the daemon may not read says nothing about the runtime, which runs with all rights.
+/// The differences between a directory and its manifest. There are none if the daemon may not read the directory:
+/// that says nothing about the runtime, which runs with all rights.
 fn examine(bin: &Path) -> Vec<Damage> {
     upkeep::examine(bin)
         .inspect_err(|error| debug!(%error, "cannot compare the plugins with their manifest"))
         .unwrap_or_default()
 }
 
+/// Records one event for all repaired plugins of a directory.
 fn record_repair(repaired: &[Damage], state: &State) {
     let Some((first, others)) = repaired.split_first() else {
         return;

@@ -27,7 +27,7 @@ const FIREWALLD: (Table, &str) = (
 );
 /// Scripts begin with `iptables -F` and `iptables -X`. The second command would fail if a jump to our chain were back in between.
 const FIREWALL_DELAY: Duration = Duration::from_secs(1);
-/// The delay after the first failure. It doubles with each further one.
+/// The delay after the first failure, which doubles with each further one.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// More pods would displace the other warnings.
@@ -41,7 +41,8 @@ pub struct PluginRules {
     failures: Vec<String>,
 }
 
-/// What another program has changed. The repair for the first value includes that for the second one.
+/// What another program has changed. The repair for `Tables` includes that for `HostFirewall`, so the minimum of
+/// several changes covers all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Tables,
@@ -61,7 +62,8 @@ impl PluginRules {
     }
 }
 
-/// Starts the thread.
+/// Subscribes to the changes of the plugins' tables and of the host's firewall, and starts the thread that
+/// repairs them.
 ///
 /// # Errors
 /// If a socket or the thread cannot be created.
@@ -70,42 +72,44 @@ pub fn start(state: &State) -> Result<(), Problem> {
     let (sender, changes) = mpsc::channel();
     let report = |change: Change| {
         let sender = sender.clone();
-        // The thread ends only with the daemon.
-        move || sender.send(change).unwrap_or_default()
+        move || {
+            // This fails only if the thread has ended, which it does only with the daemon.
+            let _ = sender.send(change);
+        }
     };
     for table in repair::TABLES {
         monitor.watch_table(table, report(Change::Tables))?;
     }
-    for (table, chain) in IPTABLES
-        .map(|table| (table, "FORWARD"))
-        .into_iter()
-        .chain([FIREWALLD])
-    {
+    let iptables_chains = IPTABLES.map(|table| (table, "FORWARD"));
+    for (table, chain) in iptables_chains.into_iter().chain([FIREWALLD]) {
         monitor.watch_chain(table, chain, report(Change::HostFirewall))?;
     }
     let output = state.output::<PluginRules>();
     output.send_modify(|rules| rules.is_pending = true);
     let paths = state.shared::<RecordedPaths>();
-    base::spawn_thread("plugin-rules", move || run(&changes, &paths, &output))
-        .map(drop)
-        .map_err(|error| {
+    base::spawn_thread("plugin-rules", move || run(&changes, &paths, &output)).map_err(
+        |error| {
             Problem::new(
                 "the repair of the plugins' rules",
                 format!("cannot start: {error}"),
             )
-        })
+        },
+    )?;
+    Ok(())
 }
 
+/// Repairs at once, and then after each change. A failed repair is repeated completely, with exponential
+/// back-off.
 fn run(changes: &Receiver<Change>, paths: &RecordedPaths, output: &watch::Sender<PluginRules>) {
     let mut change = Change::Tables;
     let mut retry_delay = MIN_RETRY_DELAY;
     loop {
         let failures = repair_after(change, paths);
-        for failure in failures
-            .iter()
-            .filter(|failure| !output.borrow().failures.contains(failure))
-        {
-            warn!(failure, "cannot restore the rules of a container");
+        for failure in &failures {
+            let is_known = output.borrow().failures.contains(failure);
+            if !is_known {
+                warn!(failure, "cannot restore the rules of a container");
+            }
         }
         let has_failed = !failures.is_empty();
         publish(
@@ -118,6 +122,7 @@ fn run(changes: &Receiver<Change>, paths: &RecordedPaths, output: &watch::Sender
         let next = if has_failed {
             let next = changes.recv_timeout(retry_delay);
             retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
+            // Whatever has changed, the repair after a failure covers everything.
             next.map(|_| Change::Tables)
         } else {
             retry_delay = MIN_RETRY_DELAY;
@@ -141,13 +146,13 @@ fn wait_for_firewall(changes: &Receiver<Change>) -> Change {
         match changes.recv_timeout(left) {
             Ok(Change::Tables) => return Change::Tables,
             Ok(Change::HostFirewall) => {}
-            Err(_) => break,
+            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
         }
     }
     Change::HostFirewall
 }
 
-/// Returns the failures.
+/// Runs the plugins' repair for a change. Returns the descriptions of its failures.
 fn repair_after(change: Change, paths: &RecordedPaths) -> Vec<String> {
     let mut outcome = Outcome::default();
     if change == Change::Tables {

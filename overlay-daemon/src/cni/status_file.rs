@@ -10,7 +10,11 @@ use serde_json::json;
 use crate::core::conditions::{Condition, Impact};
 use crate::core::health::Verdict;
 
-/// The file. It is below `/run`, so that it survives a restart of the daemon, but not a reboot.
+/// The error codes of STATUS in the CNI specification.
+const PLUGIN_NOT_AVAILABLE: u32 = 50;
+const LIMITED_CONNECTIVITY: u32 = 51;
+
+/// The status file. It is below `/run`, so that it survives a restart of the daemon, but not a reboot.
 #[derive(Debug)]
 pub struct StatusFile(PathBuf);
 
@@ -20,7 +24,7 @@ impl StatusFile {
         Self(config.run_dir.join("cni-status"))
     }
 
-    /// Its path.
+    /// The path of the file.
     pub fn path(&self) -> &PathBuf {
         &self.0
     }
@@ -35,24 +39,33 @@ impl StatusFile {
             Verdict::Unknown => return Ok(()),
             Verdict::Ok => json!({}),
             Verdict::Failing(Condition { impact, problem }) => {
-                let code = if *impact == Impact::NoTraffic { 51 } else { 50 };
+                let code = if *impact == Impact::NoTraffic {
+                    LIMITED_CONNECTIVITY
+                } else {
+                    PLUGIN_NOT_AVAILABLE
+                };
                 json!({"code": code, "msg": problem.to_string()})
             }
         };
         // Readable by runtimes of other users.
         let response = response.to_string();
         let written = files::replace(&self.0, response.as_bytes(), 0o644, Durability::None);
-        // The old response would let ADD pass. Without the file, the plugin refuses it.
-        if written.is_err()
-            && matches!(verdict, Verdict::Failing(it) if it.impact == Impact::NoAddresses)
-            && let Err(error) = std::fs::remove_file(&self.0)
-            && !files::is_missing(&error)
-        {
-            tracing::warn!(file = %self.0.display(), %error, "cannot delete the outdated status");
+        let refuses_add = matches!(verdict, Verdict::Failing(condition) if condition.impact == Impact::NoAddresses);
+        if written.is_err() && refuses_add {
+            // The old response would let ADD pass. Without the file, the plugin refuses it.
+            self.delete();
         }
         written.map_err(|error| {
             let cause = format!("cannot write the response to the CNI command STATUS: {error}");
             Problem::new(self.0.display(), cause).with_remedy("free space in \"run_dir\"")
         })
+    }
+
+    fn delete(&self) {
+        if let Err(error) = std::fs::remove_file(&self.0)
+            && !files::is_missing(&error)
+        {
+            tracing::warn!(file = %self.0.display(), %error, "cannot delete the outdated status");
+        }
     }
 }

@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether the runtime has a conflist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ConflistState {
-    /// Its path, or why there is none.
+    /// The path of the conflist, or why there is none.
     pub path: Result<String, Problem>,
     /// False until the membership source has reported this node's CIDRs, or that it has none.
     pub is_determined: bool,
@@ -52,14 +52,16 @@ struct ConflistInputs {
     mtu: Option<u32>,
 }
 
-/// Starts when it is known whether the conflist has to prepare pods for the fast path.
+/// Keeps both files up to date. Waits first until it is known whether the conflist has to prepare pods for the
+/// fast path.
 pub(super) async fn run(mut config: Config, state: State) -> Infallible {
     let mut fast_path = state.watch::<Availability>();
     let known = fast_path.wait_for(|availability| *availability != Availability::Unknown);
-    if known
+    // The wait fails only if the state is dropped, and this task holds it.
+    let is_off = known
         .await
-        .is_ok_and(|availability| *availability == Availability::Off)
-    {
+        .is_ok_and(|availability| *availability == Availability::Off);
+    if is_off {
         config.fast_path = FastPath::Off;
     }
     FileWriter::new(&config, state).run().await
@@ -89,22 +91,26 @@ impl FileWriter {
         }
     }
 
+    /// Updates the files when their inputs change, and checks them once per [`CHECK_INTERVAL`].
     async fn run(mut self) -> Infallible {
         let mut interval = ticks::every(CHECK_INTERVAL);
-        let (mut previous, mut has_probed) = (None, false);
+        let mut previous = None;
+        let mut has_tested_kernel = false;
         loop {
             tokio::select! {
                 Ok(()) = self.membership.changed() => {}
                 Ok(()) = self.report.changed() => {}
                 Ok(()) = self.health.changed() => self.update_status_file(),
+                // Forgetting the inputs forces a check of the files.
                 _ = interval.tick() => previous = None,
             }
             // Most changes concern peers, and must reach the kernel without waiting for these files.
-            let inputs = self.inputs();
+            let inputs = self.read_inputs();
             if previous.as_ref() == Some(&inputs) {
                 continue;
             }
-            if inputs.mtu.is_some() && !std::mem::replace(&mut has_probed, true) {
+            if inputs.mtu.is_some() && !has_tested_kernel {
+                has_tested_kernel = true;
                 let conflist = self.conflist.clone();
                 spawn_blocking(move || conflist.warn_without_bridge_filter());
             }
@@ -130,11 +136,10 @@ impl FileWriter {
         }
     }
 
-    fn inputs(&mut self) -> ConflistInputs {
-        let (membership, report) = (
-            self.membership.borrow_and_update(),
-            self.report.borrow_and_update(),
-        );
+    /// Takes the current inputs from the membership source and the overlay, and marks them as seen.
+    fn read_inputs(&mut self) -> ConflistInputs {
+        let membership = self.membership.borrow_and_update();
+        let report = self.report.borrow_and_update();
         let is_programmed = report.problems.is_empty()
             && report.programmed_cidrs.as_ref() == Some(&membership.own_cidrs);
         let underlay = report.underlay.as_ref().filter(|_| is_programmed);
@@ -156,11 +161,12 @@ impl FileWriter {
         }
         if !inputs.may_assign_addresses {
             // The status file refuses ADD. The runtime needs the conflist for DEL.
-            return Err(fence());
+            return Err(fenced_problem());
         }
         if inputs.mtu.is_none() {
             // The kernel state stays incomplete while the bridge has the route to a CIDR that now belongs to a peer.
-            let (conflist, cidrs) = (self.conflist.clone(), cidrs.clone());
+            let conflist = self.conflist.clone();
+            let cidrs = cidrs.clone();
             spawn_blocking(move || conflist.delete_outdated_bridge(&cidrs))
                 .await
                 .map_err(|panic| Problem::new("conflist", panic))??;
@@ -183,13 +189,15 @@ impl FileWriter {
         Ok(path)
     }
 
+    /// Writes the current verdict about addresses to the status file, unless the file has it. Records an event when
+    /// writing begins to fail or works again.
     fn update_status_file(&mut self) {
         let mut verdict = self.health.borrow_and_update().addresses.clone();
         // An unknown verdict would keep the last response while other features start.
         if verdict == Verdict::Unknown && self.is_fenced() {
             verdict = Verdict::Failing(Condition {
                 impact: Impact::NoAddresses,
-                problem: fence(),
+                problem: fenced_problem(),
             });
         }
         if self.written.as_ref() == Ok(&verdict) && self.status_file.path().is_file() {
@@ -202,6 +210,7 @@ impl FileWriter {
         self.written = written;
     }
 
+    /// Whether this node has a pod CIDR, but may not assign its addresses.
     fn is_fenced(&self) -> bool {
         let membership = self.membership.borrow();
         !membership.own_cidrs.is_empty() && !membership.may_assign_addresses
@@ -236,7 +245,8 @@ impl FileWriter {
     }
 }
 
-fn fence() -> Problem {
+/// The problem of a [fenced](FileWriter::is_fenced) node.
+fn fenced_problem() -> Problem {
     Problem::new("conflist", "this node must not allocate addresses")
         .with_remedy("`heddle status` shows the problem of its claim")
 }

@@ -12,12 +12,17 @@ use tracing::warn;
 use super::State;
 use super::state_files::{self, PendingWrites};
 
-/// Has a file deleted within two seconds or at exit. Does not block.
+/// Schedules the deletion of a cache file, which happens within two seconds or at exit. Does not block.
 pub fn remove(state: &State, path: PathBuf) {
-    // Usually it does not exist.
-    state
-        .shared::<PendingWrites>()
-        .set(path.clone(), Box::new(|| drop(std::fs::remove_file(path))));
+    let file = path.clone();
+    let delete = move || {
+        if let Err(error) = std::fs::remove_file(&file)
+            && !cni::files::is_missing(&error)
+        {
+            warn!("cannot delete {}: {error}", file.display());
+        }
+    };
+    state.shared::<PendingWrites>().set(path, Box::new(delete));
 }
 
 /// A JSON file with a value of type `T`.
@@ -30,7 +35,7 @@ pub struct Cache<T> {
 }
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
-    /// `consequence` completes the warning if the file cannot be written.
+    /// A cache in the file at `path`. `consequence` completes the warning if the file cannot be written.
     pub fn new(state: &State, path: PathBuf, consequence: &'static str) -> Self {
         Self {
             path,
@@ -45,19 +50,21 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         state_file::load(&self.path, IfDamaged::SetAside)
     }
 
-    /// Has the value written within two seconds or at exit, unless a newer one replaces it. Does not block.
+    /// Schedules a write of the value, which happens within two seconds or at exit, unless a newer value replaces it.
+    /// Does not block.
     pub fn store(&self, value: T) {
         self.store_with(|| Some(value));
     }
 
-    /// Starts the write of the stored value now.
+    /// Starts the scheduled writes of all caches without their delay.
     pub fn hurry(&self) {
         self.writes.hurry();
     }
 
     /// As [`Self::store`], for a value that is expensive to copy: the writing thread calls `value`. `None` leaves the file as it is.
     pub fn store_with(&self, value: impl FnOnce() -> Option<T> + Send + 'static) {
-        let (path, consequence) = (self.path.clone(), self.consequence);
+        let path = self.path.clone();
+        let consequence = self.consequence;
         let job = move || {
             let Some(value) = value() else { return };
             let written = state_files::replace(&path, |file| {

@@ -15,7 +15,7 @@ pub struct Cleanup {
 }
 
 impl Cleanup {
-    /// Records the result of a step: whether `object` existed.
+    /// Records the result of a step that removes `object`. `existed` is true if there was something to remove.
     pub fn record(&mut self, object: impl ToString, existed: Result<bool, impl Into<Problem>>) {
         match existed {
             Ok(true) => self.removed.push(object.to_string()),
@@ -34,6 +34,7 @@ impl Cleanup {
     }
 }
 
+/// Removes a directory with its content, unless another program uses it. Returns whether the directory existed.
 fn remove_directory(directory: &Path) -> io::Result<bool> {
     // Heddle creates no subdirectories, so this one is shared with other programs, as /var/lib would be.
     let is_foreign = |entry: &fs::DirEntry| {
@@ -54,6 +55,7 @@ fn remove_directory(directory: &Path) -> io::Result<bool> {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+            // A mount point cannot be removed, so it is enough that it is empty.
             match fs::read_dir(directory)?.next() {
                 None => Ok(true),
                 Some(_) => Err(error),

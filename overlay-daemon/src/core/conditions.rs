@@ -5,7 +5,7 @@
 use node_api::Problem;
 use node_api::status::Warning;
 
-/// The effect of a problem. Each one includes the previous ones.
+/// The effect of a problem. Each variant includes the effects of the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(clippy::enum_variant_names, reason = "each names what is lost")]
 pub enum Impact {
@@ -21,9 +21,9 @@ pub enum Impact {
 /// A problem with its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// What does not work.
+    /// What the problem prevents.
     pub impact: Impact,
-    /// Why not.
+    /// The cause, and its remedy.
     pub problem: Problem,
 }
 
@@ -48,8 +48,8 @@ impl Conditions {
         self.warnings.extend(warnings);
     }
 
-    /// Reports that a starting feature does not know yet whether it has such a problem. The node is not ready, but what an earlier daemon
-    /// has published stays valid, so that a restart disturbs nothing.
+    /// Reports that a starting feature does not know yet whether it has a problem with this impact. The node is not
+    /// ready, but what an earlier daemon has published stays valid, so that a restart disturbs nothing.
     pub fn wait(&mut self, impact: Impact) {
         self.unknown = self.unknown.max(Some(impact));
     }

@@ -11,13 +11,14 @@ use node_api::status::Status;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::state_files::PendingWrites;
 use super::{Exit, Feature, Produced, State};
 
 /// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the exit waits for the threads of [`Context::spawn_thread`].
 const THREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between a change and the comparison of the status. Changes that are reverted within it cause no event.
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
@@ -48,14 +49,16 @@ impl Context {
             changes: watch::Sender::default(),
             threads: watch::Sender::default(),
         };
-        let (state, changes) = (context.state.clone(), context.changes.clone());
+        let state = context.state.clone();
+        let changes = context.changes.clone();
         context.spawn_endless(update_health(state.clone(), changes.subscribe()));
         context.spawn_endless(record_events(state.clone(), changes.subscribe()));
         context.spawn_endless(state.shared::<PendingWrites>().run());
         context
     }
 
-    /// Runs a task on the thread that the features share, after all of them have started. It must not block. Its error ends the daemon.
+    /// Runs a task on the thread that the features share, after all of them have started. The task must not block,
+    /// and its error ends the daemon.
     pub fn spawn(&mut self, task: impl Future<Output = Result<(), Problem>> + Send + 'static) {
         self.tasks.spawn(task);
     }
@@ -89,7 +92,9 @@ impl Context {
                 }
             });
             drop(runtime);
+            // The receiver is gone only if the daemon is exiting anyway.
             let _ = finished.send(());
+            // `exit` waits until the last of these receivers is dropped.
             drop(end);
         };
         base::spawn_thread(name, run).map_err(failed)?;
@@ -114,8 +119,10 @@ impl Context {
 
     /// Evaluates conditions and events again after each change of an output.
     pub fn track<T: Produced + Default + Send + Sync>(&mut self) {
-        let (mut output, changes) = (self.state.watch::<T>(), self.changes.clone());
+        let mut output = self.state.watch::<T>();
+        let changes = self.changes.clone();
         self.spawn(async move {
+            // The loop ends when the state, which owns the output, is dropped.
             while output.changed().await.is_ok() {
                 changes.send_replace(());
             }
@@ -135,18 +142,25 @@ impl Context {
         pending().await
     }
 
-    /// Lets the features finish, and writes the caches.
+    /// Ends the daemon in order: waits for the exit guards of the features, ends their threads, and writes the
+    /// caches.
     pub async fn exit(self, exit: Exit) {
-        if timeout(EXIT_TIMEOUT, self.state.exit(exit)).await.is_err() {
+        let guards_dropped = timeout(EXIT_TIMEOUT, self.state.exit(exit)).await;
+        if guards_dropped.is_err() {
             warn!("exiting although a task has not finished");
         }
-        // Only now, because a feature may need its thread to finish.
+        // The threads end after the guards, because a feature may need its thread to finish.
         self.threads.send_replace(());
-        let _ = timeout(THREAD_TIMEOUT, self.threads.closed()).await;
+        let threads_ended = timeout(THREAD_TIMEOUT, self.threads.closed()).await;
+        if threads_ended.is_err() {
+            debug!("exiting although a thread has not finished");
+        }
         self.state.shared::<PendingWrites>().flush().await;
     }
 }
 
+/// Publishes the health again after each change of a tracked output, and when a problem has lasted long enough to
+/// count.
 async fn update_health(state: State, mut changes: watch::Receiver<()>) -> Infallible {
     loop {
         let deadline = state.update_health();
@@ -157,9 +171,11 @@ async fn update_health(state: State, mut changes: watch::Receiver<()>) -> Infall
     }
 }
 
-/// Composing a status of thousands of peers is expensive, so this happens only after a change.
+/// Records the differences between successive status documents as events. Composing a status of thousands of
+/// peers is expensive, so this happens only after a change of a tracked output.
 async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infallible {
     let mut previous = Status::default();
+    // The loop ends when the context is dropped at exit.
     while changes.changed().await.is_ok() {
         let delay = DELAY_PER_PEER.mul_f64(previous.peers.len() as f64);
         sleep(delay.max(COMPARISON_DELAY)).await;

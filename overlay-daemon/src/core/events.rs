@@ -39,7 +39,8 @@ impl EventLog {
     /// to the end, so that an unstable peer does not displace all other events.
     pub fn record_all(&self, events: Vec<EventDetails>) {
         for event in &events {
-            let (object, remedy) = (&event.object, event.remedy.as_deref());
+            let object = &event.object;
+            let remedy = event.remedy.as_deref();
             match event.severity {
                 Severity::Error => warn!(object, remedy, "{}", event.text),
                 Severity::Ok | Severity::Warning => info!(object, remedy, "{}", event.text),
@@ -67,7 +68,7 @@ impl EventLog {
 
     pub(super) fn add_metrics(&self, metrics: &mut Metrics) {
         let counts = self.counts().into_iter().map(|(kind, count)| {
-            // The label is the name of the kind in JSON.
+            // The label is the name of the kind in JSON. A variant without fields always serializes to a string.
             let name = serde_json::to_value(kind).unwrap_or_default();
             (name.as_str().unwrap_or_default().to_owned(), count)
         });
@@ -76,15 +77,11 @@ impl EventLog {
 }
 
 impl Ring {
+    /// Appends an event. If an equal one is kept, the new one takes over its id and count, and replaces it.
     fn add(&mut self, details: EventDetails, at: Timestamp) {
         *self.counts.entry(details.kind).or_default() += 1;
-        let index = self
-            .events
-            .iter()
-            .position(|event| event.details == details);
-        let previous = index.and_then(|index| self.events.remove(index));
-        let (id, count) = match previous {
-            Some(event) => (event.id, event.count + 1),
+        let (id, count) = match self.remove_equal(&details) {
+            Some(previous) => (previous.id, previous.count + 1),
             None => {
                 self.last_id += 1;
                 (self.last_id, 1)
@@ -102,6 +99,14 @@ impl Ring {
         if self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
+    }
+
+    fn remove_equal(&mut self, details: &EventDetails) -> Option<Event> {
+        let index = self
+            .events
+            .iter()
+            .position(|event| event.details == *details)?;
+        self.events.remove(index)
     }
 }
 

@@ -24,24 +24,30 @@ pub enum Verdict {
     /// Not determined yet: the last published value stays valid.
     #[default]
     Unknown,
-    /// It works.
+    /// No problem with this impact has lasted long enough to count.
     Ok,
-    /// It does not, for this reason.
+    /// This problem has lasted long enough to count.
     Failing(Condition),
 }
 
 /// Derives the health from the conditions over time.
 #[derive(Debug, Default)]
 pub(super) struct HealthTracker {
-    /// When the current problems of each impact count.
+    /// For each impact with a current problem, the time from which that problem counts.
     due: BTreeMap<Impact, Instant>,
     health: Health,
 }
 
 impl HealthTracker {
-    /// The health of a running daemon.
+    /// Computes the health of a running daemon, and remembers since when each impact has had a problem.
     pub fn update(&mut self, conditions: &Conditions, now: Instant) -> Health {
-        let due = |impact| *self.due.get(&impact).unwrap_or(&(now + delay(impact)));
+        // An impact that already had a problem keeps its time.
+        let due = |impact| {
+            self.due
+                .get(&impact)
+                .copied()
+                .unwrap_or(now + delay(impact))
+        };
         self.due = conditions
             .problems
             .iter()
@@ -70,6 +76,8 @@ impl HealthTracker {
         self.due.values().copied().filter(|due| *due > now).min()
     }
 
+    /// The verdict about the problems whose impact is at least `threshold`. While such a problem is too young to
+    /// count, the `previous` verdict stays.
     fn verdict(
         &self,
         conditions: &Conditions,
@@ -95,7 +103,7 @@ impl HealthTracker {
     }
 }
 
-/// How long a problem must last.
+/// How long a problem with this impact must last before it counts.
 fn delay(impact: Impact) -> Duration {
     match impact {
         // A wrong address cannot be taken back.

@@ -17,14 +17,14 @@ impl Metrics {
         Self(Registry::with_prefix("heddle"))
     }
 
-    /// A value that can rise and fall.
+    /// Adds a value that can rise and fall.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
         let gauge = Gauge::<i64>::default();
         gauge.set(saturate(value));
         self.add(name, help, gauge);
     }
 
-    /// A gauge for each combination of label values. The values of a repeated combination are added.
+    /// Adds a gauge for each combination of label values. The values of a repeated combination are summed.
     pub fn gauges<'a, const N: usize>(
         &mut self,
         name: &str,
@@ -40,14 +40,14 @@ impl Metrics {
         self.add(name, help, family);
     }
 
-    /// A value that only rises.
+    /// Adds a value that only rises.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) {
         let counter = Counter::<u64>::default();
         counter.inc_by(value);
         self.add(name, help, counter);
     }
 
-    /// A counter for each value of a label.
+    /// Adds a counter for each value of a label.
     pub fn counters(
         &mut self,
         name: &str,
@@ -63,13 +63,13 @@ impl Metrics {
         self.add(name, help, family);
     }
 
-    /// Two counters with the label `direction`.
+    /// Adds two counters with the label `direction`.
     pub fn counters_by_direction(&mut self, name: &str, help: &str, sent: u64, received: u64) {
         let values = [("sent", sent), ("received", received)];
         self.counters(name, help, "direction", values);
     }
 
-    /// A metric that the feature updates itself, such as a histogram.
+    /// Adds a metric that the feature updates itself, such as a histogram.
     pub fn add(&mut self, name: &str, help: &str, metric: impl Metric) {
         self.0.register(name, help, metric);
     }
@@ -82,6 +82,7 @@ impl Metrics {
     }
 }
 
+/// The value of a gauge; `i64::MAX` for one that does not fit.
 fn saturate(value: impl TryInto<i64>) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }

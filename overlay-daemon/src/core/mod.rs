@@ -42,11 +42,11 @@ pub trait Feature: Any + Sync + std::fmt::Debug {
     /// If the daemon must not run without the feature.
     fn start(&self, context: &mut Context) -> Result<(), Error>;
 
-    /// Adds problems and warnings. It is called after each change of a [tracked](Context::track) output, so its cost must not depend on
-    /// the size of the cluster.
+    /// Adds problems and warnings. The daemon calls this after each change of a [tracked](Context::track) output, so
+    /// its cost must not depend on the size of the cluster.
     fn conditions(&self, state: &State, conditions: &mut Conditions) {}
 
-    /// Fills its fields of the status document. Those of earlier features are already there.
+    /// Fills the feature's fields of the status document. The fields of earlier features are already filled.
     fn status(&self, state: &State, status: &mut Status) {}
 
     /// The events between two status documents, causes before their effects.
@@ -54,15 +54,16 @@ pub trait Feature: Any + Sync + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Adds the current values of its metrics.
+    /// Adds the current values of the feature's metrics.
     fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {}
 
-    /// Its HTTP routes on the Unix socket, which only root can use.
+    /// The feature's HTTP routes on the Unix socket, which only root can use.
     fn routes(&self) -> Router<State> {
         Router::new()
     }
 
-    /// Its nftables tables whose rules treat all packets of a connection alike. The fast path skips them, and evaluates all other tables.
+    /// The feature's nftables tables whose rules treat all packets of a connection alike. The fast path skips these
+    /// tables, and evaluates all others.
     fn tables(&self) -> &'static [Table] {
         &[]
     }

@@ -12,7 +12,7 @@ use node_api::Severity;
 use node_api::ports::{Number, Port};
 use node_api::status::{About, Warning};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::system::port_holder::bind_error;
 
@@ -23,11 +23,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Binding {
     /// The port in the list of all ports.
     pub port: Port,
-    /// The protocol.
+    /// The transport protocol of the socket.
     pub protocol: Protocol,
     /// The address family, if each has its own socket that fails separately.
     pub family: Option<IpFamily>,
-    /// The number.
+    /// The port number.
     pub number: u16,
     /// What does not work without the socket.
     pub effect: &'static str,
@@ -46,10 +46,12 @@ impl Binding {
         }
     }
 
-    /// The key of the configuration, with the address family.
+    /// The setting that names the port, followed by the address family if there is one.
     fn subject(&self) -> String {
-        let family = self.family.map(|family| format!(" ({family})"));
-        format!("{}{}", self.port.key, family.unwrap_or_default())
+        match self.family {
+            Some(family) => format!("{} ({family})", self.port.key),
+            None => self.port.key.to_owned(),
+        }
     }
 }
 
@@ -63,7 +65,7 @@ impl UnavailablePorts {
         self.0.borrow().values().cloned().collect()
     }
 
-    /// Calls `bind` until it succeeds.
+    /// Calls `bind` until it succeeds. Until then, the port has a warning.
     pub async fn bind<T, F>(&self, binding: Binding, bind: impl Fn() -> F) -> T
     where
         F: Future<Output = io::Result<T>>,
@@ -85,17 +87,19 @@ impl UnavailablePorts {
                 Err(error) if !is_reported => {
                     let warning = warning(binding, &error);
                     warn!(remedy = warning.remedy, "{}", warning.text);
-                    self.0
-                        .send_modify(|warnings| _ = warnings.insert(id.clone(), warning));
+                    self.0.send_modify(|warnings| {
+                        warnings.insert(id.clone(), warning);
+                    });
                     is_reported = true;
                 }
-                Err(_) => {}
+                Err(error) => debug!(key = id.0, %error, "the port is still unavailable"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
+/// The warning about a port that cannot be bound. It names the process that holds the port.
 fn warning(binding: Binding, error: &io::Error) -> Warning {
     let Binding {
         protocol,
@@ -104,7 +108,7 @@ fn warning(binding: Binding, error: &io::Error) -> Warning {
         ..
     } = binding;
     let key = binding.subject();
-    let replace = match binding.port.number {
+    let alternative = match binding.port.number {
         Number::OfNode => format!(", or set \"{key}\" to another port"),
         Number::SameOnAllNodes => format!(", or set \"{key}\" to another port on all nodes"),
         Number::Fixed(_) | Number::OfService => String::new(),
@@ -117,7 +121,7 @@ fn warning(binding: Binding, error: &io::Error) -> Warning {
             bind_error(protocol, number, error)
         ),
         format!(
-            "stop that process{replace}; the daemon tries again every {} s",
+            "stop that process{alternative}; the daemon tries again every {} s",
             RETRY_INTERVAL.as_secs()
         ),
     )

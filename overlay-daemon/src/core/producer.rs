@@ -29,6 +29,7 @@ macro_rules! produces {
 }
 pub(crate) use produces;
 
+/// Checks that the producer of `T` is the shared layer or one of `features`.
 pub(super) fn check_producer<T: Produced>(
     features: &[&'static dyn Feature],
 ) -> Result<(), Problem> {

@@ -59,7 +59,8 @@ impl State {
         &self.0.network
     }
 
-    /// The one value of a type whose clones share their content. Its first user creates it, so the order of the features does not matter.
+    /// The one value of a type whose clones share their content. The first user creates the value, so the order of
+    /// the features does not matter.
     pub fn shared<T: Produced + Clone + Default + Send>(&self) -> T {
         self.value::<T, _>()
     }
@@ -79,14 +80,18 @@ impl State {
     /// Makes the caller the receiver of all messages of this type.
     pub fn open_queue<T: Produced + Send>(&self, capacity: usize) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel(capacity);
-        self.value::<T, Arc<OnceLock<_>>>().get_or_init(|| sender);
+        let slot = self.value::<T, Arc<OnceLock<_>>>();
+        slot.get_or_init(|| sender);
         receiver
     }
 
-    /// The queue for messages of this type. It is closed while its feature is off.
+    /// The queue for messages of this type. The queue is closed while its feature is off.
     pub fn queue<T: Produced + Send>(&self) -> mpsc::Sender<T> {
         let opened = self.value::<T, Arc<OnceLock<_>>>().get().cloned();
-        opened.unwrap_or_else(|| mpsc::channel(1).0)
+        opened.unwrap_or_else(|| {
+            let (closed, _receiver) = mpsc::channel(1);
+            closed
+        })
     }
 
     /// Returns when a value is used whose producer is not among the features.
@@ -94,17 +99,19 @@ impl State {
         self.0.missing_producer.wait().await.clone()
     }
 
-    /// The container of type `V` for the data of type `T`.
+    /// A clone of the container of type `V` (a channel, or the value itself) for the data of type `T`. The first call
+    /// creates the container, and checks that `T` has a producer.
     fn value<T: Produced, V: Clone + Default + Send + 'static>(&self) -> V {
         let mut values = self.0.values.lock();
         let create = || -> Box<dyn Any + Send> {
             if let Err(problem) = check_producer::<T>(self.0.features) {
-                // The first problem ends the daemon.
+                // This fails if a problem is already set, and that one ends the daemon.
                 let _ = self.0.missing_producer.set(problem);
             }
             Box::new(V::default())
         };
         let value = values.entry(TypeId::of::<V>()).or_insert_with(create);
+        // The key is the type of the value, so the downcast cannot fail.
         value.downcast_ref().cloned().unwrap_or_default()
     }
 
@@ -164,9 +171,11 @@ impl State {
         conditions
     }
 
-    /// Publishes the output [`Health`] for the current conditions. Returns when it has to be updated at the latest.
+    /// Publishes the output [`Health`] for the current conditions. Returns the time at which the health can change
+    /// although the conditions do not.
     pub fn update_health(&self) -> Option<Instant> {
-        let (conditions, now) = (self.conditions(), Instant::now());
+        let conditions = self.conditions();
+        let now = Instant::now();
         let mut tracker = self.0.health.lock();
         let health = if self.is_stopping() {
             tracker.finish(&conditions)
@@ -228,20 +237,22 @@ impl State {
 /// Why the process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// It has received SIGTERM or SIGINT, or cannot continue.
+    /// The process has received SIGTERM or SIGINT, or cannot continue.
     Stop,
-    /// It replaces itself by a daemon with another configuration.
+    /// The process replaces itself by a daemon with another configuration.
     Reload,
 }
 
-/// See [`State::exit_guard`].
+/// Delays the exit of the daemon while it exists: see [`State::exit_guard`].
 #[derive(Debug)]
 pub struct ExitGuard(watch::Receiver<Option<Exit>>);
 
 impl ExitGuard {
     /// Returns when the daemon wants to exit. All tasks still run.
     pub async fn requested(&mut self) {
-        if self.0.wait_for(Option::is_some).await.is_err() {
+        let is_state_dropped = self.0.wait_for(Option::is_some).await.is_err();
+        if is_state_dropped {
+            // Nobody can request the exit any more.
             std::future::pending().await
         }
     }

@@ -20,6 +20,7 @@ use cni::files::{self, Durability};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use tracing::warn;
 
 /// Changes of a cache within this time are written together.
 const WRITE_DELAY: Duration = Duration::from_secs(2);
@@ -40,6 +41,7 @@ pub fn write_blocking(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace(path, |file| file.write_all(bytes))
 }
 
+/// Replaces a file atomically and durably by what `write` produces. Creates its directory if it is missing.
 pub(super) fn replace(
     path: &Path,
     write: impl FnOnce(&mut File) -> io::Result<()>,
@@ -75,21 +77,26 @@ impl PendingWrites {
         self.hurried.notify_one();
     }
 
+    /// Flushes the pending writes [`WRITE_DELAY`] after the first one was added, or earlier after [`Self::hurry`].
     pub async fn run(self) -> Infallible {
         loop {
             self.added.notified().await;
+            // The timeout is the usual end of this wait.
             let _ = timeout(WRITE_DELAY, self.hurried.notified()).await;
             self.flush().await;
         }
     }
 
-    /// Returns when all earlier writes have ended.
+    /// Runs the pending writes on another thread. Returns when they and all earlier writes have ended.
     pub async fn flush(&self) {
         let _flushing = self.flushing.lock().await;
         let jobs = std::mem::take(&mut *self.jobs.lock());
         if !jobs.is_empty() {
             // A job logs its own error.
-            let _ = spawn_blocking(|| jobs.into_values().for_each(|job| job())).await;
+            let written = spawn_blocking(|| jobs.into_values().for_each(|job| job())).await;
+            if let Err(error) = written {
+                warn!(%error, "the write of the caches was interrupted");
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use node_api::config::Config;
 use node_api::names::{DEVICE, TUNNEL};
 use node_host::state_file;
 use serde::{Deserialize, Serialize};
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::system::clocks::boot_id;
 
@@ -27,7 +27,7 @@ pub struct SavedValue {
     pub before: String,
     /// The value that the daemon has written.
     pub now: String,
-    /// The boot in which it did. Releases up to 0.2.0 do not record it.
+    /// The id of the boot in which the daemon wrote the value. Releases up to 0.2.0 do not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
 }
@@ -39,18 +39,35 @@ impl SavedValue {
     }
 }
 
-/// The sysctls that the daemon has changed, by their keys. Those of earlier boots are left out: the administrator may have set them since.
+/// The sysctls that the daemon has changed, by their keys. Changes in earlier boots are left out: the
+/// administrator may have set those sysctls since.
 pub fn changed(config: &Config) -> BTreeMap<String, SavedValue> {
-    // A missing or damaged file means that nothing is restored. `save` logs the damage, and sets the file aside.
-    read(config).unwrap_or_default()
+    read(config).unwrap_or_else(|error| {
+        // Without the file nothing is restored. The next `save` warns of the damage, and sets the file aside.
+        debug!(%error, "cannot read the saved values of the sysctls");
+        BTreeMap::new()
+    })
 }
 
+/// The saved values, without those of earlier boots; none if the file is missing.
 fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
         files::read_json(&file(config), Limit::Large)?.unwrap_or_default();
     let boot = boot_id();
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
     Ok(saved)
+}
+
+/// Whether a sysctl has this value. False if it is missing, or if it cannot be read, which is logged.
+pub fn has_value(config: &Config, key: &str, value: &str) -> bool {
+    match Tree::new(&config.sysctl_dir).get(key) {
+        Ok(found) => found == value,
+        Err(error) if error.is_not_found() => false,
+        Err(error) => {
+            debug!(key, %error, "cannot read a sysctl");
+            false
+        }
+    }
 }
 
 /// Sets a sysctl, if it exists.
@@ -83,13 +100,14 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Records in the file that the sysctl `key` changes from `before` to `now`.
 fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()> {
     let _saving = SAVING.lock();
     let mut saved = read(config).unwrap_or_else(|error| {
         state_file::set_aside(&file(config), error);
         BTreeMap::new()
     });
-    // The settings of an interface end with it.
+    // The sysctls of an interface disappear with it, so their entries are dropped.
     let tree = Tree::new(&config.sysctl_dir);
     saved.retain(|key, _| !tree.get(key).is_err_and(|error| error.is_not_found()));
     // An entry from an earlier run contains the original value, so it is kept.

@@ -1,4 +1,4 @@
-//! `heddle daemon` and `heddle cleanup`. They know the features only by their entry points.
+//! `heddle daemon` and `heddle cleanup`. Both know the features only by their entry points, in [`FEATURES`].
 
 pub mod cleanup;
 #[cfg(test)]
@@ -16,7 +16,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use node_api::config::Config;
 use node_api::{Problem, Severity};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::core::events::{EventDetails, EventKind, EventLog};
 use crate::core::{Context, Error, Exit, Feature};
@@ -24,7 +24,8 @@ use crate::core::{Context, Error, Exit, Feature};
 /// More warnings about the configuration would displace the other events. `heddle config check` prints all.
 const MAX_WARNINGS: usize = 10;
 
-/// In the order of their start, and of their problems in the status: causes before effects. Cleanup uses the reverse order.
+/// All features, in the order of their start and of their problems in the status: causes before effects. Cleanup
+/// uses the reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::fast_path::FastPathFeature,
     &crate::load_balancer::LoadBalancerFeature,
@@ -57,16 +58,15 @@ pub async fn run(
     file: &Path,
     load: impl Fn() -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
-    // The memory contains keys. Lowering this limit does not fail.
-    let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
-    // Each waiting plugin, each forwarded DNS query and each port of a health check needs a descriptor, and the usual soft limit is 1,024.
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
-    }
+    set_resource_limits();
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
-    let load = || load().and_then(|new| paths::check_credentials(&new).map(|()| new));
+    let load_checked = || -> Result<Config, Problem> {
+        let new = load()?;
+        paths::check_credentials(&new)?;
+        Ok(new)
+    };
     let mut context = Context::new(config.clone(), FEATURES);
     crate::peers::start(&mut context);
     crate::kube::start(&mut context);
@@ -76,7 +76,7 @@ pub async fn run(
     record_start(&context.config, &context.state.events());
     context.spawn_endless(service_manager::report_health(context.state.watch()));
     let state = context.state.clone();
-    let reload = reload::requested(&config, file, load, &state);
+    let reload = reload::requested(&config, file, load_checked, &state);
     let result = tokio::select! {
         () = state.reload_requested() => Ok(Exit::Reload),
         problem = state.missing_producer() => Err(problem),
@@ -84,6 +84,7 @@ pub async fn run(
         result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
         result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),
     };
+    // A problem stops the daemon, and is returned after the features have finished.
     context.exit(result.clone().unwrap_or(Exit::Stop)).await;
     if result == Ok(Exit::Reload) {
         reload::block_signal();
@@ -92,6 +93,22 @@ pub async fn run(
     Ok(result?)
 }
 
+/// Forbids core dumps, and raises the limit of open files. The daemon can run without both.
+fn set_resource_limits() {
+    // The memory contains keys.
+    if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0) {
+        warn!(%error, "cannot disable core dumps");
+    }
+    // Each waiting plugin, each forwarded DNS query and each port of a health check needs a descriptor, and the usual
+    // soft limit is 1,024.
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(error) = raised {
+        warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+/// Returns when the process has received SIGTERM or SIGINT.
 async fn termination() -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -107,6 +124,7 @@ fn signal_problem(error: std::io::Error) -> Problem {
     Problem::new("signal handler", error)
 }
 
+/// Records the start as an event, followed by what is wrong with the configuration.
 fn record_start(config: &Config, events: &EventLog) {
     events.record(EventDetails {
         kind: EventKind::Daemon,
@@ -115,11 +133,9 @@ fn record_start(config: &Config, events: &EventLog) {
         text: format!("heddle {} started", env!("CARGO_PKG_VERSION")),
         remedy: None,
     });
-    let mistake = config.check_mistakes().err();
-    for mistake in mistake
-        .into_iter()
-        .chain(config.warnings.iter().take(MAX_WARNINGS).cloned())
-    {
+    let first_mistake = config.check_mistakes().err();
+    let warnings = config.warnings.iter().take(MAX_WARNINGS).cloned();
+    for mistake in first_mistake.into_iter().chain(warnings) {
         events.record(EventDetails {
             kind: EventKind::Daemon,
             severity: Severity::Warning,

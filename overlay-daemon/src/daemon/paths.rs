@@ -1,6 +1,7 @@
 //! Checks the files and directories of the configuration before the daemon uses them.
 
 use std::fs;
+use std::path::Path;
 
 use cni::files;
 use node_api::Problem;
@@ -29,18 +30,47 @@ pub fn check_credentials(config: &Config) -> Result<(), Problem> {
 /// # Errors
 /// If another user can redirect a directory, or if the daemon needs to write to it and cannot.
 pub(crate) fn check_directories(config: &Config) -> Result<(), Problem> {
+    // An unreadable directory counts as empty, so that its check below is strict.
     let has_state = fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
     let has_conflist = Conflist::new(config).exists();
-    for (key, directory, has_files) in [
-        ("\"run_dir\"", &config.run_dir, false),
-        ("\"state_dir\"", &config.state_dir, has_state),
-        ("\"cni_conf_dir\"", &config.cni_conf_dir, has_conflist),
-    ] {
-        files::reject_foreign_links(directory).map_err(|error| Problem::new(key, error))?;
-        match access::check_writable(key, directory) {
-            Err(problem) if has_files => warn!("{problem}"),
-            result => result?,
+    check_directory("\"run_dir\"", &config.run_dir, Writing::Required)?;
+    check_directory(
+        "\"state_dir\"",
+        &config.state_dir,
+        Writing::optional_if(has_state),
+    )?;
+    check_directory(
+        "\"cni_conf_dir\"",
+        &config.cni_conf_dir,
+        Writing::optional_if(has_conflist),
+    )
+}
+
+/// Whether the daemon can start without write access to a directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writing {
+    Required,
+    Optional,
+}
+
+impl Writing {
+    fn optional_if(has_files: bool) -> Self {
+        if has_files {
+            Self::Optional
+        } else {
+            Self::Required
         }
     }
-    Ok(())
+}
+
+/// Checks the directory that the setting `key` names.
+fn check_directory(key: &str, directory: &Path, writing: Writing) -> Result<(), Problem> {
+    files::reject_foreign_links(directory).map_err(|error| Problem::new(key, error))?;
+    match access::check_writable(key, directory) {
+        Err(problem) if writing == Writing::Optional => {
+            warn!("{problem}");
+            Ok(())
+        }
+        result => result,
+    }
 }

@@ -58,6 +58,7 @@ pub async fn requested(
 ) -> std::io::Result<()> {
     let mut checks = state.open_queue(MAX_QUEUED_CHECKS);
     let mut hangup = signal(SignalKind::hangup())?;
+    // The daemon before a reload has blocked the signal. This fails only for an invalid argument.
     let _ = SigSet::from(Signal::SIGHUP).thread_unblock();
     let check_change =
         |new: &Config| changes::check(current, new, &Usage::read(current, new, state));
@@ -72,18 +73,22 @@ pub async fn requested(
                 }
             },
             Some(CheckRequest(result)) = checks.recv() => {
-                // The command reports an invalid file by itself.
+                // The command reports an invalid file by itself, so an error of `load` is no refusal.
                 let refusal = load().ok().and_then(|new| check_change(&new).err());
-                // A client that has gone needs no result.
-                let _ = result.send(ReloadVerdict {
+                let verdict = ReloadVerdict {
+                    // A file that has disappeared keeps the name with which the daemon was started.
                     file: file.canonicalize().unwrap_or_else(|_| file.to_owned()),
                     refusal: refusal.map(|problem| problem.to_string()),
-                });
+                };
+                // A client that has gone needs no result.
+                let _ = result.send(verdict);
             }
         }
     }
 }
 
+/// Asks [`requested`] whether a reload would be refused. Responds with 503 while the daemon is starting or
+/// exiting.
 async fn check(
     extract::State(state): extract::State<State>,
 ) -> Result<Json<ReloadVerdict>, StatusCode> {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use node_api::names::DEVICES;
 use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
 use node_host::source_check;
 use node_host::tables::TABLE;
+use tracing::debug;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger than [`MAX_AGE`].
 const READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +35,12 @@ pub struct Drops {
     pub recent: BTreeMap<&'static str, u64>,
 }
 
-type Reading = (Instant, BTreeMap<&'static str, u64>);
+/// The values of all counters at one time.
+#[derive(Debug)]
+struct Reading {
+    time: Instant,
+    counters: BTreeMap<&'static str, u64>,
+}
 
 /// The recent readings of the counters. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -53,36 +59,56 @@ impl DropCounters {
         let mut interval = ticks::every(READ_INTERVAL);
         loop {
             interval.tick().await;
-            self.current();
+            self.0.lock().refresh();
         }
     }
 
     /// The dropped packets, at most a second old.
     pub fn current(&self) -> Drops {
-        let mut locked = self.0.lock();
-        let Readings {
-            recent: readings,
-            nft,
-        } = &mut *locked;
-        readings.retain(|(time, _)| time.elapsed() <= RECENT);
-        if readings
-            .back()
-            .is_none_or(|(time, _)| time.elapsed() > MAX_AGE)
-        {
-            *nft = nft.take().or_else(|| nft::Handle::new().ok());
-            let mut counters = read();
-            counters.extend(nft.iter_mut().flat_map(read_guards));
-            readings.push_back((Instant::now(), counters));
+        let mut readings = self.0.lock();
+        readings.refresh();
+        let Some((oldest, newest)) = readings.recent.front().zip(readings.recent.back()) else {
+            return Drops::default();
+        };
+        Drops {
+            recent: increases(&oldest.counters, &newest.counters),
+            total: newest.counters.clone(),
         }
-        let ends = readings.front().zip(readings.back());
-        ends.map_or_else(Drops::default, |((_, first), (_, last))| Drops {
-            recent: increases(first, last),
-            total: last.clone(),
-        })
     }
 }
 
-/// Counters that are new or were reset are left out.
+impl Readings {
+    /// Forgets the readings that are older than [`RECENT`], and adds one unless the newest is younger than
+    /// [`MAX_AGE`].
+    fn refresh(&mut self) {
+        self.recent
+            .retain(|reading| reading.time.elapsed() <= RECENT);
+        if self
+            .recent
+            .back()
+            .is_some_and(|newest| newest.time.elapsed() <= MAX_AGE)
+        {
+            return;
+        }
+        if self.nft.is_none() {
+            match nft::Handle::new() {
+                Ok(handle) => self.nft = Some(handle),
+                Err(error) => debug!(%error, "cannot read the counters of the guards"),
+            }
+        }
+        let mut counters = read_kernel_counters();
+        if let Some(nft) = &mut self.nft {
+            counters.extend(read_guards(nft));
+        }
+        self.recent.push_back(Reading {
+            time: Instant::now(),
+            counters,
+        });
+    }
+}
+
+/// By how much each counter has risen from `first` to `last`. Counters that are unchanged, new or reset are left
+/// out.
 fn increases(
     first: &BTreeMap<&'static str, u64>,
     last: &BTreeMap<&'static str, u64>,
@@ -94,52 +120,74 @@ fn increases(
     increases.collect()
 }
 
-/// The counter of a guard without rules is 0.
+/// The packets that each guard and the source check have dropped. The counter of a guard without rules is 0, and
+/// an unreadable one is left out.
 fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
     let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
     let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
     let all = guards.into_iter().chain([source_check]);
     let counters = all.filter_map(|(name, table, chain)| {
-        let rules = nft.rule_handles(table, chain).ok()?;
+        let rules = nft
+            .rule_handles(table, chain)
+            .inspect_err(|error| debug!(%error, chain, "cannot read the counter of a guard"))
+            .ok()?;
         Some((name, rules.iter().map(|rule| rule.packets).sum()))
     });
     counters.collect()
 }
 
-/// Counters that the kernel does not have are 0.
-fn read() -> BTreeMap<&'static str, u64> {
-    let checksum = value_in_column(&text("/proc/net/snmp"), "Udp:", "InCsumErrors")
-        + value_in_line(&text("/proc/net/snmp6"), "Udp6InCsumErrors");
-    let devices = DEVICES.map(|device| Path::new("/sys/class/net").join(device).join("statistics"));
-    // `tx_dropped` counts frames without an FDB entry. These are the multicasts that the host sends on each interface, such as MLD and LLMNR.
-    let vxlan = devices.iter().flat_map(|statistics| {
-        ["rx_dropped", "rx_errors", "tx_errors"].map(|name| -> u64 {
-            let value = fs::read_to_string(statistics.join(name)).unwrap_or_default();
-            value.trim().parse().unwrap_or(0)
-        })
-    });
+/// The packets that the kernel has dropped, by reason. Counters that the kernel does not have are 0.
+fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
+    let checksum_v4 = value_in_column(&read_text("/proc/net/snmp"), "Udp:", "InCsumErrors");
+    let checksum_v6 = value_in_line(&read_text("/proc/net/snmp6"), "Udp6InCsumErrors");
+    let reverse_path = value_in_column(
+        &read_text("/proc/net/netstat"),
+        "TcpExt:",
+        "IPReversePathFilter",
+    );
+    let conntrack = conntrack_drops(&read_text("/proc/net/stat/nf_conntrack"));
+    let vxlan = DEVICES.into_iter().map(device_drops).sum();
     BTreeMap::from([
-        (CHECKSUM, checksum),
-        (
-            REVERSE_PATH,
-            value_in_column(&text("/proc/net/netstat"), "TcpExt:", "IPReversePathFilter"),
-        ),
-        (
-            CONNTRACK,
-            conntrack_drops(&text("/proc/net/stat/nf_conntrack")),
-        ),
-        (VXLAN, vxlan.sum()),
+        (CHECKSUM, checksum_v4 + checksum_v6),
+        (REVERSE_PATH, reverse_path),
+        (CONNTRACK, conntrack),
+        (VXLAN, vxlan),
     ])
 }
 
-/// Files in /proc report no size, so that `fs::read_to_string` would need ten system calls. Empty if the file cannot be read.
-fn text(path: &str) -> String {
+/// The packets that a VXLAN device has dropped; 0 if the device does not exist.
+fn device_drops(device: &str) -> u64 {
+    let statistics = Path::new("/sys/class/net").join(device).join("statistics");
+    // `tx_dropped` is left out, because it counts frames without an FDB entry. These are the multicasts that the host
+    // sends on each interface, such as MLD and LLMNR.
+    let counters = ["rx_dropped", "rx_errors", "tx_errors"];
+    // The text is empty for a missing device, and otherwise a number.
+    let value = |counter| {
+        read_text(statistics.join(counter))
+            .trim()
+            .parse::<u64>()
+            .unwrap_or(0)
+    };
+    counters.into_iter().map(value).sum()
+}
+
+/// The content of a file in /proc or /sys; empty if the file cannot be read.
+fn read_text(path: impl AsRef<Path>) -> String {
+    let path = path.as_ref();
+    // These files report no size, so that `fs::read_to_string` would need ten system calls.
     let mut text = String::with_capacity(8192);
-    let _ = File::open(path).and_then(|mut file| file.read_to_string(&mut text));
+    let read = File::open(path).and_then(|mut file| file.read_to_string(&mut text));
+    // A file is missing if the kernel lacks the feature or the device.
+    if let Err(error) = read
+        && error.kind() != ErrorKind::NotFound
+    {
+        debug!(file = %path.display(), %error, "cannot read counters of dropped packets");
+    }
     text
 }
 
-/// A value from two lines with the same prefix: the first contains the names, the second the values.
+/// The value in the column `name` of two lines with the same prefix: the first line contains the names, the
+/// second the values. 0 if the kernel does not have this counter.
 fn value_in_column(text: &str, prefix: &str, name: &str) -> u64 {
     let mut lines = text.lines().filter(|line| line.starts_with(prefix));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
@@ -152,7 +200,7 @@ fn value_in_column(text: &str, prefix: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// A value that follows its name on the same line.
+/// The value that follows `name` on the same line; 0 if the kernel does not have this counter.
 fn value_in_line(text: &str, name: &str) -> u64 {
     let value = text.lines().find_map(|line| line.strip_prefix(name));
     value
@@ -160,7 +208,8 @@ fn value_in_line(text: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The sum of the column `drop` over all CPUs. The values are hexadecimal.
+/// The sum of the column `drop` of /proc/net/stat/nf_conntrack over all CPUs; 0 without that column. The values
+/// are hexadecimal.
 fn conntrack_drops(text: &str) -> u64 {
     let mut lines = text.lines();
     let names = lines.next().unwrap_or_default();

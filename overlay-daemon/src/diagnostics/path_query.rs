@@ -10,6 +10,7 @@ use node_api::channel::path_query::PathQuery;
 use node_api::config::Config;
 use tokio::sync::Semaphore;
 use tokio::task;
+use tracing::debug;
 
 use crate::core::State;
 use crate::overlay::Report;
@@ -18,8 +19,10 @@ use crate::peers::Channel;
 /// Each lookup occupies a thread for about a millisecond. Queries above this limit are dropped, and the client repeats them.
 const MAX_CONCURRENT_LOOKUPS: usize = 4;
 
+/// Answers each query in a task of its own.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
-    let (channel, report) = (state.shared::<Channel>(), state.watch::<Report>());
+    let channel = state.shared::<Channel>();
+    let report = state.watch::<Report>();
     let mut queries = channel.register(&[Kind::PathQuery], MAX_CONCURRENT_LOOKUPS);
     let lookups = Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS));
     while let Some(datagram) = queries.recv().await {
@@ -27,13 +30,18 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
             continue;
         };
         let Ok(permit) = Arc::clone(&lookups).try_acquire_owned() else {
+            // Too many lookups are running. The client repeats its query.
             continue;
         };
-        let (channel, config, report) = (channel.clone(), config.clone(), report.borrow().clone());
+        let channel = channel.clone();
+        let config = config.clone();
+        let report = report.borrow().clone();
         tokio::spawn(async move {
             let lookup = task::spawn_blocking(move || lookup::lookup(&config, &report, &query));
-            if let Ok(Some(reply)) = lookup.await {
-                channel.send(None, datagram.from, &reply.encode(id)).await;
+            match lookup.await {
+                Ok(Ok(reply)) => channel.send(None, datagram.from, &reply.encode(id)).await,
+                Ok(Err(problem)) => debug!(%problem, "cannot answer a path query"),
+                Err(error) => debug!(%error, "the lookup for a path query was interrupted"),
             }
             drop(permit);
         });

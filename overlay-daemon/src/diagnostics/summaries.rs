@@ -14,6 +14,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 /// Further queries are dropped, and the client repeats them.
 const MAX_QUEUED_QUERIES: usize = 16;
 
+/// Answers the queries of `heddle cluster` on other nodes.
 pub(super) async fn run(state: State) -> Infallible {
     let channel = state.shared::<Channel>();
     let mut queries = channel.register(&[Kind::SummaryQuery], MAX_QUEUED_QUERIES);
@@ -22,7 +23,12 @@ pub(super) async fn run(state: State) -> Infallible {
         let Some(id) = summary::query_id(&query.bytes) else {
             continue;
         };
-        latest.take_if(|(time, _)| time.elapsed() >= MAX_AGE);
+        if latest
+            .as_ref()
+            .is_some_and(|(time, _)| time.elapsed() >= MAX_AGE)
+        {
+            latest = None;
+        }
         let (_, encoded) =
             latest.get_or_insert_with(|| (Instant::now(), Summary::of(&state.status()).encode()));
         channel

@@ -25,7 +25,8 @@ pub(super) fn test_config() -> Config {
 /// Checks the plan for these nodes: every route is within the cluster CIDRs, every destination is the unicast address of another
 /// host, and no two entries overlap.
 pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
-    let (config, count) = (test_config(), nodes.len());
+    let config = test_config();
+    let count = nodes.len();
     let own_address = IpAddr::from([192, 0, 2, 9]);
     let underlay = Underlay {
         index: 2,
@@ -74,7 +75,8 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
     }
     let device = &desired.devices[0];
     for (mac, to) in &device.fdb {
-        assert!(mac.bytes()[0] & 1 == 0 && mac.bytes() != [0; 6], "{mac}");
+        let is_multicast = mac.bytes()[0] & 1 == 1;
+        assert!(!is_multicast && mac.bytes() != [0; 6], "{mac}");
         let is_pod_address = config.cluster_cidrs.iter().any(|range| range.contains(*to));
         assert!(
             is_unicast(*to) && *to != own_address && !is_pod_address,
@@ -106,7 +108,10 @@ fn is_unicast(ip: IpAddr) -> bool {
         IpAddr::V6(v6) => {
             let first = v6.segments()[0];
             let is_mapped = u128::from(v6) >> 32 == 0xffff;
-            first < 0xff00 && first & 0xffc0 != 0xfe80 && u128::from(v6) > 1 && !is_mapped
+            let is_multicast = first >= 0xff00;
+            let is_link_local = first & 0xffc0 == 0xfe80;
+            let is_unspecified_or_loopback = u128::from(v6) <= 1;
+            !is_multicast && !is_link_local && !is_unspecified_or_loopback && !is_mapped
         }
     }
 }

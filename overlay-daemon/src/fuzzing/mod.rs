@@ -41,11 +41,15 @@ pub fn config(bytes: &[u8]) {
             return;
         }
     };
+    // A configuration that cannot be shown reveals no secret.
     let shown = toml::to_string(&config).unwrap_or_default();
     assert!(config.keys.is_empty() || !shown.contains(SECRET), "{shown}");
     let slots = config.slots();
-    for slot in [0, slots / 2, slots.saturating_sub(1)] {
-        for cidr in config.cidrs_of_slot(slot).into_iter().filter(|_| slots > 0) {
+    if slots == 0 {
+        return;
+    }
+    for slot in [0, slots / 2, slots - 1] {
+        for cidr in config.cidrs_of_slot(slot) {
             let inside = |range: &&ipnetwork::IpNetwork| {
                 range.prefix() <= cidr.prefix() && range.contains(cidr.ip())
             };
@@ -60,6 +64,7 @@ pub fn config(bytes: &[u8]) {
 /// The `nodes_file` of static membership.
 pub fn nodes_file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
+    // Rejecting the file is a correct result.
     if let Ok(membership) = static_file::parse(&text, Path::new("nodes.toml"), &test_config()) {
         check_plan(membership.nodes);
     }
@@ -77,6 +82,7 @@ pub fn lines(bytes: &[u8]) {
     text.lines().for_each(|line| counter.count(line));
     assert!(counter.plugins() <= 64);
     if let Ok(events) = serde_json::from_slice::<Vec<Event>>(bytes) {
+        // If the serialization fails, so does the assertion.
         let again = serde_json::to_vec(&events).unwrap_or_default();
         assert_eq!(
             serde_json::from_slice::<Vec<Event>>(&again).ok(),
@@ -92,6 +98,7 @@ pub fn far(bytes: &[u8]) {
         assert_eq!(PathQuery::decode(&encoded), Some((id, query)));
         assert_eq!(encoded.len(), bytes.len());
     }
+    // A reply is decoded only with the id that follows its magic number.
     let id = bytes
         .get(4..12)
         .and_then(|id| id.try_into().ok())
@@ -103,6 +110,7 @@ pub fn far(bytes: &[u8]) {
 
 /// A connection to the control socket: every response is valid HTTP without an internal error.
 pub fn http(bytes: &[u8]) {
+    // An error is one of the sockets or the runtime of this harness, and says nothing about the server.
     let response = exchange(bytes).unwrap_or_default();
     let text = String::from_utf8_lossy(&response);
     assert!(response.is_empty() || text.starts_with("HTTP/1."), "{text}");
@@ -134,6 +142,7 @@ fn exchange(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         http::serve_connection(server, State::new(&test_config(), FEATURES)).await;
         Ok::<(), std::io::Error>(())
     })?;
+    // Neither thread has code that can panic.
     drop(sending.join());
     Ok(response.join().unwrap_or_default())
 }

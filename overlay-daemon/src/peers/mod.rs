@@ -23,6 +23,7 @@ use base::sync::Mutex;
 use node_api::channel::{Kind, MAX_MESSAGE};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
+use tracing::debug;
 
 pub use self::roster::{Roster, Signer};
 pub use self::signed::{SignedInbox, SignedMessage, sign};
@@ -33,6 +34,9 @@ use crate::core::ports::{Binding, UnavailablePorts};
 use crate::core::produces;
 
 produces!(SharedLayer: Channel);
+
+/// No UDP payload has more bytes.
+const MAX_DATAGRAM: usize = 65_536;
 
 /// Binds the port, and passes on its datagrams.
 pub fn start(context: &mut Context) {
@@ -60,11 +64,11 @@ struct Registration {
 /// A received datagram.
 #[derive(Debug)]
 pub struct Datagram {
-    /// Its kind.
+    /// The kind, according to the magic number.
     pub kind: Kind,
-    /// Its source.
+    /// The source address and port.
     pub from: SocketAddr,
-    /// Its payload, with the magic number.
+    /// The payload, with the magic number.
     pub bytes: Vec<u8>,
 }
 
@@ -133,7 +137,8 @@ impl Channel {
         }
     }
 
-    /// The same for [`Sockets::send_unfragmented`].
+    /// Sends a datagram from the port, as [`Sockets::send_unfragmented`] does. Until the port is bound, the datagram
+    /// is lost.
     pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(sockets) = self.0.sockets.get() {
             sockets.send_unfragmented(source, to, bytes).await;
@@ -154,25 +159,27 @@ impl Channel {
             .map_or(0, |registration| registration.rejected)
     }
 
+    /// Binds the port, and dispatches each datagram that arrives.
     async fn run(self, number: u16, ports: UnavailablePorts) -> Infallible {
         let port = Binding::new(
             node_api::ports::CHANNEL,
             number,
             "peers are not probed, and report this node as unreachable",
         );
-        let _ = self
-            .0
-            .sockets
-            .set(ports.bind(port, async || Sockets::bind(number)).await);
+        let bound = ports.bind(port, async || Sockets::bind(number)).await;
+        // Only this task sets the sockets, so this cannot fail.
+        let _ = self.0.sockets.set(bound);
         let sockets = self.0.sockets.wait().await;
-        let mut buffer = vec![0; 65_536];
+        let mut buffer = vec![0; MAX_DATAGRAM];
         loop {
-            if let Ok((length, from)) = sockets.receive(&mut buffer).await {
-                self.dispatch(&buffer[..length], from).await;
+            match sockets.receive(&mut buffer).await {
+                Ok((length, from)) => self.dispatch(&buffer[..length], from).await,
+                Err(error) => debug!(%error, "cannot receive a datagram of a peer"),
             }
         }
     }
 
+    /// Puts a datagram into the queue of its kind. Drops it if it is not admitted, or if the queue stays full.
     async fn dispatch(&self, bytes: &[u8], from: SocketAddr) {
         let Some((kind, queue)) = self.admit(bytes, from.ip()) else {
             return;
@@ -181,7 +188,7 @@ impl Channel {
             // Most receivers share this thread, and have not run since the burst began.
             yield_now().await;
         }
-        // Each protocol copes with lost datagrams.
+        // A full queue loses the datagram, with which each protocol copes.
         if let Ok(slot) = queue.try_reserve() {
             slot.send(Datagram {
                 kind,
@@ -191,7 +198,8 @@ impl Channel {
         }
     }
 
-    /// The kind and the queue of a datagram that may be delivered.
+    /// Checks the length and the source of a datagram, and counts it if it is rejected. Returns its kind and its
+    /// queue if it may be delivered.
     fn admit(&self, bytes: &[u8], from: IpAddr) -> Option<(Kind, mpsc::Sender<Datagram>)> {
         let kind = Kind::of(bytes)?;
         let mut registrations = self.0.registrations.lock();
@@ -207,10 +215,14 @@ impl Channel {
             Proof::TransitAddress => gossip::transit::PREFIX.contains(from),
             Proof::Signature => fits,
         };
-        registration.rejected += u64::from(!is_admitted);
-        is_admitted.then(|| (kind, registration.queue.clone()))
+        if !is_admitted {
+            registration.rejected += 1;
+            return None;
+        }
+        Some((kind, registration.queue.clone()))
     }
 
+    /// Registers one new queue for all of these kinds.
     fn open_queue(
         &self,
         kinds: impl IntoIterator<Item = Kind>,

@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
+use tracing::debug;
 
 use super::{Channel, Datagram};
 
@@ -25,12 +26,12 @@ const MIN_VERIFICATION_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A message that only the owner of its addresses may send.
 pub trait SignedMessage: Serialize + DeserializeOwned {
-    /// Its kind.
+    /// The kind of the datagrams.
     const KIND: Kind;
     /// Keeps the signature from being valid for another kind.
     const PURPOSE: Purpose;
 
-    /// The addresses that the message is about. They identify the sender.
+    /// The addresses that the message is about. Their owner is the sender.
     fn addresses(&self) -> Vec<IpAddr>;
 
     /// Increases with each message of a node, so that an old one cannot be repeated.
@@ -67,7 +68,8 @@ impl<M: SignedMessage> SignedInbox<M> {
         }
     }
 
-    /// The next message, with the name of its sender.
+    /// The next authentic message, with the name of its sender. Verifies at most one datagram per
+    /// [`MIN_VERIFICATION_INTERVAL`].
     pub async fn recv(&mut self) -> Option<(Arc<str>, M)> {
         loop {
             if let Some(next) = self.next_verification {
@@ -82,31 +84,34 @@ impl<M: SignedMessage> SignedInbox<M> {
         }
     }
 
+    /// Returns the message of a datagram and the name of its sender, if the owner of its addresses has signed it and
+    /// it is newer than their last one. Records its sequence number.
     pub(super) fn verify(&mut self, datagram: &[u8]) -> Option<(Arc<str>, M)> {
         let roster = self.channel.roster()?;
         let (signature, content) = datagram
             .strip_prefix(M::KIND.magic())?
             .split_first_chunk()?;
-        let message: M = postcard::from_bytes(content).ok()?;
+        let message: M = postcard::from_bytes(content)
+            .inspect_err(|error| debug!(%error, "ignoring a malformed signed message"))
+            .ok()?;
         let signer = roster.signer_for(&message.addresses())?;
         let last = self
             .sequences
             .get(&signer.name)
             .copied()
             .unwrap_or_default();
-        if message.sequence() <= last
-            || !signer
-                .key
-                .verify(M::PURPOSE, content, &Signature::new(*signature))
-        {
+        if message.sequence() <= last {
             return None;
         }
-        // Only a new entry makes the map grow.
-        if self
+        let signature = Signature::new(*signature);
+        if !signer.key.verify(M::PURPOSE, content, &signature) {
+            return None;
+        }
+        let previous = self
             .sequences
-            .insert(Arc::clone(&signer.name), message.sequence())
-            .is_none()
-        {
+            .insert(Arc::clone(&signer.name), message.sequence());
+        if previous.is_none() {
+            // The map has grown, so this is the time to forget former peers.
             self.sequences.retain(|name, _| roster.has_peer(name));
         }
         Some((signer.name, message))

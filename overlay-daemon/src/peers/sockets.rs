@@ -12,6 +12,7 @@ use nix::sys::socket::sockopt::SetStruct;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg, setsockopt};
 use tokio::io::{Interest, ReadBuf};
 use tokio::net::UdpSocket;
+use tracing::{debug, warn};
 
 use crate::system::sockets::bind_udp_v6;
 
@@ -39,7 +40,7 @@ nix::setsockopt_impl!(
 #[derive(Debug)]
 pub struct Sockets {
     v4: UdpSocket,
-    /// `None` if the kernel has no IPv6.
+    /// `None` if the kernel has no IPv6, or if the port could not be bound for it.
     v6: Option<UdpSocket>,
     /// Alternates, so that a flood in one family does not starve the other.
     is_v6_first: AtomicBool,
@@ -60,7 +61,7 @@ impl Sockets {
         v4.set_nonblocking(true)?;
         Ok(Self {
             v4: UdpSocket::from_std(v4)?,
-            v6: bind_udp_v6(port).ok(),
+            v6: bind_optional_v6(port),
             is_v6_first: AtomicBool::default(),
         })
     }
@@ -69,9 +70,10 @@ impl Sockets {
     /// the same result as a lost packet.
     pub async fn send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(socket) = self.socket(to) {
-            let _ = socket
-                .async_io(Interest::WRITABLE, || send_from(socket, source, to, bytes))
-                .await;
+            let send = || send_from(socket, source, to, bytes);
+            if let Err(error) = socket.async_io(Interest::WRITABLE, send).await {
+                debug!(%error, %to, "cannot send a datagram");
+            }
         }
     }
 
@@ -85,30 +87,39 @@ impl Sockets {
                 sent
             };
             if let Err(error) = socket.async_io(Interest::WRITABLE, send).await {
-                tracing::debug!(%error, %to, "cannot send an unfragmented datagram");
+                debug!(%error, %to, "cannot send an unfragmented datagram");
             }
         }
     }
 
     /// As [`Self::send`], without waiting. Returns whether the kernel has taken the datagram.
     pub fn try_send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) -> bool {
-        self.socket(to)
-            .is_some_and(|socket| send_from(socket, source, to, bytes).is_ok())
+        let Some(socket) = self.socket(to) else {
+            return false;
+        };
+        let sent = send_from(socket, source, to, bytes);
+        if let Err(error) = &sent {
+            debug!(%error, %to, "cannot send a datagram without waiting");
+        }
+        sent.is_ok()
     }
 
     /// The length and the source of the next datagram of any family.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let mut sockets = [Some(&self.v4), self.v6.as_ref()];
-        if self.is_v6_first.fetch_not(Ordering::Relaxed) {
+        let is_v6_first = self.is_v6_first.fetch_not(Ordering::Relaxed);
+        if is_v6_first {
             sockets.reverse();
         }
         let mut buffer = ReadBuf::new(buffer);
         let from = poll_fn(|context| {
-            let mut polls = sockets
-                .iter()
-                .flatten()
-                .map(|socket| socket.poll_recv_from(context, &mut buffer));
-            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            for socket in sockets.into_iter().flatten() {
+                let polled = socket.poll_recv_from(context, &mut buffer);
+                if polled.is_ready() {
+                    return polled;
+                }
+            }
+            Poll::Pending
         })
         .await?;
         Ok((buffer.filled().len(), from))
@@ -122,7 +133,20 @@ impl Sockets {
     }
 }
 
-/// The modes have the same numbers in both families.
+/// The socket for IPv6. Without it, the channel still works in IPv4.
+fn bind_optional_v6(port: u16) -> Option<UdpSocket> {
+    match bind_udp_v6(port) {
+        Ok(socket) => Some(socket),
+        // The kernel has no IPv6.
+        Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => None,
+        Err(error) => {
+            warn!(port, %error, "cannot open the UDP port for IPv6: peers are reached by IPv4 only");
+            None
+        }
+    }
+}
+
+/// Sets `IP_MTU_DISCOVER` for the address family of `to`. The modes have the same numbers in both families.
 fn set_mtu_discovery(socket: &impl AsFd, to: SocketAddr, mode: i32) -> nix::Result<()> {
     match to {
         SocketAddr::V4(_) => setsockopt(socket, MtuDiscoveryV4, &mode),
@@ -140,7 +164,9 @@ pub fn send_from(
     to: SocketAddr,
     bytes: &[u8],
 ) -> io::Result<usize> {
-    let (v4, v6);
+    // The control message borrows one of these two.
+    let v4;
+    let v6;
     let control = match source {
         Some(IpAddr::V4(source)) => {
             v4 = in_pktinfo {
@@ -163,7 +189,8 @@ pub fn send_from(
         }
         None => None,
     };
-    let (content, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
+    let content = [IoSlice::new(bytes)];
+    let to = SockaddrStorage::from(to);
     Ok(sendmsg(
         socket.as_raw_fd(),
         &content,

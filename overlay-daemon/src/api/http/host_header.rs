@@ -30,7 +30,10 @@ fn is_this_host(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else {
         return true;
     };
-    let host = host.to_str().unwrap_or_default();
+    let Ok(host) = host.to_str() else {
+        // No accepted name has other characters than ASCII.
+        return false;
+    };
     let name = host
         .rsplit_once(':')
         .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()))

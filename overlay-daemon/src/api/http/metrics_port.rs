@@ -30,7 +30,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 /// The minimum time between two connections to an address.
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Listens on the current underlay addresses. Does not return.
+/// Serves the metrics on the current underlay addresses, and binds again when these change. Does not return.
 pub(super) async fn serve(port: Option<u16>, state: &DaemonState) -> Infallible {
     let Some(port) = port else {
         return pending().await;
@@ -52,6 +52,7 @@ fn underlay_addresses(report: &Report) -> Vec<IpAddr> {
     underlay.map_or_else(Vec::new, |underlay| underlay.endpoints.clone())
 }
 
+/// Serves `routes` on the port `number` of each address, as soon as all of them can be bound.
 async fn serve_addresses(
     addresses: &[IpAddr],
     number: u16,
@@ -75,10 +76,11 @@ async fn serve_addresses(
         .into_iter()
         .map(|listener| http_connections::serve(SlowListener(listener), routes.clone()));
     join_all(servers).await;
-    // There is no address.
+    // The servers never end, so this is reached only without an address.
     pending().await
 }
 
+/// A listener that accepts at most one connection per [`CONNECTION_INTERVAL`].
 struct SlowListener(TcpListener);
 
 impl Listener for SlowListener {
@@ -100,6 +102,7 @@ fn routes(state: DaemonState) -> Router {
         .layer(map_response(close_connection))
 }
 
+/// The metrics as text, computed at most once per [`MAX_AGE`].
 async fn metrics(State((state, cache)): State<(DaemonState, Cache)>) -> String {
     let mut cache = cache.lock().await;
     match &*cache {
@@ -112,6 +115,7 @@ async fn metrics(State((state, cache)): State<(DaemonState, Cache)>) -> String {
     }
 }
 
+/// Makes the server close the connection after this response.
 async fn close_connection(mut response: Response) -> Response {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);

@@ -8,10 +8,22 @@ use node_api::Severity;
 
 use super::{Event, EventDetails, EventKind};
 
-/// A later event is not an effect. Within this time, a peer that fails is suspect, down and removed.
+/// An event explains only those that follow within this time, in which a failed peer becomes suspect, down and
+/// removed.
 const MAX_DELAY: Duration = Duration::from_secs(600);
 
-/// The id of the event that explains `new`, which is noticed at the time `at`: never that of an effect, so there is only one level.
+/// The kinds of events that make the daemon write kernel objects.
+const CAUSES_OF_WRITES: [EventKind; 6] = [
+    EventKind::PodCidrs,
+    EventKind::Underlay,
+    EventKind::PeerAppeared,
+    EventKind::PeerGone,
+    EventKind::PeerState,
+    EventKind::PeerPath,
+];
+
+/// The id of the event that explains `new`, which is noticed at the time `at`. If that event has a cause itself,
+/// this is the id of that cause, so there is only one level.
 ///
 /// | event | is explained by |
 /// |---|---|
@@ -21,49 +33,55 @@ const MAX_DELAY: Duration = Duration::from_secs(600);
 /// | objects written to the kernel | the simultaneous change of the node or of peers |
 /// | readiness | a simultaneous problem, or its end |
 pub fn of(new: &EventDetails, at: Timestamp, events: &VecDeque<Event>) -> Option<u64> {
-    let recent = || {
-        let events = events.iter().rev();
-        events.take_while(|event| at.duration_since(event.at).unsigned_abs() <= MAX_DELAY)
+    let history = History { events, now: at };
+    let underlay_problem = || history.unresolved(|event| event.kind == EventKind::Underlay);
+    let peer_problem = || {
+        history
+            .unresolved(|event| event.kind == EventKind::PeerState && event.object == new.object)
+            .or_else(underlay_problem)
     };
-    // What the last event about an object reports is still the case.
-    let unresolved = |kind, object: Option<&str>| {
-        let mut events = recent().filter(|event| {
-            event.details.kind == kind && object.is_none_or(|name| name == event.details.object)
-        });
-        events
-            .next()
-            .filter(|event| event.details.severity == Severity::Error)
-    };
-    let first_now = |is_cause: &dyn Fn(&EventDetails) -> bool| {
-        let events = recent().take_while(|event| event.at == at);
-        events.filter(|event| is_cause(&event.details)).last()
-    };
-    let underlay = || unresolved(EventKind::Underlay, None);
-    let peer = || unresolved(EventKind::PeerState, Some(&new.object)).or_else(underlay);
-    let cause = match (new.kind, new.severity) {
-        (EventKind::PeerState, Severity::Error) | (EventKind::PeerGone, _) => peer(),
-        (EventKind::PeerPath, _) => {
-            peer().or_else(|| first_now(&|event| event.kind == EventKind::Underlay))
+    let explanation = match (new.kind, new.severity) {
+        (EventKind::PeerState, Severity::Error) | (EventKind::PeerGone, _) => peer_problem(),
+        (EventKind::PeerPath, _) => peer_problem()
+            .or_else(|| history.first_simultaneous(|event| event.kind == EventKind::Underlay)),
+        (EventKind::Problem, Severity::Error) => underlay_problem(),
+        (EventKind::Kernel, Severity::Ok) => {
+            history.first_simultaneous(|event| CAUSES_OF_WRITES.contains(&event.kind))
         }
-        (EventKind::Problem, Severity::Error) => underlay(),
-        (EventKind::Kernel, Severity::Ok) => first_now(&|event| {
-            use EventKind::{PeerAppeared, PeerGone, PeerPath, PeerState, PodCidrs, Underlay};
-            let causes = [
-                PodCidrs,
-                Underlay,
-                PeerAppeared,
-                PeerGone,
-                PeerState,
-                PeerPath,
-            ];
-            causes.contains(&event.kind)
+        (EventKind::Health, severity) => history.first_simultaneous(|event| {
+            event.severity == severity && event.kind != EventKind::Kernel
         }),
-        (EventKind::Health, severity) => {
-            first_now(&|event| event.severity == severity && event.kind != EventKind::Kernel)
-        }
         _ => None,
     }?;
-    Some(cause.cause.unwrap_or(cause.id))
+    Some(explanation.cause.unwrap_or(explanation.id))
+}
+
+/// The kept events, as seen from the time of a new one.
+#[derive(Clone, Copy)]
+struct History<'a> {
+    events: &'a VecDeque<Event>,
+    now: Timestamp,
+}
+
+impl<'a> History<'a> {
+    /// The events of the last [`MAX_DELAY`], newest first.
+    fn recent(self) -> impl Iterator<Item = &'a Event> {
+        let newest_first = self.events.iter().rev();
+        newest_first
+            .take_while(move |event| self.now.duration_since(event.at).unsigned_abs() <= MAX_DELAY)
+    }
+
+    /// The newest matching event if it reports an error: no later event has resolved that error.
+    fn unresolved(self, matches: impl Fn(&EventDetails) -> bool) -> Option<&'a Event> {
+        let newest = self.recent().find(|event| matches(&event.details))?;
+        (newest.details.severity == Severity::Error).then_some(newest)
+    }
+
+    /// The first matching event among those that were noticed together with the new one.
+    fn first_simultaneous(self, matches: impl Fn(&EventDetails) -> bool) -> Option<&'a Event> {
+        let simultaneous = self.recent().take_while(|event| event.at == self.now);
+        simultaneous.filter(|event| matches(&event.details)).last()
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use node_api::{Problem, Severity};
 
 use super::{EventDetails, EventKind};
 
-/// Problems of the node, and its readiness. Problems of peers are part of the events of peers.
+/// An event for each problem of the node that appears or disappears, and for a change of its readiness. Problems
+/// of peers are part of the events of peers.
 pub fn of_conditions(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut events = Vec::new();
     let only_in = |status: &Status, other: &Status| -> Vec<Problem> {
@@ -52,7 +53,7 @@ pub fn of_conditions(old: &Status, new: &Status) -> Vec<EventDetails> {
     events
 }
 
-/// An event about `object` for each warning with this subject that appears or disappears.
+/// An event about `object` for each warning with the subject `about` that appears or disappears.
 pub fn of_warnings(old: &Status, new: &Status, about: &About, object: &str) -> Vec<EventDetails> {
     let only_in = |status: &Status, other: &Status| -> Vec<Warning> {
         let is_new =

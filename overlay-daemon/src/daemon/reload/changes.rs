@@ -145,13 +145,18 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         http: _,
         metrics_port: _,
         log_format: _,
-        // These fields are no keys.
+        // These fields are not settings.
         exposed: _,
         warnings: _,
         discovered_cidrs: _,
     } = new;
-    // Refuses a change of the key with this harm, if the condition holds.
+    // Returns the refusal with this harm if the key has changed, and if the condition holds or there is none.
     macro_rules! refuse {
+        ($key:ident, $harm:expr) => {
+            if *$key != old.$key {
+                return Err(refusal(stringify!($key), old, new, $harm));
+            }
+        };
         ($key:ident, $harm:expr, $condition:expr) => {
             if *$key != old.$key && $condition {
                 return Err(refusal(stringify!($key), old, new, $harm));
@@ -163,18 +168,19 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     let is_in_use = has_pods || has_peers;
     let is_source = |kind| old.membership == kind;
     let has_gossip = has_peers && is_source(MembershipKind::Gossip);
+    // These sources derive the pod CIDRs from the cluster CIDRs and the prefix lengths.
     let divides_range = is_source(MembershipKind::Gossip) || is_source(MembershipKind::Etcd);
     let uses = |path| usage.peers.iter().any(|peer| peer.path == path);
     let uses_vxlan =
-        uses(PeerPath::Vxlan) || uses(PeerPath::DirectAndVxlan) || has_peers && old.multicast;
+        uses(PeerPath::Vxlan) || uses(PeerPath::DirectAndVxlan) || (has_peers && old.multicast);
     let uses_routers = uses(PeerPath::Native);
 
-    refuse!(node_name, IDENTITY, true);
-    refuse!(network, IDENTITY, true);
-    refuse!(bridge, IDENTITY, true);
-    refuse!(state_dir, IDENTITY, true);
-    refuse!(run_dir, IDENTITY, true);
-    refuse!(cni_conf_dir, IDENTITY, true);
+    refuse!(node_name, IDENTITY);
+    refuse!(network, IDENTITY);
+    refuse!(bridge, IDENTITY);
+    refuse!(state_dir, IDENTITY);
+    refuse!(run_dir, IDENTITY);
+    refuse!(cni_conf_dir, IDENTITY);
 
     refuse!(membership, RANGES, is_in_use);
     refuse!(node_prefix_v4, RANGES, is_in_use && divides_range);
@@ -196,7 +202,9 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
 
     refuse!(underlay, ADDRESS, has_peers && usage.moves_underlay);
     refuse!(public_address, ADDRESS, has_peers);
-    let keeps_elector = electors.iter().any(|it| old.electors.contains(it));
+    let keeps_elector = electors
+        .iter()
+        .any(|elector| old.electors.contains(elector));
     refuse!(electors, ELECTORS, has_gossip && !keeps_elector);
     refuse!(keys, KEYS, has_gossip && !keys_fit(old, new, &usage.keys));
     refuse!(gossip_port, SHARED, has_gossip);
@@ -207,6 +215,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
 
     let mut peers = usage.peers.iter();
     let has_relays = peers.any(|peer| peer.is_hidden || peer.relay.is_some());
+    // Without the step through "preferred", this node and a peer would use different paths.
     let skips_preferred = match (old.encryption, *encryption) {
         (Encryption::Required, Encryption::Off) => has_peers,
         (_, Encryption::Required) => {
@@ -246,7 +255,8 @@ fn excludes_pod_cidr(old: &Config, new: &Config, pod_cidrs: &[IpNetwork]) -> boo
         .any(|cidr| admits(old, *cidr) && !admits(new, *cidr))
 }
 
-/// Whether this node would decrypt what nodes with the keys in force send, and they what it sends.
+/// Whether this node, with the keys of `new`, and the nodes with the keys `in_force` could decrypt each other's
+/// gossip. A node encrypts with its first key, and decrypts with any.
 fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
     let in_force: Vec<&str> = in_force.iter().map(String::as_str).collect();
     let mut keys = Vec::new();
@@ -264,8 +274,10 @@ fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
     encrypts_for(&keys, &in_force) && encrypts_for(&in_force, &keys)
 }
 
+/// The problem that refuses the change of `key`, with the old and the new value.
 fn refusal(key: &str, old: &Config, new: &Config, harm: Harm) -> Problem {
     let value = |config: &Config| {
+        // The configuration always serializes; otherwise the message would only lack the values.
         let values = toml::Table::try_from(config).unwrap_or_default();
         values
             .get(key)

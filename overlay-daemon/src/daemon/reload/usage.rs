@@ -1,11 +1,15 @@
 //! What depends on the running configuration, and what a new one would find on this host.
 
+use std::net::IpAddr;
+
 use cni::files::{self, Limit};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
+use node_api::Problem;
 use node_api::config::{Config, Encryption};
 use node_api::status::{Peer, PeerState};
 use node_host::leases::leases;
+use tracing::debug;
 
 use crate::core::State;
 use crate::membership::source::GossipInForce;
@@ -30,32 +34,62 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    /// Reads what depends on the `current` configuration, and examines the host for the settings that `new` changes.
     pub fn read(current: &Config, new: &Config, state: &State) -> Self {
         let status = state.status();
         let peers: Vec<Peer> = status.peers.into_values().filter(may_work).collect();
         let mut pod_cidrs = status.pod_cidrs;
         pod_cidrs.extend(peers.iter().flat_map(|peer| &peer.pod_cidrs));
         let keys = state.watch::<GossipInForce>().borrow().keys.clone();
-        let keeps_endpoints = || {
-            let found = Underlay::find(&mut Handle::new().ok()?, new).ok()?;
-            Some(found.endpoints == status.endpoints)
-        };
-        let nodes = |config: &Config| files::read_up_to(&config.nodes_file, Limit::Nodes).ok();
-        let has_wireguard = || Handle::new()?.supports_link_kind("wireguard");
+        // Unreadable leases count as pods.
+        let has_pods = !leases(&current.network).is_ok_and(|leases| leases.is_empty());
+        let requires_wireguard =
+            current.encryption != new.encryption && new.encryption == Encryption::Required;
         Self {
-            has_pods: !leases(&current.network).is_ok_and(|leases| leases.is_empty()),
+            has_pods,
             peers,
             pod_cidrs,
             keys: keys.iter().map(|key| key.reveal().to_owned()).collect(),
-            moves_underlay: current.underlay != new.underlay && keeps_endpoints() != Some(true),
-            replaces_nodes: current.nodes_file != new.nodes_file && nodes(current) != nodes(new),
-            lacks_wireguard: current.encryption != new.encryption
-                && new.encryption == Encryption::Required
-                && !matches!(has_wireguard(), Ok(true)),
+            moves_underlay: current.underlay != new.underlay
+                && !selects_endpoints(new, &status.endpoints),
+            replaces_nodes: current.nodes_file != new.nodes_file
+                && nodes_file_content(current) != nodes_file_content(new),
+            lacks_wireguard: requires_wireguard && !has_wireguard(),
         }
     }
 }
 
+/// Whether a configuration selects these underlay addresses. False if it selects no uplink.
+fn selects_endpoints(config: &Config, endpoints: &[IpAddr]) -> bool {
+    let found = Handle::new()
+        .map_err(Problem::from)
+        .and_then(|mut handle| Underlay::find(&mut handle, config));
+    match found {
+        Ok(underlay) => underlay.endpoints == endpoints,
+        Err(problem) => {
+            debug!(%problem, "the new configuration selects no uplink");
+            false
+        }
+    }
+}
+
+/// `None` for an unreadable file, which thus differs from every readable one.
+fn nodes_file_content(config: &Config) -> Option<Vec<u8>> {
+    files::read_up_to(&config.nodes_file, Limit::Nodes)
+        .inspect_err(|error| debug!(%error, "cannot read \"nodes_file\""))
+        .ok()
+}
+
+/// Whether the kernel is known to support WireGuard.
+fn has_wireguard() -> bool {
+    let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
+    supported.unwrap_or_else(|error| {
+        debug!(%error, "cannot find out whether the kernel has WireGuard");
+        false
+    })
+}
+
+/// Whether a peer is not known to be lost.
 fn may_work(peer: &Peer) -> bool {
     !matches!(
         peer.state,

@@ -1,33 +1,40 @@
 //! The response to a query, read from the current kernel state and the leases.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 
 use cni::identity;
 use foreign_rules::{FilterHook, FirstPacket, TCP, refusing_chains};
 use netlink::sysctl::Tree;
 use netlink::{Handle, Link, Route, RouteFilter, nft};
+use node_api::Problem;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::config::Config;
 use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
 use node_host::forwarding;
 use node_host::leases::leases;
 use node_host::tables::TABLE;
+use tracing::debug;
 
 use crate::overlay::Report;
 
-/// How this node would forward the packet. `None` if the kernel cannot be queried.
-pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Option<PathReply> {
-    let mut handle = Handle::new().ok()?;
-    let bridge = handle.link(&config.bridge).ok()?;
+/// The value of `rp_filter` for the strict mode: the route to the source has to use the interface on which the
+/// packet arrived (RFC 3704, section 2.2).
+const STRICT_RP_FILTER: u8 = 1;
+
+/// How this node would forward the packet of a query. Fails if the kernel cannot be queried.
+pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Result<PathReply, Problem> {
+    let mut handle = Handle::new()?;
+    let bridge = handle.link(&config.bridge)?;
     let bridge_index = bridge.as_ref().map(|link| link.index);
-    let route = match handle.route_to(query.dst).ok()? {
+    let route = match handle.route_to(query.dst)? {
         None if is_rejected(&mut handle, query.dst) => RouteTarget::Rejected,
         None => RouteTarget::Missing,
         Some(route) if route.local => RouteTarget::Node,
         Some(route) if Some(route.dev) == bridge_index => RouteTarget::Pods,
         Some(_) => RouteTarget::Elsewhere,
     };
-    Some(PathReply {
+    Ok(PathReply {
         passes_rp_filter: passes_rp_filter(config, report, &mut handle, query),
         route,
         forwards: is_forwarding_enabled(config, report, &mut handle, query),
@@ -38,6 +45,15 @@ pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Option<Pat
     })
 }
 
+/// The result of a read on which only one check depends. A failure is logged, and that check then finds no
+/// obstacle.
+fn logged<T>(result: Result<T, impl Display>) -> Option<T> {
+    result
+        .inspect_err(|error| debug!(%error, "a check of a path query is skipped"))
+        .ok()
+}
+
+/// Whether a route rejects the packets to `dst`.
 fn is_rejected(handle: &mut Handle, dst: IpAddr) -> bool {
     let routes = handle.reject_routes().unwrap_or_default();
     routes
@@ -45,35 +61,44 @@ fn is_rejected(handle: &mut Handle, dst: IpAddr) -> bool {
         .any(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst))
 }
 
-/// The kernel uses the maximum of the values for `all` and for the interface. 1 is the strict mode: the route to the source
-/// has to use the interface on which the packet arrived (RFC 3704, section 2.2).
+/// Whether the reverse path filter accepts the packet on the interface on which it arrives. IPv6 has no such
+/// filter.
 fn passes_rp_filter(
     config: &Config,
     report: &Report,
     handle: &mut Handle,
     query: &PathQuery,
 ) -> bool {
-    let interfaces = match (query.is_vxlan, &report.underlay) {
-        _ if query.src.is_ipv6() => return true,
-        (true, _) => [&DEVICES[..], &TUNNELS].concat(),
-        (false, Some(underlay)) => vec![underlay.name.as_str()],
-        (false, None) => return true,
+    if query.src.is_ipv6() {
+        return true;
+    }
+    let interfaces = if query.is_vxlan {
+        // A query does not tell on which device of the overlay the packet arrives, so any of them counts.
+        [&DEVICES[..], &TUNNELS].concat()
+    } else if let Some(underlay) = &report.underlay {
+        vec![underlay.name.as_str()]
+    } else {
+        return true;
     };
     let tree = Tree::new(&config.sysctl_dir);
     let rp_filter = |interface: &str| -> u8 {
-        let value = tree.get(&format!("net/ipv4/conf/{interface}/rp_filter"));
-        value.ok().and_then(|value| value.parse().ok()).unwrap_or(0)
+        let value = logged(tree.get(&format!("net/ipv4/conf/{interface}/rp_filter")));
+        value
+            .and_then(|value| logged(value.parse::<u8>()))
+            .unwrap_or(0)
     };
-    let return_route = handle.route_to(query.src).ok().flatten();
+    let return_route = logged(handle.route_to(query.src)).flatten();
     let return_index = return_route.map(|route| route.dev);
-    let links = interfaces.into_iter().map(|name| handle.link(name));
-    let links: Vec<Link> = links.filter_map(|link| link.ok().flatten()).collect();
-    // A query does not contain the VXLAN device on which it arrived.
-    links.is_empty()
-        || links.iter().any(|link| {
-            let is_strict = rp_filter("all").max(rp_filter(&link.name)) == 1;
-            !is_strict || Some(link.index) == return_index
-        })
+    let links: Vec<Link> = interfaces
+        .into_iter()
+        .filter_map(|name| logged(handle.link(name)).flatten())
+        .collect();
+    let accepts = |link: &Link| {
+        // The kernel uses the maximum of the values for `all` and for the interface.
+        let mode = rp_filter("all").max(rp_filter(&link.name));
+        mode != STRICT_RP_FILTER || Some(link.index) == return_index
+    };
+    links.is_empty() || links.iter().any(accepts)
 }
 
 /// Whether the packet and its response are forwarded.
@@ -95,11 +120,15 @@ fn is_forwarding_enabled(
     interfaces.all(|name| forwarding::disabled_by(&config.sysctl_dir, query.dst, name).is_none())
 }
 
+/// The name of the interface through which the route to an address leads.
 fn interface_to(handle: &mut Handle, address: IpAddr) -> Option<String> {
-    let route = handle.route_to(address).ok()??;
-    Some(handle.link_by_index(route.dev).ok()??.name)
+    let route = logged(handle.route_to(address)).flatten()?;
+    let link = logged(handle.link_by_index(route.dev)).flatten()?;
+    Some(link.name)
 }
 
+/// Whether the overlay's route back to `src` exists. True for a source outside the pod CIDRs of the peers, which
+/// needs none.
 fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
     let mut peer_cidrs = report.peers.values().flat_map(|peer| peer.cidrs());
     if !peer_cidrs.any(|cidr| cidr.contains(src)) {
@@ -110,11 +139,11 @@ fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
         ..RouteFilter::default()
     };
     let covers = |route: &Route| route.dst.contains(src);
-    handle
-        .routes(ours)
-        .map_or(true, |routes| routes.iter().any(covers))
+    logged(handle.routes(ours)).is_none_or(|routes| routes.iter().any(covers))
 }
 
+/// Whether a chain of another program refuses every forwarded TCP connection from the query's source to its
+/// destination.
 fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -> bool {
     let packet = FirstPacket {
         source: query.src,
@@ -124,12 +153,19 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
         protocol: TCP,
         port: None,
     };
-    nft::Handle::new().is_ok_and(|mut nft| {
-        let chains = refusing_chains(&mut nft, FilterHook::Forward, &packet, TABLE.name);
-        chains.is_ok_and(|chains| chains.iter().any(|chain| !chain.refusal.has_exceptions))
-    })
+    let Some(mut nft) = logged(nft::Handle::new()) else {
+        return false;
+    };
+    let chains = logged(refusing_chains(
+        &mut nft,
+        FilterHook::Forward,
+        &packet,
+        TABLE.name,
+    ));
+    chains.is_some_and(|chains| chains.iter().any(|chain| !chain.refusal.has_exceptions))
 }
 
+/// Whether `dst` is leased to a pod, and the state of the host end of that pod.
 fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> PodState {
     let leases = leases(network).unwrap_or_default();
     let Some(lease) = leases.into_iter().find(|lease| lease.address == dst) else {
