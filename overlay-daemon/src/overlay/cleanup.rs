@@ -12,6 +12,7 @@ use super::{forwarding, reject_routes, routing_rules, sysctls, wireguard};
 use crate::core::Cleanup;
 use crate::nft::delete_table;
 
+/// Removes everything that the overlay has created. A failed step is recorded, and the others still run.
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     match remove_paths() {
         Ok(removed) => cleanup.removed.extend(removed),
@@ -59,15 +60,16 @@ fn remove_paths() -> netlink::Result<Option<String>> {
     if requests.is_empty() {
         return Ok(None);
     }
-    match handle.execute(requests) {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => {
-            let counts = [
-                format!("{} routes", routes.len()),
-                format!("{} nexthops", observed.nexthops.len()),
-            ];
-            let names = devices().map(|link| link.name.clone());
-            Ok(Some(counts.into_iter().chain(names).join(", ")))
-        }
+    // An object that the kernel has already deleted together with another one is no error.
+    if let Err(error) = handle.execute(requests)
+        && !error.is_not_found()
+    {
+        return Err(error);
     }
+    let counts = [
+        format!("{} routes", routes.len()),
+        format!("{} nexthops", observed.nexthops.len()),
+    ];
+    let names = devices().map(|link| link.name.clone());
+    Ok(Some(counts.into_iter().chain(names).join(", ")))
 }

@@ -17,6 +17,7 @@ use netlink::{conntrack, sysctl};
 use node_api::{Problem, node_addresses};
 use node_host::leases::leases;
 use node_host::tables::TABLE;
+use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::core::Context;
@@ -29,50 +30,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a count, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 9;
-/// The upper bound of that pause, and the age at which blocks are renewed. Both together are below [`BLOCK_TIMEOUT`].
+/// The upper bound of the pause after a count, and the age at which blocks are renewed. Both together are below [`BLOCK_TIMEOUT`].
 const RENEWAL: Duration = Duration::from_secs(BLOCK_TIMEOUT.as_secs() / 3);
 /// The maximum age of a count while the table is large: the counter of new connections restarts when the rules are replaced.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Bounds the memory of a count. A pod without the source check can use every address of an IPv6 CIDR.
 const MAX_ADDRESSES: usize = 65_536;
 
-/// Starts the thread, unless there is no limit.
+/// Starts the thread, and the task that wakes it when the conntrack table grows. Does nothing if there is no
+/// limit.
 ///
 /// # Errors
 /// If the thread cannot be created.
 pub fn start(context: &mut Context) -> Result<(), Problem> {
-    let (config, report) = (&context.config, context.state.watch::<Report>());
+    let config = &context.config;
+    let report = context.state.watch::<Report>();
     let Some(limit) = config.connection_limit() else {
         return Ok(());
     };
-    let mut limiter = Limiter {
+    let limiter = Limiter {
         limit: limit.into(),
         network: config.network.clone(),
         last: None,
         renewed: Instant::now(),
         sockets: None,
     };
-    let run = move || {
-        let mut has_failed = false;
-        while report.has_changed().is_ok() {
-            if is_near(limiter.limit) || limiter.has_blocked() {
-                thread::sleep(POLL_INTERVAL);
-            } else {
-                thread::park();
-            }
-            let Some(cidrs) = report.borrow().programmed_cidrs.clone() else {
-                continue;
-            };
-            let result = limiter.poll(&cidrs);
-            if let Err(error) = &result
-                && !has_failed
-            {
-                warn!(%error, "\"max_connections_per_pod\" is not enforced");
-            }
-            has_failed = result.is_err();
-        }
-    };
-    let thread = base::spawn_thread("connections", run);
+    let thread = base::spawn_thread("connections", move || limiter.run(&report));
     let failed = |error| Problem::new("connection limit", format!("cannot start: {error}"));
     let thread = thread.map_err(failed)?;
     context.spawn_endless(async move {
@@ -87,10 +70,18 @@ pub fn start(context: &mut Context) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The number of conntrack entries. The file is missing until the kernel tracks connections.
+/// The number of conntrack entries; 0 until the kernel tracks connections, because the sysctl is missing until
+/// then.
 fn table_size() -> u64 {
-    let size = sysctl::get(TABLE_SIZE).ok();
-    size.and_then(|size| size.parse().ok()).unwrap_or(0)
+    match sysctl::get(TABLE_SIZE) {
+        // The kernel always reports a number.
+        Ok(size) => size.parse().unwrap_or(0),
+        Err(error) if error.is_not_found() => 0,
+        Err(error) => {
+            debug!(%error, "cannot read the size of the conntrack table");
+            0
+        }
+    }
 }
 
 /// Whether a pod could reach the limit soon.
@@ -101,7 +92,7 @@ fn is_near(limit: u64) -> bool {
 struct Limiter {
     limit: u64,
     network: String,
-    last: Option<Count>,
+    last: Option<ConnectionCount>,
     /// When the timeouts of all blocked addresses were last restarted.
     renewed: Instant,
     /// Opened when the table is large for the first time.
@@ -110,7 +101,7 @@ struct Limiter {
 
 /// The result of a count.
 #[derive(Clone, Copy, Debug)]
-struct Count {
+struct ConnectionCount {
     /// The largest number of connections of a pod.
     most: u64,
     /// The counter of new connections of all pods before the count.
@@ -119,21 +110,50 @@ struct Count {
     duration: Duration,
 }
 
-impl Count {
-    /// Whether the next count is due, given the current value of the counter.
+impl ConnectionCount {
+    /// Whether the next count is due. `age` is the time since this one, and `opened` the current counter of new
+    /// connections.
     fn is_outdated(&self, age: Duration, opened: u64, limit: u64) -> bool {
+        // A lower counter has restarted, so any number of connections may be new.
         let new = opened.checked_sub(self.opened).unwrap_or(limit);
         let has_paused = age >= RENEWAL.min(self.duration * PAUSE_FACTOR);
         // A flood does not wait for the pause.
-        new >= limit || has_paused && (self.most + new >= limit || age >= MAX_AGE)
+        let is_flood = new >= limit;
+        let may_be_reached = self.most + new >= limit;
+        is_flood || (has_paused && (may_be_reached || age >= MAX_AGE))
     }
 }
 
 impl Limiter {
+    /// The loop of the thread. Polls while a pod is blocked or may be soon, and otherwise sleeps until it is woken.
+    fn run(mut self, report: &watch::Receiver<Report>) {
+        let mut has_failed = false;
+        // `has_changed` fails when the daemon's state is dropped, which ends the thread.
+        while report.has_changed().is_ok() {
+            if is_near(self.limit) || self.has_blocked() {
+                thread::sleep(POLL_INTERVAL);
+            } else {
+                thread::park();
+            }
+            let Some(cidrs) = report.borrow().programmed_cidrs.clone() else {
+                continue;
+            };
+            let result = self.poll(&cidrs);
+            if let Err(error) = &result
+                && !has_failed
+            {
+                warn!(%error, "\"max_connections_per_pod\" is not enforced");
+            }
+            has_failed = result.is_err();
+        }
+    }
+
+    /// Whether the last count has found a pod at the limit.
     fn has_blocked(&self) -> bool {
         self.last.is_some_and(|last| last.most >= self.limit)
     }
 
+    /// Counts the connections of the pods in `cidrs` if a count is due, and updates the blocked addresses.
     fn poll(&mut self, cidrs: &[IpNetwork]) -> netlink::Result<()> {
         let size = table_size();
         if size < self.limit && !self.has_blocked() {
@@ -147,24 +167,35 @@ impl Limiter {
         let Some(opened) = rules.last().map(|rule| rule.packets) else {
             return Ok(());
         };
-        let is_outdated = |last: Count| last.is_outdated(last.end.elapsed(), opened, self.limit);
+        let is_outdated =
+            |last: ConnectionCount| last.is_outdated(last.end.elapsed(), opened, self.limit);
         if !self.last.is_none_or(is_outdated) {
             return Ok(());
         }
 
-        let (start, before) = (Instant::now(), owners(&self.network));
+        let start = Instant::now();
+        let owners_before = owners(&self.network);
         // The entries of an address that has changed its owner during the count can be those of the previous pod.
-        let is_same_pod = |ip: &IpAddr| before.get(ip) == owners(&self.network).get(ip);
+        let is_same_pod = |ip: &IpAddr| owners_before.get(ip) == owners(&self.network).get(ip);
         let mut blocked = limits::blocked_addresses(nft)?;
         let mut counts = count(conntrack, cidrs, |ip, count| {
-            // A flood prolongs the count, so it is stopped at once. The call after the count reports an error.
-            if count == self.limit && is_same_pod(&ip) && blocked.insert(ip) {
-                let _ = block(nft, &blocked, Timeouts::Keep);
+            // A flood prolongs the count, so a pod is blocked as soon as it reaches the limit.
+            if count != self.limit || !is_same_pod(&ip) {
+                return;
+            }
+            let is_new = blocked.insert(ip);
+            if !is_new {
+                return;
+            }
+            if let Err(error) = block(nft, &blocked, Timeouts::Keep) {
+                // The call after the count tries again, and returns its error.
+                debug!(%error, pod = %ip, "cannot block a pod during the count");
             }
         })?;
-        let (most, duration) = (counts.values().copied().max(), start.elapsed());
+        let most = counts.values().copied().max();
+        let duration = start.elapsed();
         debug!(size, most, ?duration, "connections of pods counted");
-        self.last = Some(Count {
+        self.last = Some(ConnectionCount {
             most: most.unwrap_or(0),
             opened,
             end: Instant::now(),
@@ -181,12 +212,20 @@ impl Limiter {
     }
 }
 
+/// The owner of each leased address; none if the leases cannot be read. The caller only compares two results, so
+/// the limit is enforced without them, too.
 fn owners(network: &str) -> BTreeMap<IpAddr, Option<Owner>> {
-    let leases = leases(network).unwrap_or_default().into_iter();
-    leases.map(|lease| (lease.address, lease.owner)).collect()
+    let leases = leases(network).unwrap_or_else(|problem| {
+        debug!(%problem, "cannot tell whether addresses have changed their pods");
+        Vec::new()
+    });
+    leases
+        .into_iter()
+        .map(|lease| (lease.address, lease.owner))
+        .collect()
 }
 
-/// The open connections of each pod. `on_progress` gets each intermediate result.
+/// Counts the open connections of each pod in `cidrs`. `on_progress` gets each intermediate result.
 fn count(
     conntrack: &mut conntrack::Handle,
     cidrs: &[IpNetwork],
@@ -203,6 +242,7 @@ fn count(
             *count += 1;
             on_progress(ip, *count);
         }
+        // No entry is collected: the counts suffice.
         false
     })?;
     Ok(counts)
@@ -215,12 +255,14 @@ enum Timeouts {
     Restart,
 }
 
-/// Makes `wanted` the content of the sets. They are dynamic, so this is no drift of the managed table.
+/// Makes `wanted` the content of the sets of blocked addresses. These sets are dynamic, so this is no drift of
+/// the managed table.
 fn block(
     nft: &mut nft::Handle,
     wanted: &BTreeSet<IpAddr>,
     timeouts: Timeouts,
 ) -> netlink::Result<()> {
+    // Deleting an element and adding it again restarts its timeout.
     let renews = timeouts == Timeouts::Restart;
     let previous = nft.commit_with_retry(TABLE, |nft, transaction| {
         let blocked = limits::blocked_addresses(nft)?;
@@ -261,7 +303,7 @@ mod tests {
             // A blocked pod opens no connections.
             (100, 1000, after_pause, true),
         ] {
-            let last = Count {
+            let last = ConnectionCount {
                 most,
                 opened: 1000,
                 end: Instant::now(),

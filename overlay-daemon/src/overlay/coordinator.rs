@@ -20,7 +20,8 @@ use super::{Reconciler, ReconcilerInput, Report};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
 
-/// The first input is sent without a view: the membership source needs the addresses that the first pass reads.
+/// Sends the reconciler a new input whenever one of its sources changes. The first input has no view: the
+/// membership source needs the addresses that the first pass reads.
 pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) -> Infallible {
     let mut membership = state.watch::<Membership>();
     let mut tunnel_keys = state.watch::<Option<OwnKeys>>();
@@ -53,9 +54,11 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             "membership changed"
         );
         let now = Instant::now();
-        let view = membership
-            .is_known
-            .then(|| views.update(&membership.nodes, &membership.rejected, now));
+        let view = if membership.is_known {
+            Some(views.update(&membership.nodes, &membership.rejected, now))
+        } else {
+            None
+        };
         view_expiry = views.next_expiry(now).map(Into::into);
         reconciler.send(ReconcilerInput {
             revision,
@@ -81,7 +84,8 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
     }
 }
 
-/// Without an uplink, the last addresses stay published. So they do until a pass has used the addresses of the Node.
+/// Tells the membership source the underlay addresses of this node. The last ones stay published while there is
+/// no uplink, and until a pass has used the addresses under which the source knows this node.
 fn publish_endpoints(
     config: &Config,
     report: &Report,

@@ -14,6 +14,7 @@ pub type Detours = BTreeMap<NodeId, Detour>;
 pub struct Detour {
     /// The relay in use or in reserve.
     pub relay: Option<NodeId>,
+    /// Whether the packets of pods use `relay` instead of the direct path.
     pub is_relayed: bool,
     /// Between hidden nodes: where the peer is tried or reached directly.
     pub endpoint: Option<SocketAddr>,

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use itertools::{Either, Itertools};
 use netlink::link::{self, Vxlan};
-use netlink::{Event, FdbEntry, Mac, Neighbour, Nexthop, Request, Route, address};
+use netlink::{Event, FdbEntry, Link, Mac, Neighbour, Nexthop, Request, Route, address};
 use node_api::names::{DEVICES, PROTOCOL};
 
 use crate::overlay::observed::{Observed, ObservedDevice};
@@ -65,45 +65,52 @@ pub struct DeviceId {
     pub index: u32,
 }
 
-/// The changes of the VXLAN devices themselves, except for the deletion of an unnecessary one. They can delete other objects: read
-/// the kernel state again afterwards.
+/// The changes of the VXLAN devices themselves, except for the deletion of an unnecessary one. These changes can
+/// delete other objects, so the caller has to read the kernel state again afterwards.
 pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
-    let (mut changes, mut created) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut creations = Vec::new();
     for (number, name) in DEVICES.into_iter().enumerate() {
         let wanted = desired.devices.get(number);
-        let link = observed.devices[number].link.as_ref();
-        let is_correct = link.is_some_and(|link| link.vxlan == wanted.map(|device| device.info));
-        match (link, wanted) {
-            (Some(link), Some(wanted)) if is_correct => {
-                let id = DeviceId {
-                    name,
-                    index: link.index,
-                };
-                let has_other_mac = link.mac != Some(wanted.mac);
-                if has_other_mac {
-                    // A device that stays up keeps the link-local address of its old MAC. After a clone was renamed, that address is the
-                    // gateway to the original, and the kernel refuses a nexthop with a local gateway.
-                    changes.push(Change::SetDown(id));
-                    changes.push(Change::SetMac(id, wanted.mac));
-                }
-                if link.mtu != wanted.mtu {
-                    changes.push(Change::SetMtu(id, wanted.mtu));
-                }
-                if has_other_mac || !link.up {
-                    changes.push(Change::SetUp(id));
-                }
+        if let Some(link) = &observed.devices[number].link {
+            let id = DeviceId {
+                name,
+                index: link.index,
+            };
+            // The VXLAN attributes of a device cannot be changed.
+            let is_reusable = link.vxlan == wanted.map(|device| device.info);
+            if !is_reusable {
+                changes.push(Change::DeleteDevice(id));
+            } else if let Some(wanted) = wanted {
+                changes.extend(device_settings(wanted, link, id));
+                continue;
             }
-            (link, _) => {
-                let index = link.filter(|_| !is_correct).map(|link| link.index);
-                changes.extend(index.map(|index| Change::DeleteDevice(DeviceId { name, index })));
-                if desired.needs_device(number) {
-                    created.push(Change::CreateDevice(number));
-                }
-            }
+        }
+        if desired.needs_device(number) {
+            creations.push(Change::CreateDevice(number));
         }
     }
     // The kernel allows only one device with the same VNI, port and address family, so the deletions are first.
-    changes.extend(created);
+    changes.extend(creations);
+    changes
+}
+
+/// The changes of the MAC address, the MTU and the state of an existing VXLAN device.
+fn device_settings(wanted: &Device, link: &Link, id: DeviceId) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let has_other_mac = link.mac != Some(wanted.mac);
+    if has_other_mac {
+        // A device that stays up keeps the link-local address of its old MAC. After a clone was renamed, that address is
+        // the gateway to the original, and the kernel refuses a nexthop with a local gateway.
+        changes.push(Change::SetDown(id));
+        changes.push(Change::SetMac(id, wanted.mac));
+    }
+    if link.mtu != wanted.mtu {
+        changes.push(Change::SetMtu(id, wanted.mtu));
+    }
+    if has_other_mac || !link.up {
+        changes.push(Change::SetUp(id));
+    }
     changes
 }
 
@@ -121,18 +128,36 @@ pub fn missing(
             missing_on_device(wanted, found, index, affected, &mut changes);
         }
     }
-    let index = |nexthop: &PeerNexthop| match nexthop.interface {
+    missing_nexthops(desired, observed, uplink, affected, &mut changes);
+    missing_routes(desired, observed, uplink, affected, &mut changes);
+    changes
+}
+
+/// The index of the outgoing interface of a nexthop; `None` if that device is missing.
+fn interface_index(nexthop: &PeerNexthop, observed: &Observed, uplink: u32) -> Option<u32> {
+    match nexthop.interface {
         Interface::Vxlan(device) => observed.index(device),
         Interface::Tunnel(device) => observed.tunnels[device],
         Interface::Uplink => Some(uplink),
-    };
+    }
+}
 
+/// Appends the changes for nexthops that are missing or different, unless their device is missing.
+fn missing_nexthops(
+    desired: &Desired,
+    observed: &Observed,
+    uplink: u32,
+    affected: Option<&AffectedKeys>,
+    changes: &mut Vec<Change>,
+) {
     let keys = affected.map(|affected| &affected.nexthops);
-    for (id, nexthop, found) in join(&desired.nexthops, &observed.nexthops, keys) {
-        let Some(dev) = index(nexthop) else { continue };
+    for (id, wanted, found) in join(&desired.nexthops, &observed.nexthops, keys) {
+        let Some(dev) = interface_index(wanted, observed, uplink) else {
+            continue;
+        };
         let nexthop = Nexthop {
             id: *id,
-            gw: nexthop.gateway,
+            gw: wanted.gateway,
             dev,
             protocol: PROTOCOL,
             onlink: true,
@@ -143,39 +168,50 @@ pub fn missing(
             Some(_) => {}
         }
     }
+}
 
-    let mut devices = 0..DEVICES.len();
-    let lacks_device = devices.any(|n| desired.needs_device(n) && observed.index(n).is_none())
-        || (!desired.tunnel_peers.is_empty() && observed.tunnels.contains(&None));
+/// Appends the changes for routes that are missing or different, unless the device of their nexthop is missing.
+fn missing_routes(
+    desired: &Desired,
+    observed: &Observed,
+    uplink: u32,
+    affected: Option<&AffectedKeys>,
+    changes: &mut Vec<Change>,
+) {
+    let lacks_vxlan = (0..DEVICES.len())
+        .any(|number| desired.needs_device(number) && observed.index(number).is_none());
+    let lacks_tunnel = !desired.tunnel_peers.is_empty() && observed.tunnels.contains(&None);
     let has_device = |route: &PeerRoute| {
         let nexthop = desired.nexthops.get(&route.nexthop);
-        !lacks_device || nexthop.is_some_and(|nexthop| index(nexthop).is_some())
+        nexthop.is_some_and(|nexthop| interface_index(nexthop, observed, uplink).is_some())
     };
-    let appends_routes = desired.appends_routes;
     let keys = affected.map(|affected| &affected.routes);
-    for (dst, desired, found) in join(&desired.routes, &observed.routes, keys) {
+    for (dst, wanted, found) in join(&desired.routes, &observed.routes, keys) {
+        if (lacks_vxlan || lacks_tunnel) && !has_device(wanted) {
+            continue;
+        }
         let route = || Route {
-            nexthop_id: Some(desired.nexthop),
-            mtu: desired.mtu,
+            nexthop_id: Some(wanted.nexthop),
+            mtu: wanted.mtu,
             protocol: Some(PROTOCOL),
             ..Route::to(*dst)
         };
         match found.map(Vec::as_slice) {
-            _ if !has_device(desired) => {}
             None | Some([]) => changes.push(Change::AddRoute(route())),
             Some([found])
-                if found.nexthop_id == Some(desired.nexthop) && found.mtu == desired.mtu => {}
+                if found.nexthop_id == Some(wanted.nexthop) && found.mtu == wanted.mtu => {}
             // The kernel would replace the first route to this destination, which is not ours.
-            Some(found) if appends_routes => {
+            Some(found) if desired.appends_routes => {
                 changes.extend(found.iter().cloned().map(Change::DeleteRoute));
                 changes.push(Change::AddRoute(route()));
             }
             Some(_) => changes.push(Change::ReplaceRoute(route())),
         }
     }
-    changes
 }
 
+/// Appends the changes for the addresses, FDB entries and neighbours that the VXLAN device with this `index`
+/// lacks.
 fn missing_on_device(
     wanted: &Device,
     found: &ObservedDevice,
@@ -199,15 +235,13 @@ fn missing_on_device(
             port: wanted.peer_port,
         };
         let found = found.map(Vec::as_slice).unwrap_or_default();
-        let is_present = found.contains(&entry);
-        if !is_present {
+        // VXLAN sends a copy to each destination of a MAC address, so all others are deleted.
+        let mut wrong = found.iter().filter(|found| **found != entry);
+        if !found.contains(&entry) {
             changes.push(Change::ReplaceFdb(entry));
+            // The replacement removes the first destination.
+            wrong.next();
         }
-        // VXLAN sends a copy to each destination of a MAC address. The replacement above has removed the first one.
-        let wrong = found
-            .iter()
-            .filter(|found| **found != entry)
-            .skip(usize::from(!is_present));
         changes.extend(wrong.copied().map(Change::DeleteFdb));
     }
 
@@ -247,6 +281,8 @@ pub fn stale(
     changes
 }
 
+/// Appends the deletions of the addresses, neighbours and FDB entries that the VXLAN device with this `index`
+/// should not have.
 fn stale_on_device(
     wanted: &Device,
     found: &ObservedDevice,
@@ -271,8 +307,8 @@ fn stale_on_device(
     changes.extend(entries.copied().map(Change::DeleteFdb));
 }
 
-/// Each desired value with the observed one. Both maps are iterated in parallel, which is faster than a lookup of each key,
-/// unless only a few `keys` are requested.
+/// Each key of `desired` with its desired value and, if there is one, its observed value; only for `keys`, if
+/// given. Without `keys`, both maps are iterated in parallel, which is faster than a lookup of each key.
 fn join<'a, K: Ord, A, B>(
     desired: &'a BTreeMap<K, A>,
     observed: &'a BTreeMap<K, B>,
@@ -289,6 +325,7 @@ fn join<'a, K: Ord, A, B>(
     }))
 }
 
+/// The observed entries whose keys are not desired; only for `keys`, if given.
 fn undesired<'a, K: Ord, A, B>(
     observed: &'a BTreeMap<K, A>,
     desired: &'a BTreeMap<K, B>,
@@ -325,7 +362,8 @@ impl Change {
         }
     }
 
-    /// The event that the kernel sends for it. `None` for changes that can affect other objects, so that a resync has to follow.
+    /// The event that the kernel sends for this change. `None` for changes that can affect other objects, so that a
+    /// resync has to follow.
     pub fn event(&self) -> Option<Event> {
         match self {
             Change::ReplaceFdb(entry) => Some(Event::Neighbour(entry.dev)),
@@ -339,7 +377,8 @@ impl Change {
         }
     }
 
-    /// Updates the cached kernel state. Other changes of the devices than their deletion are ignored: they require a new dump.
+    /// Applies this change to the cached kernel state. Changes of the devices other than their deletion are ignored:
+    /// they require a new dump.
     pub fn record(self, observed: &mut Observed) {
         match self {
             Change::CreateDevice(_)
@@ -353,18 +392,22 @@ impl Change {
                 }
             }
             Change::AddAddress(id, network) => {
-                let device = observed.device_mut(id.index);
-                device.map(|device| device.addresses.insert(network));
+                if let Some(device) = observed.device_mut(id.index) {
+                    device.addresses.insert(network);
+                }
             }
             Change::DeleteAddress(id, network) => {
-                let device = observed.device_mut(id.index);
-                device.map(|device| device.addresses.remove(&network));
+                if let Some(device) = observed.device_mut(id.index) {
+                    device.addresses.remove(&network);
+                }
             }
             Change::ReplaceFdb(new) => {
                 if let Some(device) = observed.device_mut(new.dev) {
                     match device.fdb.entry(new.mac).or_default().first_mut() {
                         Some(first) => *first = new,
-                        None => drop(device.fdb.insert(new.mac, vec![new])),
+                        None => {
+                            device.fdb.insert(new.mac, vec![new]);
+                        }
                     }
                 }
             }
@@ -379,21 +422,27 @@ impl Change {
                 }
             }
             Change::ReplaceNeighbour(new) => {
-                let device = observed.device_mut(new.dev);
-                device.map(|device| device.neighbours.insert(new.ip, new.mac));
+                if let Some(device) = observed.device_mut(new.dev) {
+                    device.neighbours.insert(new.ip, new.mac);
+                }
             }
             Change::DeleteNeighbour(old) => {
-                let device = observed.device_mut(old.dev);
-                device.map(|device| device.neighbours.remove(&old.ip));
+                if let Some(device) = observed.device_mut(old.dev) {
+                    device.neighbours.remove(&old.ip);
+                }
             }
             Change::AddNexthop(new) | Change::ReplaceNexthop(new) => {
                 observed.nexthops.insert(new.id, new);
             }
-            Change::DeleteNexthop(old) => drop(observed.nexthops.remove(&old.id)),
+            Change::DeleteNexthop(old) => {
+                observed.nexthops.remove(&old.id);
+            }
             Change::AddRoute(new) | Change::ReplaceRoute(new) => {
                 observed.routes.insert(new.dst, vec![new]);
             }
-            Change::DeleteRoute(old) => drop(observed.routes.remove(&old.dst)),
+            Change::DeleteRoute(old) => {
+                observed.routes.remove(&old.dst);
+            }
         }
     }
 

@@ -23,119 +23,157 @@ pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
 
 /// Changes of this node's pod CIDRs, underlay addresses, WireGuard key and overlay MTU.
 fn node_events(old: &Status, new: &Status) -> Vec<EventDetails> {
-    let mut events = Vec::new();
-    let mut add = |kind, severity, text: String, remedy: Option<&str>| {
-        events.push(EventDetails {
-            kind,
-            severity,
-            object: new.node.clone(),
-            text,
-            remedy: remedy.map(str::to_owned),
-        });
-    };
-    let cidrs = |status: &Status| status.pod_cidrs.iter().join(", ");
-    let (before, now) = (cidrs(old), cidrs(new));
-    match (old.pod_cidrs.is_empty(), new.pod_cidrs.is_empty()) {
-        _ if before == now => {}
-        (true, _) => add(
-            EventKind::PodCidrs,
-            Severity::Ok,
-            format!("has the pod CIDRs {now}"),
-            None,
-        ),
-        (_, true) => add(
-            EventKind::PodCidrs,
+    let events = [
+        pod_cidr_event(old, new),
+        underlay_event(old, new),
+        key_event(old, new),
+        mtu_event(old, new),
+    ];
+    events.into_iter().flatten().collect()
+}
+
+fn pod_cidr_event(old: &Status, new: &Status) -> Option<EventDetails> {
+    let before = old.pod_cidrs.iter().join(", ");
+    let now = new.pod_cidrs.iter().join(", ");
+    if before == now {
+        return None;
+    }
+    let event =
+        |severity, text, remedy| node_event(new, EventKind::PodCidrs, severity, text, remedy);
+    Some(if old.pod_cidrs.is_empty() {
+        event(Severity::Ok, format!("has the pod CIDRs {now}"), None)
+    } else if new.pod_cidrs.is_empty() {
+        event(
             Severity::Error,
             format!("lost its pod CIDRs {before}"),
             Some("`heddle status` shows why there are no new ones"),
-        ),
-        _ => add(
-            EventKind::PodCidrs,
+        )
+    } else {
+        event(
             Severity::Warning,
             format!("pod CIDRs changed from {before} to {now}"),
             Some("delete the pods with addresses from the old ones, which `heddle pods` shows"),
-        ),
+        )
+    })
+}
+
+fn underlay_event(old: &Status, new: &Status) -> Option<EventDetails> {
+    if old.underlay == new.underlay && old.endpoints == new.endpoints {
+        return None;
     }
-    let uplink = |status: &Status| (status.underlay.clone(), status.endpoints.clone());
-    match &new.underlay {
-        _ if uplink(old) == uplink(new) => {}
-        Some(underlay) => add(
-            EventKind::Underlay,
-            Severity::Ok,
-            format!(
-                "has the underlay addresses {} on {underlay}",
-                new.endpoints.iter().join(", ")
-            ),
-            None,
-        ),
-        None => add(
-            EventKind::Underlay,
+    let event =
+        |severity, text, remedy| node_event(new, EventKind::Underlay, severity, text, remedy);
+    Some(match &new.underlay {
+        Some(underlay) => {
+            let addresses = new.endpoints.iter().join(", ");
+            event(
+                Severity::Ok,
+                format!("has the underlay addresses {addresses} on {underlay}"),
+                None,
+            )
+        }
+        None => event(
             Severity::Error,
             "lost its underlay addresses".to_owned(),
             Some("add an address to the uplink, or set \"underlay\" to another interface"),
         ),
-    }
-    if let (Some(before), Some(now)) = (&old.encryption, &new.encryption)
-        && before.public_key != now.public_key
-    {
-        let text = format!("has the new WireGuard key {}", now.public_key);
-        add(EventKind::Underlay, Severity::Ok, text, None);
-    }
-    if let (Some(before), Some(now)) = (old.mtu, new.mtu)
-        && before != now
-    {
-        add(
-            EventKind::Underlay,
-            Severity::Warning,
-            format!("overlay MTU changed from {before} to {now}"),
-            Some("recreate the pods to apply it to their interfaces"),
-        );
-    }
-    events
+    })
 }
 
-/// Written kernel objects: as a result of another change, or as a repair.
+fn key_event(old: &Status, new: &Status) -> Option<EventDetails> {
+    let before = &old.encryption.as_ref()?.public_key;
+    let now = &new.encryption.as_ref()?.public_key;
+    if before == now {
+        return None;
+    }
+    let text = format!("has the new WireGuard key {now}");
+    Some(node_event(
+        new,
+        EventKind::Underlay,
+        Severity::Ok,
+        text,
+        None,
+    ))
+}
+
+fn mtu_event(old: &Status, new: &Status) -> Option<EventDetails> {
+    let before = old.mtu?;
+    let now = new.mtu?;
+    if before == now {
+        return None;
+    }
+    Some(node_event(
+        new,
+        EventKind::Underlay,
+        Severity::Warning,
+        format!("overlay MTU changed from {before} to {now}"),
+        Some("recreate the pods to apply it to their interfaces"),
+    ))
+}
+
+/// An event about the node whose status this is.
+fn node_event(
+    status: &Status,
+    kind: EventKind,
+    severity: Severity,
+    text: String,
+    remedy: Option<&str>,
+) -> EventDetails {
+    EventDetails {
+        kind,
+        severity,
+        object: status.node.clone(),
+        text,
+        remedy: remedy.map(str::to_owned),
+    }
+}
+
+/// An event for each kind of kernel object that was written. If no change of this node or of its peers explains
+/// the writes, they are a repair.
 fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
-    let own = |status: &Status| {
-        (
-            status.pod_cidrs.clone(),
-            status.underlay.clone(),
-            status.endpoints.clone(),
-            status.mtu,
-            status.encryption.as_ref().map(|state| state.keys_hash),
-        )
-    };
-    let has_cause = old.passes == 0 || own(old) != own(new) || !has_same_paths(old, new);
-    let increases = new.changes.iter().filter_map(|(kind, count)| {
+    let has_cause = old.passes == 0 || !has_same_node(old, new) || !has_same_paths(old, new);
+    let mut events = Vec::new();
+    for (kind, count) in &new.changes {
         let before = old.changes.get(kind).copied().unwrap_or_default();
         let increase = count.saturating_sub(before);
-        (increase > 0).then_some((kind, increase))
-    });
-    let events = increases.map(|(kind, increase)| {
-        let (severity, text, remedy) = if has_cause {
-            (
-                Severity::Ok,
-                format!("{increase} written to the kernel"),
-                None,
-            )
-        } else {
-            (
-                Severity::Warning,
-                format!("{increase} repaired after a change by another program"),
-                Some("`heddle doctor` names programs that manage all interfaces".to_owned()),
-            )
-        };
-        EventDetails {
+        if increase == 0 {
+            continue;
+        }
+        let event = |severity, text, remedy| EventDetails {
             kind: EventKind::Kernel,
             severity,
             object: kind.clone(),
             text,
             remedy,
-        }
-    });
-    events.collect()
+        };
+        events.push(if has_cause {
+            event(
+                Severity::Ok,
+                format!("{increase} written to the kernel"),
+                None,
+            )
+        } else {
+            event(
+                Severity::Warning,
+                format!("{increase} repaired after a change by another program"),
+                Some("`heddle doctor` names programs that manage all interfaces".to_owned()),
+            )
+        });
+    }
+    events
 }
 
+/// Whether the properties of this node on which the kernel objects depend are unchanged.
+fn has_same_node(old: &Status, new: &Status) -> bool {
+    let keys_hash = |status: &Status| status.encryption.as_ref().map(|state| state.keys_hash);
+    old.pod_cidrs == new.pod_cidrs
+        && old.underlay == new.underlay
+        && old.endpoints == new.endpoints
+        && old.mtu == new.mtu
+        && keys_hash(old) == keys_hash(new)
+}
+
+/// Whether both documents have the same peers, with the same paths, addresses and pod CIDRs.
 fn has_same_paths(old: &Status, new: &Status) -> bool {
     let is_same = |((old_name, old), (name, new)): ((&String, &Peer), (&String, &Peer))| {
         old_name == name
@@ -147,7 +185,7 @@ fn has_same_paths(old: &Status, new: &Status) -> bool {
 }
 
 /// A change of a peer. Changes with the same `text` can be combined into one event.
-struct PeerChange<'a> {
+struct PeerEvent<'a> {
     name: &'a str,
     kind: EventKind,
     severity: Severity,
@@ -156,6 +194,7 @@ struct PeerChange<'a> {
     remedy: Option<String>,
 }
 
+/// The events of added, changed and removed peers. Equal changes of many peers become one event.
 fn peer_events(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut changes = Vec::new();
     let pairs = new
@@ -172,7 +211,7 @@ fn peer_events(old: &Status, new: &Status) -> Vec<EventDetails> {
                 changes.push(addition(name, peer));
                 changes.extend(state_change(name, None, peer));
             }
-            EitherOrBoth::Right((name, _)) => changes.push(PeerChange {
+            EitherOrBoth::Right((name, _)) => changes.push(PeerEvent {
                 name,
                 kind: EventKind::PeerGone,
                 severity: Severity::Warning,
@@ -182,7 +221,7 @@ fn peer_events(old: &Status, new: &Status) -> Vec<EventDetails> {
             }),
         }
     }
-    let mut groups: BTreeMap<(EventKind, String), Vec<PeerChange>> = BTreeMap::new();
+    let mut groups: BTreeMap<(EventKind, String), Vec<PeerEvent>> = BTreeMap::new();
     for change in changes {
         let key = (change.kind, change.text.clone());
         groups.entry(key).or_default().push(change);
@@ -191,7 +230,7 @@ fn peer_events(old: &Status, new: &Status) -> Vec<EventDetails> {
 }
 
 /// One event for each change, or one for all if there are too many.
-fn combine(changes: Vec<PeerChange>) -> Vec<EventDetails> {
+fn combine(changes: Vec<PeerEvent>) -> Vec<EventDetails> {
     match &changes[..] {
         [first, ..] if changes.len() > MAX_EVENTS_PER_CHANGE => {
             let names = changes.iter().take(MAX_NAMED_PEERS);
@@ -225,11 +264,11 @@ fn combine(changes: Vec<PeerChange>) -> Vec<EventDetails> {
     }
 }
 
-fn addition<'a>(name: &'a str, peer: &Peer) -> PeerChange<'a> {
+fn addition<'a>(name: &'a str, peer: &Peer) -> PeerEvent<'a> {
     let details = peer
         .endpoint
         .map(|ip| format!("underlay address {ip}, path {}", peer.path));
-    PeerChange {
+    PeerEvent {
         name,
         kind: EventKind::PeerAppeared,
         severity: Severity::Ok,
@@ -239,15 +278,18 @@ fn addition<'a>(name: &'a str, peer: &Peer) -> PeerChange<'a> {
     }
 }
 
-fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerChange<'a>> {
+/// The change of the path to a peer or of its underlay address, if there is one.
+fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerEvent<'a>> {
     let ip = |peer: &Peer| peer.endpoint.map_or("none".into(), |ip| ip.to_string());
-    let text = match (old.path == new.path, old.endpoint == new.endpoint) {
-        (true, true) => return None,
-        (false, _) => format!("path changed from {} to {}", old.path, new.path),
-        (true, false) => format!("underlay address changed from {} to {}", ip(old), ip(new)),
+    let text = if old.path != new.path {
+        format!("path changed from {} to {}", old.path, new.path)
+    } else if old.endpoint != new.endpoint {
+        format!("underlay address changed from {} to {}", ip(old), ip(new))
+    } else {
+        return None;
     };
     let is_filtered = new.is_direct_path_filtered && !old.is_direct_path_filtered;
-    Some(PeerChange {
+    Some(PeerEvent {
         name,
         kind: EventKind::PeerPath,
         severity: Severity::Warning,
@@ -258,8 +300,8 @@ fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerChange<'
     })
 }
 
-/// `probing` causes no event, because another state follows.
-fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<PeerChange<'a>> {
+/// The change of the state of a peer, if there is one. `probing` causes no event, because another state follows.
+fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<PeerEvent<'a>> {
     if old.is_some_and(|old| old.state == new.state) {
         return None;
     }
@@ -290,7 +332,7 @@ fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<Pee
             (Severity::Error, text, Some(remedy))
         }
     };
-    Some(PeerChange {
+    Some(PeerEvent {
         name,
         kind: EventKind::PeerState,
         severity,

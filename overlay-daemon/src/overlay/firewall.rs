@@ -29,7 +29,7 @@ use node_api::names::MULTICAST_VNI_BIT;
 use node_api::{Guard, Node};
 use node_host::tables::TABLE;
 
-use self::rules::Rules;
+use self::rules::FirewallRules;
 use crate::nft::log_limit;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
@@ -46,13 +46,13 @@ const CHAINS: [(&str, Option<Hook>); 2] = [
     (NEW_CONNECTIONS, Some(Hook::FIRST_SNAT_POSTROUTING)),
 ];
 
-/// The rules that are left out if the kernel lacks their modules. Each value includes the previous ones.
+/// The optional rules in the table, which need modules of their own. Each value includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Extras {
     Nothing,
-    /// They need `nft_limit`.
+    /// The rate limits, which need `nft_limit`.
     RateLimits,
-    /// It needs `nft_log` and `nfnetlink_log`.
+    /// The log of dropped packets, which needs `nft_log` and `nfnetlink_log`.
     Log,
 }
 
@@ -62,7 +62,7 @@ pub struct Firewall {
     /// The pod CIDRs of this node.
     pod_cidrs: Vec<IpNetwork>,
     /// The pod CIDRs whose packets are masqueraded.
-    sources: Vec<IpNetwork>,
+    masqueraded_cidrs: Vec<IpNetwork>,
     /// Destinations to which packets are not masqueraded.
     exclude: Vec<IpNetwork>,
     /// The ranges of pod addresses in the whole cluster.
@@ -74,7 +74,7 @@ pub struct Firewall {
     vni: u32,
     /// Whether the VNI for multicast belongs to the overlay too.
     has_multicast: bool,
-    /// See [`overlay_ports::guarded_ports`].
+    /// The UDP ports that the guard [`overlay_ports`] protects.
     ports: Vec<u16>,
     /// The underlay address at which most VXLAN packets arrive.
     endpoint: Option<IpAddr>,
@@ -107,7 +107,7 @@ impl Firewall {
         let ports = config.guarded_ports().into_iter();
         let mut firewall = Self {
             pod_cidrs: own.pod_cidrs.clone(),
-            sources: if config.masquerade {
+            masqueraded_cidrs: if config.masquerade {
                 own.pod_cidrs.clone()
             } else {
                 Vec::new()
@@ -144,7 +144,7 @@ impl Firewall {
         self.peers.extend(endpoints);
     }
 
-    /// No longer accepts VXLAN packets from these addresses.
+    /// Stops accepting VXLAN packets from these addresses.
     pub fn remove(&mut self, endpoints: &[IpAddr]) {
         for endpoint in endpoints {
             self.peers.remove(endpoint);
@@ -156,7 +156,7 @@ impl Firewall {
         self.peers.contains(endpoint)
     }
 
-    /// Adds the content to a new table, with these peers instead of its own.
+    /// Adds the sets, chains and rules to a new table, with `peers` instead of the field of that name.
     fn fill(&self, transaction: &mut Transaction, peers: &BTreeSet<IpAddr>, extras: Extras) {
         for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
             transaction.add_set(name, key);
@@ -177,8 +177,10 @@ impl Firewall {
             .chain(masquerade::CHAINS);
         // A base chain costs time even if it is empty.
         let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
-        for (name, hook) in chains.filter(|(name, hook)| hook.is_none() || has_rules(name)) {
-            transaction.add_chain(&Chain { name, hook });
+        for (name, hook) in chains {
+            if hook.is_none() || has_rules(name) {
+                transaction.add_chain(&Chain { name, hook });
+            }
         }
         for (set, elements) in peer_elements(peers.iter()) {
             transaction.add_elements(set, &elements);
@@ -191,7 +193,7 @@ impl Firewall {
 
     /// All rules with their chains, in order.
     fn rules(&self, extras: Extras) -> Vec<(&'static str, Expr)> {
-        let mut rules = Rules::new(&self.disabled_guards);
+        let mut rules = FirewallRules::new(&self.disabled_guards);
         self.add_drops(&mut rules, extras);
         self.add_source_checks(&mut rules);
         self.add_connection_limit(&mut rules, extras);
@@ -202,9 +204,9 @@ impl Firewall {
         rules.into_list()
     }
 
-    /// With NetworkPolicies or Services, the pods of a node reach each other through the gateway. An ICMP redirect would make them bypass
-    /// it, and IPv6 has no sysctl against sending one.
-    fn add_redirect_filter(&self, rules: &mut Rules) {
+    /// Drops the ICMP redirects to pods. With NetworkPolicies or Services, the pods of a node reach each other
+    /// through the gateway. A redirect would make them bypass it, and IPv6 has no sysctl against sending one.
+    fn add_redirect_filter(&self, rules: &mut FirewallRules) {
         for family in IpFamily::ALL {
             let to_pods =
                 Expr::redirect(family).then(Expr::output_interface(&self.bridge, Op::Equal));
@@ -230,7 +232,8 @@ impl Firewall {
         }
     }
 
-    /// Packets between two transit addresses, for which the barriers of WireGuard admit no other sender than a node.
+    /// Packets to a transit address, for which the barriers of WireGuard admit no other sender than a node. `None`
+    /// without relays.
     fn transit(&self) -> Option<Expr> {
         self.has_relays
             .then(|| Expr::destination(transit::PREFIX, Op::Equal))
@@ -241,16 +244,17 @@ impl Firewall {
         Expr::input_interface(&self.uplink, Op::Equal)
     }
 
-    /// Packets of this overlay.
+    /// Packets of this overlay, as they are on the underlay.
     fn vxlan(&self) -> Expr {
         self.vxlan_to(self.vxlan_port)
     }
 
-    /// The same as a VXLAN device receives them.
+    /// Packets of this overlay as a VXLAN device receives them, after their port may have been rewritten.
     fn local_vxlan(&self) -> Expr {
         self.vxlan_to(self.local_vxlan_port)
     }
 
+    /// VXLAN packets to this port with the VNI of this overlay, or with its VNI for multicast.
     fn vxlan_to(&self, port: u16) -> Expr {
         if self.has_multicast {
             Expr::vxlan_ignoring(port, self.vni, MULTICAST_VNI_BIT)
@@ -293,10 +297,15 @@ fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSe
 
 /// The elements for these peers, by set.
 fn peer_elements<'a>(peers: impl Iterator<Item = &'a IpAddr>) -> [(&'static str, Vec<Element>); 2] {
-    let mut sets = PEER_SETS.map(|set| (set, Vec::new()));
+    let mut ipv4 = Vec::new();
+    let mut ipv6 = Vec::new();
     for peer in peers {
-        let (_, elements) = &mut sets[usize::from(peer.is_ipv6())];
-        elements.push(Key::from(*peer).into());
+        let element = Element::from(Key::from(*peer));
+        if peer.is_ipv4() {
+            ipv4.push(element);
+        } else {
+            ipv6.push(element);
+        }
     }
-    sets
+    [(PEERS_V4, ipv4), (PEERS_V6, ipv6)]
 }

@@ -49,8 +49,8 @@ struct Restriction {
     bridge: String,
 }
 
-/// What a pass reads.
-struct Host<'a> {
+/// Reads and sets the host's forwarding during one write.
+struct HostAccess<'a> {
     config: &'a Config,
     uplink: &'a str,
     route: &'a mut Handle,
@@ -64,7 +64,8 @@ impl<T: ManagedTable> HostForwarding<T> {
         }
     }
 
-    /// Returns the number of transactions. `ranges` are the destinations within the cluster.
+    /// Writes the table and enables forwarding. Returns the number of transactions. `ranges` are the destinations
+    /// within the cluster.
     pub fn write(
         &mut self,
         route: &mut Handle,
@@ -72,7 +73,7 @@ impl<T: ManagedTable> HostForwarding<T> {
         uplink: &str,
         ranges: &[IpNetwork],
     ) -> Result<usize, Problem> {
-        let mut host = Host {
+        let mut host = HostAccess {
             config,
             uplink,
             route,
@@ -80,16 +81,12 @@ impl<T: ManagedTable> HostForwarding<T> {
         let needs_ipv6 = ranges.iter().any(IpNetwork::is_ipv6);
         let ipv4 = host.restricted_ipv4()?;
         let ipv6 = host.restricted_ipv6(needs_ipv6)?;
-        let of_family = |family: IpFamily, names: &[String]| -> Vec<_> {
-            names.iter().map(|name| (family, name.clone())).collect()
-        };
-        // First, so that no other packet passes in between.
+        let mut interfaces = Vec::new();
+        interfaces.extend(ipv4.iter().map(|name| (IpFamily::Ipv4, name.clone())));
+        interfaces.extend(ipv6.iter().map(|name| (IpFamily::Ipv6, name.clone())));
+        // The table precedes the sysctls, so that no other packet passes in between.
         let count = self.restrict(Restriction {
-            interfaces: [
-                of_family(IpFamily::Ipv4, &ipv4),
-                of_family(IpFamily::Ipv6, &ipv6),
-            ]
-            .concat(),
+            interfaces,
             ranges: ranges.to_vec(),
             bridge: config.bridge.clone(),
         })?;
@@ -100,6 +97,7 @@ impl<T: ManagedTable> HostForwarding<T> {
         Ok(count)
     }
 
+    /// Writes the table, or deletes it if no interface is restricted. Returns the number of transactions.
     fn restrict(&mut self, wanted: Restriction) -> netlink::Result<usize> {
         if wanted.interfaces.is_empty() {
             return self.table.delete().map(usize::from);
@@ -120,9 +118,10 @@ pub(super) fn is_global(config: &Config) -> bool {
     config.membership == MembershipKind::Kubernetes
 }
 
-impl Host<'_> {
+impl HostAccess<'_> {
+    /// The names of the interfaces that forward IPv4 only because of Heddle, or will.
     fn restricted_ipv4(&mut self) -> netlink::Result<Vec<String>> {
-        if is_global(self.config) || self.is(global_key(IpFamily::Ipv4), "1") {
+        if is_global(self.config) || self.sysctl_is(global_key(IpFamily::Ipv4), "1") {
             return Ok(Vec::new());
         }
         let changed = sysctls::changed(self.config);
@@ -133,18 +132,20 @@ impl Host<'_> {
         // The administrator can have enabled single interfaces.
         let is_ours = |name: &String| {
             let key = interface_key(IpFamily::Ipv4, name);
-            self.is(&key, "0") || changed.contains_key(&key)
+            self.sysctl_is(&key, "0") || changed.contains_key(&key)
         };
         Ok(names.filter(is_ours).collect())
     }
 
+    /// The names of the interfaces that forward IPv6 only because of Heddle, or will. `is_needed` tells whether the
+    /// cluster has IPv6 ranges.
     fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<String>> {
         let all = global_key(IpFamily::Ipv6);
-        let is_off = self.is(all, "0");
+        let is_off = self.sysctl_is(all, "0");
         let is_ours = if is_off {
             is_needed
         } else {
-            self.is(IPV6_DEFAULT, "0") && sysctls::changed(self.config).contains_key(all)
+            self.sysctl_is(IPV6_DEFAULT, "0") && sysctls::changed(self.config).contains_key(all)
         };
         if is_global(self.config) || !is_ours {
             return Ok(Vec::new());
@@ -156,7 +157,7 @@ impl Host<'_> {
             is_virtual
                 && !is_off
                 && link.name != self.uplink
-                && self.is(&interface_key(IpFamily::Ipv6, &link.name), "0")
+                && self.sysctl_is(&interface_key(IpFamily::Ipv6, &link.name), "0")
         };
         Ok(links
             .into_iter()
@@ -165,45 +166,55 @@ impl Host<'_> {
             .collect())
     }
 
+    /// Enables IPv4 forwarding on the `restricted` interfaces, the uplink and the bridge; on Kubernetes also
+    /// globally.
     fn enable_ipv4(&self, restricted: &[String]) -> Result<(), Problem> {
         if is_global(self.config) {
             ensure(self.config, global_key(IpFamily::Ipv4), "1")?;
         }
-        // Network managers can disable it for single interfaces, also while `ip_forward` is 1.
-        let mut names = restricted
+        // Network managers can disable forwarding for single interfaces, also while `ip_forward` is 1.
+        let names = restricted
             .iter()
             .map(String::as_str)
             .chain([self.uplink, &self.config.bridge]);
-        names.try_for_each(|name| ensure(self.config, &interface_key(IpFamily::Ipv4, name), "1"))
+        for name in names {
+            ensure(self.config, &interface_key(IpFamily::Ipv4, name), "1")?;
+        }
+        Ok(())
     }
 
+    /// Enables IPv6 forwarding, while the `restricted` interfaces and the uplink keep accepting router
+    /// advertisements.
     fn enable_ipv6(&self, restricted: &[String]) -> Result<(), Problem> {
         // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the default route would expire
         // (Documentation/networking/ip-sysctl.rst).
         for name in restricted.iter().map(String::as_str).chain([self.uplink]) {
             let accept_ra = format!("net/ipv6/conf/{name}/accept_ra");
-            if self.is(&accept_ra, "1") {
+            if self.sysctl_is(&accept_ra, "1") {
                 ensure(self.config, &accept_ra, "2")?;
             }
         }
         let all = global_key(IpFamily::Ipv6);
-        let was_off = self.is(all, "0");
+        let was_off = self.sysctl_is(all, "0");
         ensure(self.config, all, "1")?;
         if was_off && !is_global(self.config) {
+            // This marks the global switch as Heddle's: see the table at the top of this file.
             Tree::new(&self.config.sysctl_dir).set(IPV6_DEFAULT, "0")?;
         }
         // These interfaces are routers in neighbour discovery.
-        let mut own = DEVICES
+        let own = DEVICES
             .into_iter()
             .chain(TUNNELS)
             .chain([self.config.bridge.as_str()]);
-        own.try_for_each(|name| ensure(self.config, &interface_key(IpFamily::Ipv6, name), "1"))
+        for name in own {
+            ensure(self.config, &interface_key(IpFamily::Ipv6, name), "1")?;
+        }
+        Ok(())
     }
 
-    fn is(&self, key: &str, value: &str) -> bool {
-        Tree::new(&self.config.sysctl_dir)
-            .get(key)
-            .is_ok_and(|found| found == value)
+    /// Whether a sysctl has this value. False if it is missing, as for a deleted interface, or unreadable.
+    fn sysctl_is(&self, key: &str, value: &str) -> bool {
+        sysctls::has_value(self.config, key, value)
     }
 
     /// The uplink, the links to BGP routers, and the interfaces of other programs with an address of the family that is valid beyond its link.
@@ -234,6 +245,7 @@ impl Host<'_> {
 }
 
 impl Restriction {
+    /// Adds the chain that accepts the traffic of the cluster, and drops all else from the restricted interfaces.
     fn fill(&self, transaction: &mut Transaction) {
         transaction.add_base_chain(CHAIN, Hook::FORWARD);
         let mut accepted = vec![

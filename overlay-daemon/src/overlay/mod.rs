@@ -63,7 +63,8 @@ impl Feature for Overlay {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         overlap::check_routes(&context.config)?;
         wireguard::start(context)?;
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let reconciler = Reconciler::start(config.clone(), &state)?;
         connection_limit::start(context)?;
         let roster = RoutedNodes::new(state.watch(), state.watch());

@@ -56,7 +56,8 @@ impl Observed {
         continues: impl Fn() -> bool,
     ) -> netlink::Result<bool> {
         for (device, name) in self.devices.iter_mut().zip(DEVICES) {
-            if !device.refresh(handle, name, &continues)? {
+            let is_complete = device.refresh(handle, name, &continues)?;
+            if !is_complete {
                 return Ok(false);
             }
         }
@@ -74,6 +75,7 @@ impl Observed {
         devices.find(|device| device.index() == Some(index))
     }
 
+    /// Reads our nexthops and routes again. Returns false if `continues` has interrupted this.
     fn refresh_routes(
         &mut self,
         handle: &mut Handle,
@@ -100,6 +102,7 @@ impl ObservedDevice {
         self.link.as_ref().map(|link| link.index)
     }
 
+    /// Reads the device with this name and its objects again. Returns false if `continues` has interrupted this.
     fn refresh(
         &mut self,
         handle: &mut Handle,
@@ -130,12 +133,15 @@ impl ObservedDevice {
     }
 }
 
-/// Most keys have one value. `vec![value]` allocates space for one, `Vec::push` on an empty vector for four.
+/// Groups the values by their keys. Most keys have one value: `vec![value]` allocates space for one, `Vec::push`
+/// on an empty vector for four.
 fn group_by_key<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
     let mut groups = BTreeMap::new();
     for (key, value) in pairs {
         match groups.entry(key) {
-            Entry::Vacant(entry) => drop(entry.insert(vec![value])),
+            Entry::Vacant(entry) => {
+                entry.insert(vec![value]);
+            }
             Entry::Occupied(entry) => entry.into_mut().push(value),
         }
     }

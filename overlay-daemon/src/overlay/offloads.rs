@@ -21,7 +21,8 @@ pub(super) struct Offloads {
 }
 
 impl Offloads {
-    /// A failure costs only speed.
+    /// Configures GRO on the VXLAN devices, unless that was done for these links. A failure is only logged, because
+    /// it costs only speed.
     pub fn configure(&mut self, route: &mut Handle, links: OffloadedLinks) {
         if self.configured == Some(links) {
             return;
@@ -33,6 +34,7 @@ impl Offloads {
     }
 }
 
+/// Switches GRO off on the VXLAN devices if the uplink is Ethernet, and otherwise on.
 fn set_gro(route: &mut Handle, links: OffloadedLinks) -> netlink::Result<()> {
     let uplink = route.link_by_index(links.uplink)?;
     let is_needed = uplink.is_none_or(|uplink| uplink.mac.is_none());

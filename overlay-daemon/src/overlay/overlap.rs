@@ -5,22 +5,31 @@ use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::PROTOCOL;
+use tracing::debug;
 
 use super::underlay::Underlay;
 use super::uplink::main_table;
 use crate::core::Error;
 
+/// Checks at the start that the cluster CIDRs overlap neither the underlay addresses nor the routes of other
+/// programs.
 pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
     let mut handle = Handle::new().map_err(Problem::from)?;
-    let endpoints = Underlay::find(&mut handle, config)
-        .map(|underlay| underlay.endpoints)
-        .unwrap_or_default();
+    let endpoints = match Underlay::find(&mut handle, config) {
+        Ok(underlay) => underlay.endpoints,
+        Err(problem) => {
+            // The daemon can start without an uplink, and the reconciler reports its absence.
+            debug!(%problem, "the cluster CIDRs are not compared with the underlay addresses");
+            Vec::new()
+        }
+    };
     let foreign = foreign_routes(&mut handle, config).map_err(Problem::from)?;
-    config
-        .validate_for_host(&endpoints, &foreign)
-        // Otherwise a stored range of an earlier cluster would prevent every start.
-        .inspect_err(|_| config.forget_discovered_cidrs())
-        .map_err(Error::Configuration)
+    if let Err(problem) = config.validate_for_host(&endpoints, &foreign) {
+        // A stored range of an earlier cluster would otherwise prevent every start.
+        config.forget_discovered_cidrs();
+        return Err(Error::Configuration(problem));
+    }
+    Ok(())
 }
 
 /// The destinations of the routes that are not Heddle's. Routes through the bridge and through `previous_devices` do not count.

@@ -18,7 +18,8 @@ pub(super) struct OwnCidrRoutes {
 }
 
 impl OwnCidrRoutes {
-    /// Returns the number of changed routes.
+    /// Makes `cidrs` the destinations of the routes if routers know this node's CIDRs, by BGP or native routing, and
+    /// otherwise removes them. Returns the number of changed routes.
     pub fn write(
         &mut self,
         handle: &mut Handle,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::link::VxlanInfo;
+use netlink::wireguard::PublicKey;
 use node_api::config::{Config, Encryption, Routing};
 use node_api::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
 use node_api::view::View;
@@ -112,14 +113,13 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
         has_id_collision: false,
     };
     let peers = view.nodes().filter(|node| node.name != own.name);
-    desired.peers = peers
-        .map(|peer| {
-            (
-                peer.name.as_str().into(),
-                desired.add(peer, own, underlay, config).into(),
-            )
-        })
-        .collect();
+    // `collect` fills the nodes of the B-tree, which repeated `insert` would leave half empty.
+    let mut planned = Vec::new();
+    for peer in peers {
+        let paths = desired.add(peer, own, underlay, config);
+        planned.push((Arc::from(peer.name.as_str()), Arc::new(paths)));
+    }
+    desired.peers = planned.into_iter().collect();
     for (name, reason) in view.conflicts() {
         let paths = desired.peers.entry(name.into()).or_default();
         Arc::make_mut(paths).problem = Some(reason.to_string());
@@ -127,11 +127,9 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
     desired
 }
 
+/// The VXLAN device with this number, without the entries for peers.
 fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> Device {
-    let first_address = |cidr: &IpNetwork| {
-        let prefix = if cidr.is_ipv4() { 32 } else { 128 };
-        IpNetwork::new(cidr.network(), prefix).ok()
-    };
+    let first_address = |cidr: &IpNetwork| IpNetwork::from(cidr.network());
     Device {
         name: DEVICES[number],
         info: VxlanInfo {
@@ -146,7 +144,7 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
             .pod_cidrs
             .iter()
             .filter(|cidr| cidr.is_ipv4() || underlay.has_ipv6(number))
-            .filter_map(first_address)
+            .map(first_address)
             .collect(),
         fdb: BTreeMap::new(),
         peer_port: Some(config.vxlan_port).filter(|port| *port != underlay.vxlan_port),
@@ -155,12 +153,15 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
 }
 
 impl Desired {
-    /// Whether this VXLAN device has to exist.
+    /// Whether the VXLAN device with this number has to exist: the first one always, the second one only for its
+    /// peers.
     pub fn needs_device(&self, number: usize) -> bool {
         let device = self.devices.get(number);
         device.is_some_and(|device| number == 0 || !device.fdb.is_empty())
     }
 
+    /// Adds the kernel objects that lead to a peer. Returns how the peer is reached, and why not if a pod CIDR is
+    /// left out.
     fn add(&mut self, peer: &Node, own: &Node, underlay: &Underlay, config: &Config) -> PeerPaths {
         let (vtep, other_endpoint) = underlay.vteps(peer);
         let mut paths = PeerPaths {
@@ -169,179 +170,173 @@ impl Desired {
             other_endpoint,
             ..PeerPaths::default()
         };
-        let mut endpoints = peer.endpoints.iter();
-        if let Some(ip) = endpoints.find(|ip| underlay.endpoints.contains(ip)) {
+        if let Some(ip) = peer
+            .endpoints
+            .iter()
+            .find(|ip| underlay.endpoints.contains(ip))
+        {
             paths.fail(format!(
                 "its underlay address {ip} is also this node's: give each node its own address"
             ));
             return paths;
         }
         if config.encryption == Encryption::Required && peer.tunnel_keys.is_none() {
-            // A new Node of Kubernetes has neither until its daemon has started.
+            // A new Node of Kubernetes has neither a key nor a pod CIDR until its daemon has started.
             if !peer.pod_cidrs.is_empty() {
                 paths.fail(MISSING_KEY.to_owned());
             }
             return paths;
         }
-        let tunnels = underlay.tunnels.as_deref().zip(peer.tunnel_keys);
-        // The kernel ignores such a peer, so that each pass would add it again.
-        if let Some((state, theirs)) = tunnels
-            && theirs.keys.iter().any(|key| state.own.keys.contains(key))
+        let tunnel_state = underlay.tunnels.as_deref();
+        let mut tunnel_peer = None;
+        if let Some(state) = tunnel_state
+            && let Some(keys) = peer.tunnel_keys
         {
-            paths.fail(COPIED_KEY.to_owned());
-            return paths;
+            // The kernel ignores a peer with the device's own key, so that each pass would add it again.
+            if keys.keys.iter().any(|key| state.own.keys.contains(key)) {
+                paths.fail(COPIED_KEY.to_owned());
+                return paths;
+            }
+            tunnel_peer = state.peer(&peer.name, keys, paths.endpoint);
         }
         self.firewall.accept(&peer.endpoints);
-        let tunnels = tunnels
-            .and_then(|(state, keys)| Some((state, state.peer(&peer.name, keys, paths.endpoint)?)));
-        if let Some((state, peer)) = &tunnels {
-            let is_usable = |device: &usize| {
-                config.encryption == Encryption::Required
-                    || state.is_established(*device, &peer.keys)
-            };
-            let device = state.device(peer.pair, peer).filter(is_usable);
-            paths.tunnel = device.map(|device| (device, *key_of(device, &peer.keys)));
-            paths.relay = peer
-                .relay
-                .filter(|_| peer.pair == RELAYED)
-                .map(|(relay, _)| relay);
+        if let Some(state) = tunnel_state
+            && let Some(tunnel_peer) = &tunnel_peer
+        {
+            paths.tunnel = usable_tunnel(state, tunnel_peer, config);
+            paths.relay = tunnel_peer.relay_in_use();
         }
-        let tunnel = paths.tunnel.map(|(device, _)| device);
-        let mut allowed_ips = BTreeSet::new();
-        let mut endpoints = peer.endpoints.iter();
         paths.is_filtered = config.routing == Routing::Auto
-            && endpoints.any(|ip| underlay.findings.filtered.contains(ip));
-        for cidr in &peer.pod_cidrs {
-            if let Some(ip) = underlay.endpoints.iter().find(|ip| cidr.contains(**ip)) {
-                paths.fail(format!(
-                    "its pod CIDR {cidr} contains this node's underlay address {ip}"
-                ));
+            && peer
+                .endpoints
+                .iter()
+                .any(|ip| underlay.findings.filtered.contains(ip));
+
+        let ways = Ways {
+            peer,
+            underlay,
+            config,
+            vtep,
+            tunnel_device: paths.tunnel.map(|(device, _)| device),
+            tunnel_endpoint: tunnel_peer.as_ref().and_then(TunnelPeer::dialed),
+            is_filtered: paths.is_filtered,
+        };
+        let mut allowed_ips = BTreeSet::new();
+        for &cidr in &peer.pod_cidrs {
+            if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
+                paths.fail(conflict);
                 continue;
             }
-            if let Some(own) = own.pod_cidrs.iter().find(|own| overlap(**own, *cidr)) {
-                paths.fail(format!(
-                    "its pod CIDR {cidr} overlaps this node's own {own}"
-                ));
-                continue;
-            }
-            allowed_ips.insert(*cidr);
-            let mut endpoints = peer.endpoints.iter().copied();
-            let endpoint = endpoints.find(|ip| ip.is_ipv4() == cidr.is_ipv4());
-            let is_clear = config.encryption != Encryption::Required;
-            let gateway = endpoint
-                .filter(|ip| is_clear && !underlay.findings.translated.contains(ip))
-                .and_then(|ip| match config.routing {
-                    Routing::Vxlan => None,
-                    Routing::Native => underlay.gateway_to(ip),
-                    Routing::Auto => {
-                        let is_usable =
-                            !paths.is_filtered && !underlay.findings.unreachable.contains(&ip);
-                        let is_on_link = underlay.is_on_link(ip);
-                        if is_on_link && !is_usable {
-                            self.firewall.detoured.insert(*cidr);
-                        }
-                        (is_on_link && is_usable).then_some(ip)
-                    }
-                });
-            let has_ipv6 = tunnels.as_ref().is_some_and(|(state, _)| state.has_ipv6);
-            let nexthop = match (tunnel, gateway, vtep) {
-                (Some(_), ..) if cidr.is_ipv6() && !has_ipv6 => {
-                    paths.fail(format!(
-                        "its pod CIDR {cidr} requires IPv6, which {TUNNEL} does not have: enable it by sysctl, and use an underlay with an MTU of 1360 or more"
-                    ));
-                    continue;
-                }
-                (Some(number), ..) => PeerNexthop {
-                    // WireGuard selects the peer by the destination. The gateway only has to be of the right address family.
-                    gateway: if has_ipv6 {
-                        vtep_gateway(peer.vtep_mac.into()).into()
-                    } else {
-                        cidr.network()
-                    },
-                    interface: Interface::Tunnel(number),
-                },
-                (None, Some(gateway), _) => PeerNexthop {
-                    gateway,
-                    interface: Interface::Uplink,
-                },
-                (None, None, _) if config.routing == Routing::Native => {
-                    let family = if cidr.is_ipv4() { "IPv4" } else { "IPv6" };
-                    paths.fail(format!(
-                        "\"routing\" is \"native\", but there is no route through {} to an {family} address of it, which {cidr} requires",
-                        underlay.name
-                    ));
-                    continue;
-                }
-                (None, None, Some(vtep)) if cidr.is_ipv6() && !underlay.has_ipv6(vtep.device) => {
-                    paths.fail(format!(
-                        "its pod CIDR {cidr} requires IPv6, which {} does not have: enable it by sysctl, and use an underlay with an MTU of 1350 or more",
-                        DEVICES[vtep.device]
-                    ));
-                    continue;
-                }
-                (None, None, Some(vtep)) => {
-                    let mac = Mac::from(peer.vtep_mac);
-                    let gateway = if underlay.has_ipv6(vtep.device) {
-                        IpAddr::from(vtep_gateway(mac))
-                    } else {
-                        cidr.network()
-                    };
-                    self.vxlan_nexthop(mac, gateway, vtep)
-                }
-                (None, None, None) => {
-                    paths.fail(missing_family(&underlay.endpoints));
-                    continue;
-                }
-            };
-            let id = self.add_nexthop(&peer.name, nexthop.path(), nexthop);
-            let overlay_mtu = underlay.overlay_mtu();
-            let (path, mtu) = match nexthop.interface {
-                // The interfaces of pods have the MTU of the overlay. With br_netfilter, this node joins fragments, and would
-                // forward them as one packet that fits the uplink, but not the interface of the destination.
-                Interface::Uplink => {
-                    let path_mtu = endpoint.and_then(|endpoint| underlay.path_mtu(endpoint));
-                    let mtu = path_mtu.map_or(overlay_mtu, |mtu| mtu.min(overlay_mtu));
-                    let path = if endpoint == Some(nexthop.gateway) {
-                        Path::Direct
-                    } else {
-                        Path::Native
-                    };
-                    (path, Some(mtu))
-                }
-                Interface::Tunnel(RELAYED..) => (Path::Wireguard, Some(underlay.relayed_mtu())),
-                Interface::Tunnel(_) => {
-                    let mtu = tunnels
-                        .as_ref()
-                        .and_then(|(_, peer)| underlay.tunnel_path_mtu(peer.dialed()?));
-                    (Path::Wireguard, mtu)
-                }
-                Interface::Vxlan(_) => {
-                    let mtu = vtep.and_then(|vtep| underlay.overlay_path_mtu(vtep.address));
-                    (Path::Vxlan, mtu)
-                }
-            };
-            let full = mtu.unwrap_or_else(|| match nexthop.interface {
-                Interface::Uplink | Interface::Tunnel(_) => overlay_mtu,
-                Interface::Vxlan(device) => overlay_mtu.min(underlay.device_mtu(device)),
-            });
-            let measured = underlay.findings.route_mtu(&peer.name, cidr);
-            let mtu = measured.filter(|measured| *measured < full).or(mtu);
-            self.routes.insert(*cidr, PeerRoute { nexthop: id, mtu });
-            paths.paths.push((*cidr, path));
-            paths.mtu = paths.mtu.min(Some(full)).or(Some(full));
+            allowed_ips.insert(cidr);
+            self.add_route(cidr, &ways, &mut paths);
         }
-        if let Some((state, mut tunnel_peer)) = tunnels {
+        paths.paths.sort_by_key(|(cidr, _)| *cidr);
+
+        if let Some(state) = tunnel_state
+            && let Some(mut tunnel_peer) = tunnel_peer
+        {
             tunnel_peer.pod_cidrs = allowed_ips;
-            let mtu = underlay.findings.transit_mtu(&peer.name);
             // The MTU of a relayed peer says nothing about its direct path.
-            let mtu = mtu.filter(|_| tunnel_peer.pair == DIRECT);
+            let mtu = if tunnel_peer.pair == DIRECT {
+                underlay.findings.transit_mtu(&peer.name)
+            } else {
+                None
+            };
             self.add_transit_routes(peer, &tunnel_peer, state, mtu);
             self.tunnel_peers.insert(peer.name.clone(), tunnel_peer);
         }
-        paths.paths.sort_by_key(|(cidr, _)| *cidr);
         paths
     }
 
+    /// Adds the route to one pod CIDR of a peer, with its nexthop. Records in `paths` the path and its MTU, or why
+    /// there is none.
+    fn add_route(&mut self, cidr: IpNetwork, ways: &Ways, paths: &mut PeerPaths) {
+        let Ways { peer, underlay, .. } = *ways;
+        if ways.is_detoured(cidr) {
+            self.firewall.detoured.insert(cidr);
+        }
+        let nexthop = match self.choose_nexthop(cidr, ways) {
+            Ok(nexthop) => nexthop,
+            Err(NoPath(reason)) => return paths.fail(reason),
+        };
+        let id = self.add_nexthop(&peer.name, nexthop.path(), nexthop);
+        let route_mtu = ways.route_mtu(cidr, nexthop.interface);
+        let planned_mtu = route_mtu.unwrap_or_else(|| ways.interface_mtu(nexthop.interface));
+        let measured_mtu = underlay.findings.route_mtu(&peer.name, &cidr);
+        let mtu = measured_mtu
+            .filter(|measured| *measured < planned_mtu)
+            .or(route_mtu);
+        self.routes.insert(cidr, PeerRoute { nexthop: id, mtu });
+        paths.paths.push((cidr, ways.path(cidr, nexthop)));
+        paths.mtu = Some(
+            paths
+                .mtu
+                .map_or(planned_mtu, |known| known.min(planned_mtu)),
+        );
+    }
+
+    /// The nexthop for a pod CIDR: WireGuard if it is usable, else the uplink, else VXLAN. For VXLAN, this adds the
+    /// FDB entry and the neighbour.
+    fn choose_nexthop(&mut self, cidr: IpNetwork, ways: &Ways) -> Result<PeerNexthop, NoPath> {
+        let Ways {
+            peer,
+            underlay,
+            config,
+            ..
+        } = *ways;
+        let mac = Mac::from(peer.vtep_mac);
+        // The gateway is the link-local address of the peer's VXLAN device or, without IPv6, the first address of the
+        // CIDR.
+        let gateway_in_overlay = |has_ipv6: bool| {
+            if has_ipv6 {
+                IpAddr::from(vtep_gateway(mac))
+            } else {
+                cidr.network()
+            }
+        };
+        if let Some(device) = ways.tunnel_device {
+            let has_ipv6 = underlay
+                .tunnels
+                .as_ref()
+                .is_some_and(|state| state.has_ipv6);
+            if cidr.is_ipv6() && !has_ipv6 {
+                return Err(NoPath(format!(
+                    "its pod CIDR {cidr} requires IPv6, which {TUNNEL} does not have: enable it by sysctl, and use an underlay with an MTU of 1360 or more"
+                )));
+            }
+            // WireGuard selects the peer by the destination. The gateway only has to be of the right address family.
+            return Ok(PeerNexthop {
+                gateway: gateway_in_overlay(has_ipv6),
+                interface: Interface::Tunnel(device),
+            });
+        }
+        if let Some(gateway) = ways.uplink_gateway(cidr) {
+            return Ok(PeerNexthop {
+                gateway,
+                interface: Interface::Uplink,
+            });
+        }
+        if config.routing == Routing::Native {
+            let family = if cidr.is_ipv4() { "IPv4" } else { "IPv6" };
+            return Err(NoPath(format!(
+                "\"routing\" is \"native\", but there is no route through {} to an {family} address of it, which {cidr} requires",
+                underlay.name
+            )));
+        }
+        let Some(vtep) = ways.vtep else {
+            return Err(NoPath(missing_family(&underlay.endpoints)));
+        };
+        let has_ipv6 = underlay.has_ipv6(vtep.device);
+        if cidr.is_ipv6() && !has_ipv6 {
+            return Err(NoPath(format!(
+                "its pod CIDR {cidr} requires IPv6, which {} does not have: enable it by sysctl, and use an underlay with an MTU of 1350 or more",
+                DEVICES[vtep.device]
+            )));
+        }
+        Ok(self.add_vxlan_entries(mac, gateway_in_overlay(has_ipv6), vtep))
+    }
+
+    /// Adds the routes to the transit addresses behind the direct tunnel to a peer, with this MTU.
     fn add_transit_routes(
         &mut self,
         node: &Node,
@@ -349,24 +344,24 @@ impl Desired {
         state: &TunnelState,
         mtu: Option<u32>,
     ) {
-        if let Some(device) = state
-            .device(DIRECT, peer)
-            .filter(|_| !peer.transit_ips.is_empty())
-        {
-            let nexthop = PeerNexthop {
-                gateway: vtep_gateway(node.vtep_mac.into()).into(),
-                interface: Interface::Tunnel(device),
-            };
-            let route = PeerRoute {
-                nexthop: self.add_nexthop(&node.name, "transit", nexthop),
-                mtu,
-            };
-            self.routes
-                .extend(peer.transit_ips.iter().map(|range| (*range, route)));
+        if peer.transit_ips.is_empty() {
+            return;
+        }
+        let Some(device) = state.device(DIRECT, peer) else {
+            return;
+        };
+        let nexthop = PeerNexthop {
+            gateway: vtep_gateway(node.vtep_mac.into()).into(),
+            interface: Interface::Tunnel(device),
+        };
+        let id = self.add_nexthop(&node.name, "transit", nexthop);
+        for range in &peer.transit_ips {
+            self.routes.insert(*range, PeerRoute { nexthop: id, mtu });
         }
     }
 
-    fn vxlan_nexthop(&mut self, mac: Mac, gateway: IpAddr, vtep: Vtep) -> PeerNexthop {
+    /// Adds the FDB entry and the neighbour for a peer's VXLAN device, and returns the nexthop that uses them.
+    fn add_vxlan_entries(&mut self, mac: Mac, gateway: IpAddr, vtep: Vtep) -> PeerNexthop {
         let device = &mut self.devices[vtep.device];
         device.fdb.insert(mac, vtep.address);
         device.neighbours.insert(gateway, mac);
@@ -376,7 +371,8 @@ impl Desired {
         }
     }
 
-    /// Returns the id: a hash of the peer's name and the path, or the next free id if that one is taken.
+    /// Adds a nexthop, and returns its id: a hash of the peer's name and the path, or the next free id if another
+    /// nexthop has that one.
     fn add_nexthop(&mut self, name: &str, path: &str, nexthop: PeerNexthop) -> u32 {
         let mut id = nexthop_id(name, path);
         while self
@@ -392,8 +388,138 @@ impl Desired {
     }
 }
 
+/// Why a pod CIDR cannot be reached, for the operator.
+struct NoPath(String);
+
+/// The ways in which one peer can be reached.
+#[derive(Clone, Copy)]
+struct Ways<'a> {
+    peer: &'a Node,
+    underlay: &'a Underlay,
+    config: &'a Config,
+    /// The address for VXLAN; `None` without a common address family.
+    vtep: Option<Vtep>,
+    /// The number of the WireGuard device that carries the packets; `None` if they are not encrypted.
+    tunnel_device: Option<usize>,
+    /// The underlay address to which WireGuard sends directly, if it is known.
+    tunnel_endpoint: Option<IpAddr>,
+    /// See [`PeerPaths::is_filtered`].
+    is_filtered: bool,
+}
+
+impl Ways<'_> {
+    /// The peer's underlay address in the family of `cidr`.
+    fn endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
+        let mut endpoints = self.peer.endpoints.iter().copied();
+        endpoints.find(|ip| ip.is_ipv4() == cidr.is_ipv4())
+    }
+
+    /// The [endpoint](Self::endpoint) for `cidr`, if packets of pods may be sent to it as they are: unencrypted, and through no router with NAT.
+    fn plain_endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
+        if self.config.encryption == Encryption::Required {
+            return None;
+        }
+        self.endpoint(cidr)
+            .filter(|ip| !self.underlay.findings.translated.contains(ip))
+    }
+
+    /// Whether probes have found that the direct path to this underlay address loses packets.
+    fn is_direct_path_broken(&self, endpoint: IpAddr) -> bool {
+        self.is_filtered || self.underlay.findings.unreachable.contains(&endpoint)
+    }
+
+    /// Whether `cidr` would use the direct path if that worked.
+    fn is_detoured(&self, cidr: IpNetwork) -> bool {
+        self.config.routing == Routing::Auto
+            && self
+                .plain_endpoint(cidr)
+                .is_some_and(|ip| self.is_direct_path_broken(ip) && self.underlay.is_on_link(ip))
+    }
+
+    /// The gateway on the uplink for `cidr`: the peer itself, or a router. `None` if the packets have to be
+    /// encapsulated.
+    fn uplink_gateway(&self, cidr: IpNetwork) -> Option<IpAddr> {
+        let endpoint = self.plain_endpoint(cidr)?;
+        match self.config.routing {
+            Routing::Vxlan => None,
+            Routing::Native => self.underlay.gateway_to(endpoint),
+            Routing::Auto => {
+                let is_direct =
+                    self.underlay.is_on_link(endpoint) && !self.is_direct_path_broken(endpoint);
+                is_direct.then_some(endpoint)
+            }
+        }
+    }
+
+    /// The kind of path that packets to `cidr` take with this nexthop.
+    fn path(&self, cidr: IpNetwork, nexthop: PeerNexthop) -> Path {
+        match nexthop.interface {
+            Interface::Uplink if self.endpoint(cidr) == Some(nexthop.gateway) => Path::Direct,
+            Interface::Uplink => Path::Native,
+            Interface::Tunnel(_) => Path::Wireguard,
+            Interface::Vxlan(_) => Path::Vxlan,
+        }
+    }
+
+    /// The MTU in bytes that the route to `cidr` needs according to the routes of the underlay; `None` if that of its
+    /// interface fits.
+    fn route_mtu(&self, cidr: IpNetwork, interface: Interface) -> Option<u32> {
+        let underlay = self.underlay;
+        match interface {
+            // The interfaces of pods have the MTU of the overlay. With br_netfilter, this node joins fragments, and would
+            // forward them as one packet that fits the uplink, but not the interface of the destination.
+            Interface::Uplink => {
+                let overlay_mtu = underlay.overlay_mtu();
+                let path_mtu = self
+                    .endpoint(cidr)
+                    .and_then(|endpoint| underlay.path_mtu(endpoint));
+                Some(path_mtu.map_or(overlay_mtu, |mtu| mtu.min(overlay_mtu)))
+            }
+            Interface::Tunnel(RELAYED..) => Some(underlay.relayed_mtu()),
+            Interface::Tunnel(_) => underlay.tunnel_path_mtu(self.tunnel_endpoint?),
+            Interface::Vxlan(_) => underlay.overlay_path_mtu(self.vtep?.address),
+        }
+    }
+
+    /// The size in bytes of the largest packet of a pod that an interface carries.
+    fn interface_mtu(&self, interface: Interface) -> u32 {
+        let overlay_mtu = self.underlay.overlay_mtu();
+        match interface {
+            Interface::Uplink | Interface::Tunnel(_) => overlay_mtu,
+            Interface::Vxlan(device) => overlay_mtu.min(self.underlay.device_mtu(device)),
+        }
+    }
+}
+
+/// The WireGuard device for the packets to a peer, and the peer's key on it. If encryption is optional, there is
+/// none before the first handshake.
+fn usable_tunnel(
+    state: &TunnelState,
+    peer: &TunnelPeer,
+    config: &Config,
+) -> Option<(usize, PublicKey)> {
+    let device = state.device(peer.pair, peer)?;
+    let is_usable =
+        config.encryption == Encryption::Required || state.is_established(device, &peer.keys);
+    is_usable.then(|| (device, *key_of(device, &peer.keys)))
+}
+
+/// Why a route to this pod CIDR of a peer would take addresses away from this node, if it would.
+fn conflict_with_own(cidr: IpNetwork, own: &Node, underlay: &Underlay) -> Option<String> {
+    if let Some(ip) = underlay.endpoints.iter().find(|ip| cidr.contains(**ip)) {
+        return Some(format!(
+            "its pod CIDR {cidr} contains this node's underlay address {ip}"
+        ));
+    }
+    let own_cidr = own.pod_cidrs.iter().find(|own| overlap(**own, cidr))?;
+    Some(format!(
+        "its pod CIDR {cidr} overlaps this node's own {own_cidr}"
+    ))
+}
+
 impl PeerNexthop {
-    /// A part of the id. It does not depend on the device: replacing the nexthop moves all routes to another one at once.
+    /// The word for this path in the hash that gives the id of the nexthop. All devices of the overlay share one
+    /// word, so replacing the nexthop moves all routes to another device at once.
     fn path(self) -> &'static str {
         match (self.interface, self.gateway) {
             (Interface::Vxlan(_) | Interface::Tunnel(_), _) => "vxlan",

@@ -1,4 +1,4 @@
-//! Our unreachable routes. Their metric tells their purpose, and is higher than that of any route that forwards.
+//! Our unreachable routes. The metric of each tells its purpose, and is higher than that of any route that forwards.
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;

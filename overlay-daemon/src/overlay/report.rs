@@ -25,7 +25,7 @@ pub struct ReconcilerInput {
     pub revision: u64,
     /// This node. Its endpoints are not used: the reconciler reads them from the kernel.
     pub own: Node,
-    /// They select the uplink.
+    /// The addresses under which the membership source knows this node, which select the uplink.
     pub known_addresses: KnownAddresses,
     /// All nodes. `None` while they are unknown; until then the reconciler does not write.
     pub view: Option<Arc<View>>,
@@ -63,7 +63,7 @@ pub struct Report {
     pub passes: u64,
     /// The number of changed kernel objects.
     pub writes: u64,
-    /// The same by kind of object.
+    /// The number of changed kernel objects, by kind of object.
     pub changes: BTreeMap<&'static str, u64>,
     /// How long the passes took.
     pub pass_durations: PassDurations,

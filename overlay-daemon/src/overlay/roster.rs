@@ -12,6 +12,7 @@ use super::plan::{PeerPaths, Peers};
 use crate::membership::Membership;
 use crate::peers::{Roster, Signer};
 
+/// The [`Roster`] of the peers in the overlay's last report.
 #[derive(Debug)]
 pub(super) struct RoutedNodes {
     report: watch::Receiver<Report>,
@@ -56,6 +57,7 @@ impl Roster for RoutedNodes {
     fn is_peer_address(&self, address: IpAddr) -> bool {
         let peers = self.peers();
         let mut index = self.index.lock();
+        // The reconciler publishes a new map whenever a peer changes, so the pointer identifies its content.
         if index.peers.as_ptr() != Arc::as_ptr(&peers) {
             index.peers = Arc::downgrade(&peers);
             index.addresses = peers
@@ -74,16 +76,17 @@ impl Roster for RoutedNodes {
     fn signer_for(&self, addresses: &[IpAddr]) -> Option<Signer> {
         let owns =
             |peer: &PeerPaths, address: &IpAddr| peer.cidrs().any(|cidr| cidr.contains(*address));
-        let (first, peers) = (addresses.first()?, self.peers());
+        let first = addresses.first()?;
+        let peers = self.peers();
         let (name, peer) = peers.iter().find(|(_, peer)| owns(peer, first))?;
         let key = self.membership.borrow().keys.get(&**name).copied()?;
-        addresses
-            .iter()
-            .all(|address| owns(peer, address))
-            .then(|| Signer {
-                name: Arc::clone(name),
-                key,
-            })
+        if !addresses.iter().all(|address| owns(peer, address)) {
+            return None;
+        }
+        Some(Signer {
+            name: Arc::clone(name),
+            key,
+        })
     }
 }
 

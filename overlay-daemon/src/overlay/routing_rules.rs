@@ -32,9 +32,11 @@ pub(super) fn write(handle: &mut Handle, ranges: &[IpNetwork]) -> netlink::Resul
     Ok(count)
 }
 
-/// `None` if the diversion is meant for this range, or if no rule can precede it.
+/// The rule that leads `range` to the main table in front of a diversion. `None` if the diversion is meant for
+/// this range, or if no rule can precede it.
 fn bypass(Diversion { rule, route }: &Diversion, range: IpNetwork) -> Option<DestinationRule> {
-    if rule.destination.prefix().max(route.dst.prefix()) >= range.prefix() {
+    let names_range = rule.destination.prefix().max(route.dst.prefix()) >= range.prefix();
+    if names_range {
         return None;
     }
     Some(DestinationRule {

@@ -3,8 +3,8 @@
 /// The treatment of stale objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaleObjects {
-    /// They may belong to nodes that the membership source has not reported yet.
+    /// Stale objects stay, because they may belong to nodes that the membership source has not reported yet.
     Keep,
-    /// All nodes are known.
+    /// Stale objects are deleted, because all nodes are known.
     Delete,
 }

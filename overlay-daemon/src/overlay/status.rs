@@ -13,7 +13,8 @@ use crate::core::{Metrics, State};
 use crate::membership::source::Outage;
 use crate::membership::{Membership, PeerLiveness};
 
-/// A peer that cannot be programmed is no condition: otherwise one invalid node would make all others unready.
+/// Adds the problems and warnings of the last pass. A peer that cannot be programmed is no condition: otherwise
+/// one invalid node would make all others unready.
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     let report = state.watch::<Report>();
     let report = report.borrow();
@@ -22,13 +23,12 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     }
     conditions.fail(Impact::NoTraffic, report.problems.iter().cloned());
     conditions.warn(unknown_endpoints(&report));
-    let replaced = report.replaced_port.iter().chain(
-        report
-            .tunnels
-            .iter()
-            .flat_map(|tunnels| &tunnels.port_conflicts),
-    );
-    conditions.warn(replaced.map(|text| {
+    let tunnel_conflicts = report
+        .tunnels
+        .iter()
+        .flat_map(|tunnels| &tunnels.port_conflicts);
+    let port_conflicts = report.replaced_port.iter().chain(tunnel_conflicts);
+    conditions.warn(port_conflicts.map(|text| {
         Warning::new(
             About::PORTS,
             Severity::Warning,
@@ -38,22 +38,36 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     }));
 }
 
-/// Only a warning, because the known address can be one to which a router translates that of this node.
+/// A warning if the uplink has none of the addresses under which the other nodes know this one. This is no
+/// problem, because a router may translate the known address.
 fn unknown_endpoints(report: &Report) -> Option<Warning> {
-    let (underlay, known) = (report.underlay.as_ref()?, &report.known_addresses);
-    let is_known = known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip));
-    (!is_known).then(|| Warning::new(About::ADDRESSES, Severity::Warning, format!(
-            "the underlay {} has {}, but not {}, to which the other nodes send their packets",
-            underlay.name,
-            underlay.endpoints.iter().join(", "),
-            known.iter().join(", ")
-        ), "unless a router translates the address, set \"underlay\" to the interface that has it, or correct this node's entry at the membership source"))
+    let underlay = report.underlay.as_ref()?;
+    let known = &report.known_addresses;
+    if known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip)) {
+        return None;
+    }
+    let text = format!(
+        "the underlay {} has {}, but not {}, to which the other nodes send their packets",
+        underlay.name,
+        underlay.endpoints.iter().join(", "),
+        known.iter().join(", ")
+    );
+    Some(Warning::new(
+        About::ADDRESSES,
+        Severity::Warning,
+        text,
+        "unless a router translates the address, set \"underlay\" to the interface that has it, or correct this node's entry at the membership source",
+    ))
 }
 
+/// Adds the peers, the uplink, the state of the encryption and the counters of the reconciler to the status.
 pub(super) fn fill(state: &State, status: &mut Status) {
-    let (report, membership) = (state.watch::<Report>(), state.watch::<Membership>());
+    let report = state.watch::<Report>();
+    let membership = state.watch::<Membership>();
     let counters = state.watch::<TunnelCounters>();
-    let (report, membership, counters) = (report.borrow(), membership.borrow(), counters.borrow());
+    let report = report.borrow();
+    let membership = membership.borrow();
+    let counters = counters.borrow();
     let peers = || report.peers.iter();
     let problems =
         peers().filter_map(|(name, paths)| Some(format!("{name}: {}", paths.problem.as_ref()?)));
@@ -85,7 +99,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         .collect();
 }
 
-/// A member that is down stays in the list after its routes are gone.
+/// Marks a member as down. The member stays in the list after its routes are gone.
 fn add_outage(status: &mut Status, name: &str, outage: &Outage) {
     let mut reason = format!("down since {}", outage.since);
     if !outage.pod_cidrs.is_empty() {
@@ -100,9 +114,8 @@ fn add_outage(status: &mut Status, name: &str, outage: &Outage) {
     peer.down_since = Some(outage.since);
 }
 
-/// A programmed peer is `probing` until the results of the probes are added.
+/// The status of a peer. A programmed peer is `probing` until the results of the probes are added.
 fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) -> Peer {
-    let uses = |path| paths.paths.iter().any(|(_, found)| *found == path);
     Peer {
         state: match liveness {
             _ if paths.problem.is_some() => PeerState::Failed,
@@ -111,14 +124,7 @@ fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) ->
             PeerLiveness::Up if paths.paths.is_empty() => PeerState::Waiting,
             PeerLiveness::Up => PeerState::Probing,
         },
-        path: match (uses(Path::Direct), uses(Path::Vxlan)) {
-            _ if uses(Path::Native) => PeerPath::Native,
-            _ if uses(Path::Wireguard) => PeerPath::Wireguard,
-            (true, true) => PeerPath::DirectAndVxlan,
-            (true, false) => PeerPath::Direct,
-            (false, true) => PeerPath::Vxlan,
-            (false, false) => PeerPath::None,
-        },
+        path: summarize_paths(paths),
         endpoint: paths.endpoint,
         pod_cidrs: paths.cidrs().copied().collect(),
         reason: paths.problem.clone(),
@@ -128,6 +134,25 @@ fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) ->
     }
 }
 
+/// One word for the paths to all pod CIDRs of a peer.
+fn summarize_paths(paths: &PeerPaths) -> PeerPath {
+    let uses = |path| paths.paths.iter().any(|(_, found)| *found == path);
+    if uses(Path::Native) {
+        PeerPath::Native
+    } else if uses(Path::Wireguard) {
+        PeerPath::Wireguard
+    } else if uses(Path::Direct) && uses(Path::Vxlan) {
+        PeerPath::DirectAndVxlan
+    } else if uses(Path::Direct) {
+        PeerPath::Direct
+    } else if uses(Path::Vxlan) {
+        PeerPath::Vxlan
+    } else {
+        PeerPath::None
+    }
+}
+
+/// Adds the number of peers by state and path, and the counters of the reconciler.
 pub(super) fn metrics(report: &Report, status: &Status, metrics: &mut Metrics) {
     let peers = status
         .peers

@@ -14,15 +14,20 @@ use tracing::warn;
 
 use super::forwarding::IPV6_DEFAULT;
 use crate::core::Cleanup;
-use crate::core::sysctls::{self, ensure};
+use crate::core::sysctls::{self, SavedValue, ensure, has_value};
 
 /// Programs that create links of these kinds usually need forwarding.
 const ROUTED_KINDS: [&str; 3] = ["bridge", "tun", "wireguard"];
 
-/// Returns the sysctls that could not be set.
+/// Sets forwarding, router advertisements and the reverse path filter on the overlay's devices. Returns a problem
+/// for each sysctl that could not be set.
 pub fn configure(config: &Config) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut ensure = |key: &str, value: &str| problems.extend(ensure(config, key, value).err());
+    let mut ensure = |key: &str, value: &str| {
+        if let Err(problem) = ensure(config, key, value) {
+            problems.push(problem);
+        }
+    };
     for device in DEVICES.into_iter().chain(TUNNELS) {
         ensure(&interface_key(IpFamily::Ipv4, device), "1");
         ensure(&format!("net/ipv6/conf/{device}/accept_ra"), "0");
@@ -62,42 +67,56 @@ pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
 /// Restores the saved values, except for those that have been changed since, and those on which another program may rely.
 pub fn restore(config: &Config, cleanup: &mut Cleanup) {
     let tree = Tree::new(&config.sysctl_dir);
-    let is = |key: &str, value: &str| tree.get(key).is_ok_and(|found| found == value);
     let has_other_users = has_routed_links(config).unwrap_or_else(|error| {
         cleanup.problems.push(error.into());
+        // In doubt, forwarding stays enabled.
         true
     });
-    let [ipv4, ipv6] = IpFamily::ALL.map(global_key);
-    let mut saved: Vec<_> = sysctls::changed(config).into_iter().collect();
-    // The other settings depend on these two.
-    saved.sort_by_key(|(key, _)| ![ipv4, ipv6].contains(&key.as_str()));
-    for (key, value) in saved {
-        let is_needed = if key == ipv4 {
-            has_other_users
-        } else if key == ipv6 {
-            has_other_users
-                || (value.is_of_this_boot()
-                    && is(IPV6_DEFAULT, "1")
-                    && !super::forwarding::is_global(config))
-        } else if key.starts_with("net/ipv4/conf/") && key.ends_with("/forwarding") {
-            is(ipv4, "1")
-        } else if key.starts_with("net/ipv6/conf/") {
-            is(ipv6, "1") && (key.ends_with("/accept_ra") || key.ends_with("/forwarding"))
-        } else {
-            false
-        };
-        if is(&key, &value.now) && !is_needed {
-            let restored = tree.set(&key, &value.before).map(|()| true);
-            let failed = |error| Problem::new(format!("sysctl {key}"), error);
-            cleanup.record(
-                format!("sysctl {key} = {}", value.before),
-                restored.map_err(failed),
-            );
+    let global_keys = IpFamily::ALL.map(global_key);
+    let saved = sysctls::changed(config).into_iter();
+    // The global switches are first, because whether the other sysctls are needed depends on them.
+    let (global, others): (Vec<_>, Vec<_>) =
+        saved.partition(|(key, _)| global_keys.contains(&key.as_str()));
+    for (key, value) in global.into_iter().chain(others) {
+        let is_global = global_keys.contains(&key.as_str());
+        let is_needed = (is_global && has_other_users) || is_relied_on(config, &key, &value);
+        if is_needed || !has_value(config, &key, &value.now) {
+            continue;
+        }
+        match tree.set(&key, &value.before) {
+            Ok(()) => cleanup
+                .removed
+                .push(format!("sysctl {key} = {}", value.before)),
+            Err(error) => cleanup
+                .problems
+                .push(Problem::new(format!("sysctl {key}"), error)),
         }
     }
 }
 
-/// Whether another program has a bridge or a tunnel with an address. It may have found forwarding enabled, and left it at that.
+/// Whether other sysctls show that another program has enabled forwarding, and so needs the daemon's value of
+/// `key`.
+fn is_relied_on(config: &Config, key: &str, value: &SavedValue) -> bool {
+    let ipv4 = global_key(IpFamily::Ipv4);
+    let ipv6 = global_key(IpFamily::Ipv6);
+    if key == ipv4 {
+        false
+    } else if key == ipv6 {
+        // Outside Kubernetes, the daemon has reset the default to 0, and another program's write of `all` sets it again.
+        value.is_of_this_boot()
+            && has_value(config, IPV6_DEFAULT, "1")
+            && !super::forwarding::is_global(config)
+    } else if key.starts_with("net/ipv4/conf/") && key.ends_with("/forwarding") {
+        has_value(config, ipv4, "1")
+    } else if key.starts_with("net/ipv6/conf/") {
+        has_value(config, ipv6, "1")
+            && (key.ends_with("/accept_ra") || key.ends_with("/forwarding"))
+    } else {
+        false
+    }
+}
+
+/// Whether another program has a bridge or a tunnel with an address. That program may have found forwarding enabled, and left it at that.
 fn has_routed_links(config: &Config) -> netlink::Result<bool> {
     let mut handle = Handle::new()?;
     let addresses = handle.addresses(None)?;

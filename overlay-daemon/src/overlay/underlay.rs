@@ -10,6 +10,7 @@ use netlink::{Handle, RouteFilter};
 use node_api::config::{Config, Encryption, Routing};
 use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
 use node_api::{KnownAddresses, Node, Problem};
+use tracing::debug;
 
 use super::uplink;
 use super::wireguard::state::{RELAYED, TunnelState};
@@ -167,7 +168,8 @@ impl Underlay {
         self.mtu.saturating_sub(overhead.unwrap_or_default())
     }
 
-    /// The same for relayed packets, which are encrypted twice. If that leaves too little for IPv6, the kernel fragments them in between.
+    /// The MTU of the WireGuard devices for relayed packets in bytes. These packets are encrypted twice. If that
+    /// leaves too little for IPv6, the kernel fragments them in between.
     pub fn relayed_mtu(&self) -> u32 {
         let overhead = tunnel_overhead(gossip::transit::PREFIX.ip());
         self.tunnel_mtu().saturating_sub(overhead).max(MIN_IPV6_MTU)
@@ -193,7 +195,7 @@ impl Underlay {
         self.is_ipv6_enabled.get(device) == Some(&true) && self.device_mtu(device) >= MIN_IPV6_MTU
     }
 
-    /// The same for both WireGuard devices.
+    /// Whether both WireGuard devices for direct packets can have IPv6 addresses.
     pub fn tunnels_have_ipv6(&self, config: &Config) -> bool {
         self.tunnel_mtu() >= MIN_IPV6_MTU
             && TUNNELS[..RELAYED]
@@ -245,6 +247,7 @@ impl Underlay {
         route.gateway.or_else(|| route.is_on_link.then_some(ip))
     }
 
+    /// The most specific route through the uplink that covers an address.
     fn route_to(&self, ip: IpAddr) -> Option<&UplinkRoute> {
         let matching = self.routes.iter().filter(|route| route.dst.contains(ip));
         matching.max_by_key(|route| route.dst.prefix())
@@ -258,7 +261,8 @@ fn vxlan_overhead(outer: IpAddr) -> u32 {
     }
 }
 
-/// The outer IP header, UDP, and the header and the authentication tag of WireGuard.
+/// The overhead of WireGuard in bytes: the outer IP header, UDP, and the header and the authentication tag of
+/// WireGuard.
 fn tunnel_overhead(outer: IpAddr) -> u32 {
     match outer {
         IpAddr::V4(_) => 20 + 8 + 16 + 16,
@@ -266,7 +270,8 @@ fn tunnel_overhead(outer: IpAddr) -> u32 {
     }
 }
 
-/// The setting of a device of the overlay, or of new interfaces if it does not exist. False if the kernel has no IPv6.
+/// Whether IPv6 is enabled on a device of the overlay or, if that does not exist, on new interfaces. False if the
+/// kernel has no IPv6.
 fn is_ipv6_enabled(config: &Config, device: &str) -> bool {
     let tree = Tree::new(&config.sysctl_dir);
     for name in [device, "default"] {
@@ -274,7 +279,10 @@ fn is_ipv6_enabled(config: &Config, device: &str) -> bool {
             Ok(value) => return value == "0",
             Err(error) if error.is_not_found() => {}
             // A temporary error, such as too many open files, must not change all gateways.
-            Err(_) => return true,
+            Err(error) => {
+                debug!(%error, device, "cannot read whether IPv6 is enabled");
+                return true;
+            }
         }
     }
     false

@@ -8,7 +8,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ipnetwork::IpNetwork;
+use base::IpFamily;
 use netlink::address::Address;
 use netlink::{Handle, Link, Route, RouteFilter};
 use node_api::config::{Config, MembershipKind};
@@ -18,7 +18,7 @@ use node_api::{KnownAddresses, Problem};
 /// The kernel gives `lo` this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// The uplink, and at most one address of each family, IPv4 first.
+/// Chooses the uplink, and at most one underlay address of each family, IPv4 first.
 pub(super) fn select(
     handle: &mut Handle,
     config: &Config,
@@ -26,37 +26,22 @@ pub(super) fn select(
 ) -> Result<(Link, Vec<IpAddr>), Problem> {
     let current = current_endpoints(handle)?;
     let candidates = local_candidates(handle, config, known)?;
-    let (mut links, mut addresses) = (Vec::new(), Vec::new());
+    // The interfaces that rule 2 offers, and the addresses from which the endpoints are chosen.
+    let mut known_links = Vec::new();
+    let mut addresses = Vec::new();
     for address in &candidates {
-        match handle.link_by_index(address.index)? {
-            Some(link) if link.index == LOOPBACK_INDEX || link.kind.as_deref() == Some("dummy") => {
-                addresses.push(*address);
-            }
-            link => links.extend(link),
+        let Some(link) = handle.link_by_index(address.index)? else {
+            continue;
+        };
+        if link.index == LOOPBACK_INDEX || link.kind.as_deref() == Some("dummy") {
+            addresses.push(*address);
+        } else {
+            known_links.push(link);
         }
     }
     let link = match &config.underlay {
-        Some(name) => handle.link(name)?.ok_or_else(|| {
-            Problem::new("\"underlay\"", format!("there is no interface {name}"))
-                .with_remedy("set it to an interface that `ip link` shows")
-        })?,
-        None => {
-            let devices = default_devices(&handle.routes(main_table())?);
-            let default = default_link(handle, &devices, &current)?;
-            let is_known = |default: &Link| links.iter().any(|link| link.index == default.index);
-            let default = default.filter(|default| links.is_empty() || is_known(default));
-            default
-                .or_else(|| links.into_iter().next())
-                .ok_or_else(|| {
-                    Problem::new(
-                        "underlay",
-                        "there is no default route, which selects the uplink",
-                    )
-                    .with_remedy(
-                        "set \"underlay\" to the interface that connects this node to the others",
-                    )
-                })?
-        }
+        Some(name) => configured_link(handle, name)?,
+        None => automatic_link(handle, known_links, &current)?,
     };
     addresses.extend(handle.addresses(Some(link.index))?);
     let preferred: Vec<_> = candidates
@@ -72,6 +57,37 @@ pub(super) fn select(
         );
     }
     Ok((link, endpoints))
+}
+
+/// Rule 1: the interface that the setting `underlay` names.
+fn configured_link(handle: &mut Handle, name: &str) -> Result<Link, Problem> {
+    handle.link(name)?.ok_or_else(|| {
+        Problem::new("\"underlay\"", format!("there is no interface {name}"))
+            .with_remedy("set it to an interface that `ip link` shows")
+    })
+}
+
+/// Rules 2 and 3: one of `known_links`, if possible that of the default route. Without any, the interface of the
+/// default route.
+fn automatic_link(
+    handle: &mut Handle,
+    known_links: Vec<Link>,
+    current: &[IpAddr],
+) -> Result<Link, Problem> {
+    let devices = default_devices(&handle.routes(main_table())?);
+    if let Some(default) = default_link(handle, &devices, current)? {
+        let is_known = known_links.iter().any(|link| link.index == default.index);
+        if is_known || known_links.is_empty() {
+            return Ok(default);
+        }
+    }
+    known_links.into_iter().next().ok_or_else(|| {
+        Problem::new(
+            "underlay",
+            "there is no default route, which selects the uplink",
+        )
+        .with_remedy("set \"underlay\" to the interface that connects this node to the others")
+    })
 }
 
 /// The local addresses of the VXLAN devices.
@@ -113,13 +129,15 @@ fn local_candidates(
     Ok(local)
 }
 
-/// Names are left out, because resolving them can block.
+/// The IP addresses among the configured electors of gossip. Names are left out, because resolving them can
+/// block.
 fn elector_addresses(config: &Config) -> Vec<IpAddr> {
     if config.membership != MembershipKind::Gossip {
         return Vec::new();
     }
     let parse = |elector: &String| {
         let with_port = elector.parse::<SocketAddr>().map(|address| address.ip());
+        // What parses as neither is a name.
         with_port.or_else(|_| elector.parse()).ok()
     };
     config.electors.iter().filter_map(parse).collect()
@@ -135,7 +153,8 @@ fn default_devices(routes: &[Route]) -> Vec<u32> {
     defaults.iter().filter_map(|route| route.dev).collect()
 }
 
-/// The first of these links, unless a later one has a current address and works.
+/// The first of the links with the indices `devices` that has a carrier and one of the `current` addresses;
+/// otherwise the first one that exists.
 fn default_link(
     handle: &mut Handle,
     devices: &[u32],
@@ -159,33 +178,34 @@ fn default_link(
 /// At most one address of each family, IPv4 first: a known one, the current one if it is still usable, or one that is likely to stay.
 /// Floating addresses are usually secondary or have the prefix length of a single host.
 fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec<IpAddr> {
-    let best = |is_of_family: fn(&IpNetwork) -> bool| {
-        addresses
+    // False sorts first, so each element is a reason against an address, the strongest first.
+    let drawbacks = |address: &&Address| {
+        let ip = address.network.ip();
+        let is_single_host = address.network.prefix() == IpFamily::of(ip).bits();
+        [
+            !known.contains(&ip),
+            !current.contains(&ip),
+            address.deprecated,
+            address.secondary,
+            is_single_host,
+        ]
+    };
+    let best = |family: IpFamily| {
+        let usable = addresses
             .iter()
-            .filter(|address| is_of_family(&address.network) && is_usable(address))
-            .min_by_key(|address| {
-                let is_host =
-                    address.network.prefix() == if address.network.is_ipv6() { 128 } else { 32 };
-                (
-                    !known.contains(&address.network.ip()),
-                    !current.contains(&address.network.ip()),
-                    address.deprecated,
-                    address.secondary,
-                    is_host,
-                )
-            })
+            .filter(|address| IpFamily::of(address.network.ip()) == family && is_usable(address));
+        usable
+            .min_by_key(drawbacks)
             .map(|address| address.network.ip())
     };
-    best(IpNetwork::is_ipv4)
-        .into_iter()
-        .chain(best(IpNetwork::is_ipv6))
-        .collect()
+    IpFamily::ALL.into_iter().filter_map(best).collect()
 }
 
 fn is_usable(address: &Address) -> bool {
     !address.tentative && !address.duplicate && is_reachable(address.network.ip())
 }
 
+/// Whether hosts beyond the link can send to an address.
 fn is_reachable(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),

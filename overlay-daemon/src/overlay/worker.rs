@@ -76,12 +76,17 @@ impl<H: Host> OverlayWorker<H> {
         let wakeup = self.host.wait(self.schedule.deadline());
         if let Some(input) = wakeup.input {
             // Passes write nothing while the nodes are unknown, so they need no gap.
-            let gap = input.view.as_ref().map_or(Duration::ZERO, |_| MIN_PASS_GAP);
+            let gap = if input.view.is_some() {
+                MIN_PASS_GAP
+            } else {
+                Duration::ZERO
+            };
             self.schedule.note_input(gap);
             self.input = Some(input);
         }
         let now = self.host.now();
         let Some(input) = &self.input else {
+            // No pass is due before the first input.
             self.schedule = Schedule::new(now);
             return;
         };

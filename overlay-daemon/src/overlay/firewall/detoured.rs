@@ -14,6 +14,7 @@ pub(super) fn add(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
     fill(transaction, cidrs);
 }
 
+/// Replaces the content of the chain and its sets in an existing table.
 pub(super) fn replace(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
     transaction.flush_chain(CHAIN);
     for family in IpFamily::ALL {
@@ -22,6 +23,7 @@ pub(super) fn replace(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>
     fill(transaction, cidrs);
 }
 
+/// Adds a set for each address family, and a rule that accepts its sources.
 fn fill(transaction: &mut Transaction, cidrs: &BTreeSet<IpNetwork>) {
     for family in IpFamily::ALL {
         let set = set_name(family);

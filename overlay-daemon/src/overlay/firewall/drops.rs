@@ -3,12 +3,14 @@
 use netlink::nft::{Expr, Op};
 use node_api::Guard;
 
-use super::rules::Rules;
+use super::rules::FirewallRules;
 use super::{Extras, Firewall};
 use crate::nft::log_limit;
 
 impl Firewall {
-    pub(super) fn add_drops(&self, rules: &mut Rules, extras: Extras) {
+    /// Fills the chain of each enabled guard. It counts and drops every packet and, if the kernel can, logs those
+    /// within the rate limit.
+    pub(super) fn add_drops(&self, rules: &mut FirewallRules, extras: Extras) {
         let guards: Vec<_> = Guard::ALL
             .into_iter()
             .filter(|guard| rules.has(*guard))
@@ -21,7 +23,8 @@ impl Firewall {
             }
         }
         for guard in guards {
-            let (chain, all) = (guard.chain(), Expr::default().counted());
+            let chain = guard.chain();
+            let all = Expr::default().counted();
             if has_log {
                 rules.add(chain, all, Expr::jump(log_limit::CHAIN));
                 rules.add(

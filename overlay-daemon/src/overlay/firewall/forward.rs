@@ -21,9 +21,9 @@ const PLUGIN_COMMENT: &str = "heddle";
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Accepted<'a> {
     pod_ranges: &'a [IpNetwork],
-    /// Also the connections that the table of the Services has marked.
+    /// Whether to accept the connections that the table of the Services has marked.
     has_services: bool,
-    /// Also the packets that this node relays.
+    /// Whether to accept the packets that this node relays.
     has_relays: bool,
 }
 
@@ -36,7 +36,7 @@ pub(in crate::overlay) struct ForwardRules {
 }
 
 impl ForwardRules {
-    /// `on_change` is called when a chain may have changed.
+    /// Subscribes to the chains of both families. `on_change` is called when a chain may have changed.
     pub fn new(
         monitor: &Monitor,
         on_change: impl Fn() + Clone + Send + 'static,
@@ -50,8 +50,8 @@ impl ForwardRules {
         })
     }
 
-    /// Returns the number of changed chains. They belong to another program, so an error does not affect the node's readiness.
-    /// `heddle doctor` reports the effect.
+    /// Updates the chains, and returns how many have changed. The chains belong to another program, so an error is
+    /// only logged, once, and does not affect the node's readiness. `heddle doctor` reports the effect.
     pub fn write(&mut self, desired: &Firewall) -> usize {
         let accepted = if desired.has_forward_rules {
             Accepted {
@@ -85,29 +85,29 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
         .partition(|range| range.is_ipv4());
     let mut count = 0;
     for (table, ranges) in IPTABLES.into_iter().zip([v4, v6]) {
-        let translated = accepted.has_services.then(|| {
-            (
+        let mut rules: Vec<_> = ranges.into_iter().flat_map(rules_for_range).collect();
+        if accepted.has_services {
+            rules.push((
                 format!("{COMMENT_PREFIX}and hosts behind Services"),
                 Expr::iptables_connmark(TRANSLATED_MARK),
-            )
-        });
-        let relayed = (accepted.has_relays && table.family == Family::Ipv6).then(|| {
-            (
+            ));
+        }
+        if accepted.has_relays && table.family == Family::Ipv6 {
+            rules.push((
                 format!("{COMMENT_PREFIX}behind relays"),
                 Expr::iptables_destination(gossip::transit::PREFIX),
-            )
-        });
-        let rules: Vec<_> = ranges
-            .into_iter()
-            .flat_map(rules)
-            .chain(translated)
-            .chain(relayed)
-            .collect();
-        count += usize::from(apply_to_table(nft, table, &rules)?);
+            ));
+        }
+        let has_changed = apply_to_table(nft, table, &rules)?;
+        if has_changed {
+            count += 1;
+        }
     }
     Ok(count)
 }
 
+/// Makes `rules`, each a comment and the packets to accept, our rules at the end of the chain FORWARD of one
+/// table. A chain whose policy accepts gets none. Returns whether the chain has changed.
 fn apply_to_table(
     nft: &mut Handle,
     table: Table,
@@ -140,7 +140,7 @@ fn apply_to_table(
 }
 
 /// The comment and the packets of each rule for a range.
-fn rules(range: IpNetwork) -> [(String, Expr); 2] {
+fn rules_for_range(range: IpNetwork) -> [(String, Expr); 2] {
     [
         ("send from", Expr::iptables_source(range)),
         ("receive at", Expr::iptables_destination(range)),

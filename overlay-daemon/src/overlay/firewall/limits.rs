@@ -11,7 +11,7 @@ use base::daemon_table::{BLOCKED_V4, BLOCKED_V6};
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, IpFamily, Op, Transaction, Type};
 use node_api::Guard;
 
-use super::rules::Rules;
+use super::rules::FirewallRules;
 use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
 
 /// The first packets of connections to this host.
@@ -25,13 +25,14 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
 
 /// The addresses whose new connections are dropped, by address family. The plugin `bridge` deletes the address of a new pod.
 const BLOCKED: [&str; 2] = [BLOCKED_V4, BLOCKED_V6];
-/// The lifetime of their elements, so that a stopped daemon blocks no pod permanently.
+/// The lifetime of a blocked address in its set, so that a stopped daemon blocks no pod permanently.
 pub const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// A token bucket for each address, by address family.
-const RATES: [&str; 2] = ["rates4", "rates6"];
+/// The sets with a token bucket for each address.
+const RATES_V4: &str = "rates4";
+const RATES_V6: &str = "rates6";
 /// After this time without a new connection, a bucket is full again.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of elements in these sets: a node has fewer pods.
+/// The maximum number of elements in the sets of blocked addresses and of token buckets: a node has fewer pods.
 const MAX_PODS: u32 = 65_536;
 /// A pod can open as many connections at once as its limit, and as many again each second, but at least this number. This bounds the
 /// entries that a flood creates before the daemon reacts. Closed connections do not count for the limit, so a small one is no measure
@@ -53,15 +54,19 @@ pub fn blocked_addresses(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> 
 
 /// The set that blocks an address.
 pub fn blocked_set(address: IpAddr) -> &'static str {
-    BLOCKED[usize::from(address.is_ipv6())]
+    IpFamily::of(address).choose(BLOCKED_V4, BLOCKED_V6)
 }
 
 impl Firewall {
+    /// Adds the sets of blocked addresses and of token buckets, if there is a limit.
     pub(super) fn add_limit_sets(&self, transaction: &mut Transaction) {
         if self.connection_limit.is_none() {
             return;
         }
-        for (names, timeout) in [(BLOCKED, BLOCK_TIMEOUT), (RATES, RATE_TIMEOUT)] {
+        for (names, timeout) in [
+            (BLOCKED, BLOCK_TIMEOUT),
+            ([RATES_V4, RATES_V6], RATE_TIMEOUT),
+        ] {
             let keys = [Type::Ipv4Address, Type::Ipv6Address];
             for (name, key) in names.into_iter().zip(keys) {
                 transaction.add_dynamic_set(&DynamicSet {
@@ -74,37 +79,41 @@ impl Firewall {
         }
     }
 
-    pub(super) fn add_connection_limit(&self, rules: &mut Rules, extras: Extras) {
+    /// Adds the rules that drop the new connections of blocked or flooding pods, and count all others.
+    pub(super) fn add_connection_limit(&self, rules: &mut FirewallRules, extras: Extras) {
         let Some(limit) = self.connection_limit else {
             return;
         };
         let guard = Guard::ConnectionLimit;
-        for cidr in &self.sources {
+        for cidr in &self.masqueraded_cidrs {
             for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
                 // The node itself has addresses of the range, for example for kubelet's probes.
                 let pods = Expr::source(*cidr, Op::Equal).then(Expr::source_is_local(Op::NotEqual));
                 rules.add(chain, pods, Expr::jump(POD_CONNECTIONS));
             }
         }
-        let [v4, v6] = BLOCKED;
-        for blocked in [
-            Expr::source_in_set(IpFamily::Ipv4, v4),
-            Expr::source_in_set(IpFamily::Ipv6, v6),
-        ] {
+        for family in IpFamily::ALL {
+            let blocked = Expr::source_in_set(family, family.choose(BLOCKED_V4, BLOCKED_V6));
             rules.drop(POD_CONNECTIONS, blocked, guard);
         }
-        for cidr in self.sources.iter().filter(|_| extras >= Extras::RateLimits) {
-            let set = RATES[usize::from(cidr.is_ipv6())];
+        if extras >= Extras::RateLimits {
             let rate = limit.max(MIN_CONNECTION_RATE);
-            let flood = Expr::source_over_rate(set, IpFamily::of(cidr.ip()), rate, rate);
-            rules.drop(POD_CONNECTIONS, flood, guard);
+            for cidr in &self.masqueraded_cidrs {
+                let family = IpFamily::of(cidr.ip());
+                let flood =
+                    Expr::source_over_rate(family.choose(RATES_V4, RATES_V6), family, rate, rate);
+                rules.drop(POD_CONNECTIONS, flood, guard);
+            }
         }
         let all = Expr::default().counted();
         rules.add(POD_CONNECTIONS, all, Expr::return_from_chain());
     }
 
-    pub(super) fn add_status_limit(&self, rules: &mut Rules, extras: Extras) {
-        if let Some(port) = self.status_port.filter(|_| extras >= Extras::RateLimits) {
+    /// Adds the rule that limits the rate at which local users other than root connect to the status port.
+    pub(super) fn add_status_limit(&self, rules: &mut FirewallRules, extras: Extras) {
+        if let Some(port) = self.status_port
+            && extras >= Extras::RateLimits
+        {
             let flood = Expr::new_tcp_connection(port)
                 .then(Expr::sender_is_root(Op::NotEqual))
                 .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));

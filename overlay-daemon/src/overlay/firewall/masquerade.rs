@@ -4,15 +4,16 @@ use netlink::nft::{Expr, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
 
 use super::Firewall;
-use super::rules::Rules;
+use super::rules::FirewallRules;
 
 const SOURCE_NAT: &str = "source-nat";
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] =
     [(SOURCE_NAT, Some(Hook::LATE_SNAT_POSTROUTING))];
 
 impl Firewall {
-    pub(super) fn add_masquerading(&self, rules: &mut Rules) {
-        if self.sources.is_empty() {
+    /// Adds the rules for source NAT, unless masquerading is off or this node has no pod CIDR.
+    pub(super) fn add_masquerading(&self, rules: &mut FirewallRules) {
+        if self.masqueraded_cidrs.is_empty() {
             return;
         }
         if let Some(transit) = self.transit() {
@@ -30,7 +31,7 @@ impl Firewall {
         }
         rules.add(SOURCE_NAT, self.direct_test(), Expr::return_from_chain());
         self.skip_excluded(rules, SOURCE_NAT);
-        for cidr in &self.sources {
+        for cidr in &self.masqueraded_cidrs {
             let pods = || Expr::source(*cidr, Op::Equal);
             // Replies to this port would be taken for VXLAN packets.
             let vxlan_port = Expr::udp().then(Expr::source_port(self.vxlan_port, Op::Equal));
@@ -40,8 +41,8 @@ impl Firewall {
         }
     }
 
-    /// Returns from the chain for destinations to which packets are not masqueraded.
-    pub(super) fn skip_excluded(&self, rules: &mut Rules, chain: &'static str) {
+    /// Adds rules that return from `chain` for the destinations to which packets are not masqueraded.
+    pub(super) fn skip_excluded(&self, rules: &mut FirewallRules, chain: &'static str) {
         for network in &self.exclude {
             let excluded = Expr::destination(*network, Op::Equal);
             rules.add(chain, excluded, Expr::return_from_chain());

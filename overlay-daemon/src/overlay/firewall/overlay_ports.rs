@@ -14,7 +14,7 @@ use netlink::nft::{Expr, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
 use node_api::{Guard, node_addresses};
 
-use super::rules::Rules;
+use super::rules::FirewallRules;
 use super::{Firewall, NEW_CONNECTIONS, to_peers};
 
 const GUARD: Guard = Guard::OverlayPorts;
@@ -24,7 +24,7 @@ pub(super) const POD_SOURCE_PORTS: RangeInclusive<u16> = 600..=1023;
 
 /// All packets from the bridge, before destination NAT.
 pub(super) const FROM_PODS: &str = "from-pods";
-/// Those to the VXLAN port.
+/// The packets from the bridge to the VXLAN port.
 const POD_VXLAN: &str = "pod-vxlan";
 /// All packets for this node.
 const INPUT: &str = "input";
@@ -32,7 +32,7 @@ const INPUT: &str = "input";
 const OWN_PORTS: &str = "own-ports";
 /// The first datagrams of flows to one of the ports elsewhere.
 const REMOTE_PORTS: &str = "remote-ports";
-/// Those that come from a pod or were translated, and leave the cluster CIDRs.
+/// The datagrams of [`REMOTE_PORTS`] that come from a pod or were translated, and leave the cluster CIDRs.
 const LEAVING_PORTS: &str = "leaving-ports";
 pub(super) const CHAINS: [(&str, Option<Hook>); 6] = [
     (POD_VXLAN, None),
@@ -44,7 +44,8 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 6] = [
 ];
 
 impl Firewall {
-    pub(super) fn add_port_guard(&self, rules: &mut Rules) {
+    /// Adds all rules of the guard, unless it is disabled.
+    pub(super) fn add_port_guard(&self, rules: &mut FirewallRules) {
         if rules.has(GUARD) {
             self.add_receiver_rules(rules);
             self.add_sender_rules(rules);
@@ -52,24 +53,21 @@ impl Firewall {
         }
     }
 
-    fn add_receiver_rules(&self, rules: &mut Rules) {
-        // The source check has accepted these.
+    /// Adds the rules that drop the datagrams of pods to the guarded ports of this node.
+    fn add_receiver_rules(&self, rules: &mut FirewallRules) {
+        // The VXLAN packets of peers, which the source check has accepted and exempted from tracking.
         let of_peers = Expr::destination_port(self.local_vxlan_port)
             .then(Expr::ct_state_untracked())
             .then(self.on_uplink());
         rules.add(INPUT, of_peers, Expr::accept());
-        for port in self
-            .ports
-            .iter()
-            .chain([&self.local_vxlan_port])
-            .sorted()
-            .dedup()
-        {
+        let own_ports = self.ports.iter().chain([&self.local_vxlan_port]);
+        for port in own_ports.sorted().dedup() {
             let datagrams = Expr::udp_destination_port(*port);
             rules.add(INPUT, datagrams, Expr::goto(OWN_PORTS));
         }
 
-        let accept = |rules: &mut Rules, packets| rules.add(OWN_PORTS, packets, Expr::accept());
+        let accept =
+            |rules: &mut FirewallRules, packets| rules.add(OWN_PORTS, packets, Expr::accept());
         rules.drop(
             OWN_PORTS,
             Expr::input_interface(&self.bridge, Op::Equal),
@@ -83,12 +81,13 @@ impl Firewall {
         for translated in self.translated() {
             rules.drop(OWN_PORTS, translated, GUARD);
         }
-        // A daemon sends from the port on which it receives.
-        if !self
+        // A daemon sends from the port on which it receives. If that is a source port of pods, the source port proves
+        // nothing.
+        let daemon_uses_pod_port = self
             .ports
             .iter()
-            .any(|port| POD_SOURCE_PORTS.contains(port))
-        {
+            .any(|port| POD_SOURCE_PORTS.contains(port));
+        if !daemon_uses_pod_port {
             let masqueraded = Expr::udp().then(Expr::source_ports(&POD_SOURCE_PORTS, Op::Equal));
             rules.drop(OWN_PORTS, masqueraded, GUARD);
         }
@@ -131,18 +130,20 @@ impl Firewall {
             .collect()
     }
 
-    /// These rules see only the first datagram of a flow, after destination NAT. Replies are not affected.
-    fn add_sender_rules(&self, rules: &mut Rules) {
+    /// Adds the rules for the datagrams of pods to the guarded ports of other hosts: those to a peer are dropped, and
+    /// masqueraded ones get a port from [`POD_SOURCE_PORTS`]. These rules see only the first datagram of a flow,
+    /// after destination NAT. Replies are not affected.
+    fn add_sender_rules(&self, rules: &mut FirewallRules) {
         for port in &self.ports {
             let datagrams = Expr::udp_destination_port(*port);
             rules.add(NEW_CONNECTIONS, datagrams, Expr::goto(REMOTE_PORTS));
         }
 
-        let skip = |rules: &mut Rules, packets| {
+        let skip = |rules: &mut FirewallRules, packets| {
             rules.add(REMOTE_PORTS, packets, Expr::return_from_chain());
         };
         skip(rules, Expr::source_is_local(Op::Equal));
-        // kube-proxy may masquerade these with the address of this node's VXLAN device.
+        // kube-proxy may masquerade translated probes with the address of this node's VXLAN device.
         for vtep in self.on_each_node(|cidr| vec![cidr.network()]) {
             for translated in translated_to(self.probe_port) {
                 rules.drop(REMOTE_PORTS, translated.then(vtep.clone()), GUARD);
@@ -168,15 +169,16 @@ impl Firewall {
             rules.add(LEAVING_PORTS, translated, masquerade());
         }
         self.skip_excluded(rules, LEAVING_PORTS);
-        for cidr in &self.sources {
+        for cidr in &self.masqueraded_cidrs {
             let pods = Expr::source(*cidr, Op::Equal).then(Expr::udp());
             rules.add(LEAVING_PORTS, pods, masquerade());
         }
     }
 
-    /// VXLAN has no authentication, so each datagram to its port is checked as well. This covers replies, which keep their ports,
-    /// masquerading by other programs, and nodes whose version relies on the sender.
-    fn add_vxlan_rules(&self, rules: &mut Rules) {
+    /// Adds the rules that check every datagram of a pod to the VXLAN port, not only the first, because VXLAN has no
+    /// authentication. This covers replies, which keep their ports, masquerading by other programs, and nodes whose
+    /// version relies on the sender.
+    fn add_vxlan_rules(&self, rules: &mut FirewallRules) {
         let port = Expr::destination_port(self.vxlan_port);
         rules.add(FROM_PODS, port, Expr::goto(POD_VXLAN));
         for peer in to_peers() {
@@ -201,22 +203,27 @@ impl Firewall {
         ports.into_iter().sorted().dedup().flat_map(translated_to)
     }
 
-    /// Packets to the same positions in any pod CIDR that has the size of this node's.
+    /// Matches for packets to certain addresses of every node, such as its gateway. `addresses` returns these for a
+    /// pod CIDR of this node. Each match covers the same position in all pod CIDRs of that size.
     fn on_each_node(&self, addresses: fn(IpNetwork) -> Vec<IpAddr>) -> Vec<Expr> {
-        let pairs = self
-            .pod_cidrs
-            .iter()
-            .cartesian_product(self.pod_ranges())
-            .filter(|(own, range)| range.contains(own.ip()));
-        let packets = pairs.flat_map(|(own, range)| {
-            let addresses = addresses(*own)
-                .into_iter()
-                .filter_map(|ip| IpNetwork::new(ip, own.prefix()).ok());
-            addresses.map(|address| {
-                Expr::destination(*range, Op::Equal).then(Expr::destination_host_part(address))
-            })
-        });
-        packets.collect()
+        let mut matches = Vec::new();
+        for own in &self.pod_cidrs {
+            for range in self
+                .pod_ranges()
+                .iter()
+                .filter(|range| range.contains(own.ip()))
+            {
+                for ip in addresses(*own) {
+                    // This cannot fail: the address is in `own`, so the prefix length fits its family.
+                    let Ok(position) = IpNetwork::new(ip, own.prefix()) else {
+                        continue;
+                    };
+                    let in_range = Expr::destination(*range, Op::Equal);
+                    matches.push(in_range.then(Expr::destination_host_part(position)));
+                }
+            }
+        }
+        matches
     }
 }
 

@@ -4,21 +4,23 @@ use netlink::nft::Expr;
 use node_api::Guard;
 
 /// Rules with their chains, in order.
-pub(super) struct Rules<'a> {
+pub(super) struct FirewallRules<'a> {
     disabled: &'a [Guard],
     list: Vec<(&'static str, Expr)>,
 }
 
-impl<'a> Rules<'a> {
+impl<'a> FirewallRules<'a> {
     pub fn new(disabled: &'a [Guard]) -> Self {
         let list = Vec::new();
         Self { disabled, list }
     }
 
+    /// Whether a guard is enabled.
     pub fn has(&self, guard: Guard) -> bool {
         !self.disabled.contains(&guard)
     }
 
+    /// Appends a rule that applies `action` to the matching `packets`.
     pub fn add(&mut self, chain: &'static str, packets: Expr, action: Expr) {
         self.list.push((chain, packets.then(action)));
     }

@@ -3,14 +3,12 @@
 //! VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are accepted on
 //! the uplink only if the route to that pod uses it. The number of rules depends on neither peers nor pods.
 
-use std::net::IpAddr;
-
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
 use node_api::names::{DEVICE, TUNNEL};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
-use super::rules::Rules;
+use super::rules::FirewallRules;
 use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
 
 const SOURCE_CHECK: &str = "source-check";
@@ -26,7 +24,8 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
 ];
 
 impl Firewall {
-    pub(super) fn add_source_checks(&self, rules: &mut Rules) {
+    /// Adds all rules of this module.
+    pub(super) fn add_source_checks(&self, rules: &mut FirewallRules) {
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
@@ -34,11 +33,11 @@ impl Firewall {
         rules.add(OUTPUT, self.vxlan().then(Expr::notrack()), Expr::accept());
     }
 
-    /// The base chain. Its first rule accepts nearly all VXLAN packets, and the second one nearly all packets of pods. Reading the name of
+    /// Fills the base chain. Its first rule accepts nearly all VXLAN packets, and the second one nearly all packets of pods. Reading the name of
     /// an interface costs more than a field of a header, so each packet does that as seldom as possible.
-    fn add_dispatch(&self, rules: &mut Rules) {
+    fn add_dispatch(&self, rules: &mut FirewallRules) {
         if self.is_port_replaced() {
-            // These packets would bypass the rules for the port on the underlay.
+            // Packets straight to the replacement port would bypass the rules for the port on the underlay.
             let other = self
                 .local_vxlan()
                 .then(Expr::destination_is_remote(Op::NotEqual));
@@ -47,7 +46,7 @@ impl Firewall {
             // Without the VNI: the datagrams of a peer itself are accepted with any.
             let received = Expr::udp_destination_port(self.vxlan_port)
                 .then(self.on_uplink())
-                .then(from_peer(own))
+                .then(from_peer(IpFamily::of(own)))
                 .then(Expr::destination_address(own));
             rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
         }
@@ -76,7 +75,9 @@ impl Firewall {
         }
     }
 
-    fn add_uplink_check(&self, rules: &mut Rules) {
+    /// Fills the chains for packets on the uplink. One with the source address of a pod is dropped unless the route
+    /// to that pod uses the uplink, or is about to.
+    fn add_uplink_check(&self, rules: &mut FirewallRules) {
         rules.add(FROM_UPLINK, self.vxlan(), Expr::jump(VXLAN_PEERS));
         for cidr in &self.cluster_cidrs {
             let forged = Expr::source(*cidr, Op::Equal).then(Expr::return_route_missing());
@@ -94,7 +95,9 @@ impl Firewall {
         rules.drop(FORGED, Expr::default(), Guard::UplinkSource);
     }
 
-    fn add_vxlan_check(&self, rules: &mut Rules) {
+    /// Fills the chain for VXLAN packets. It accepts those of peers without tracking them, and drops all others that
+    /// are for this node.
+    fn add_vxlan_check(&self, rules: &mut FirewallRules) {
         // Pods can run an overlay of their own. No peer sends to the addresses that this node has in their ranges.
         for cidr in self.pod_ranges() {
             let to_pods = || Expr::destination(*cidr, Op::Equal);
@@ -103,7 +106,7 @@ impl Firewall {
             rules.add(VXLAN_PEERS, to_pods(), Expr::return_from_chain());
         }
         let forwarded = Expr::destination_is_remote(Op::Equal);
-        for family in [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])] {
+        for family in IpFamily::ALL {
             let mut received = from_peer(family).then(Expr::notrack());
             if self.is_port_replaced() {
                 // Packets that this node routes to another one keep their port.
@@ -117,14 +120,14 @@ impl Firewall {
         rules.drop(VXLAN_PEERS, for_node, Guard::VxlanSource);
     }
 
+    /// Whether the VXLAN devices have opened another port than the configured one.
     fn is_port_replaced(&self) -> bool {
         self.local_vxlan_port != self.vxlan_port
     }
 }
 
-/// Datagrams of a peer itself, not of its pods, with the address family of `address`.
-fn from_peer(address: IpAddr) -> Expr {
-    let family = IpFamily::of(address);
+/// Datagrams of a peer itself, not of its pods, in one address family.
+fn from_peer(family: IpFamily) -> Expr {
     let peers = Expr::source_in_set(family, family.choose(PEERS_V4, PEERS_V6));
     Expr::source_ports(&POD_SOURCE_PORTS, Op::NotEqual).then(peers)
 }

@@ -14,6 +14,7 @@ use crate::overlay::stale::StaleObjects;
 #[derive(Debug)]
 pub struct TableWriter<T> {
     table: T,
+    /// The optional rules that the kernel is not known to lack.
     extras: Extras,
     /// The content after the last successful write.
     written: Option<Written>,
@@ -36,6 +37,7 @@ impl<T: ManagedTable> TableWriter<T> {
     }
 
     /// Writes the differences, and returns the number of transactions. Reads the table only at first and after drift.
+    /// If the kernel lacks a module, tries again with fewer optional rules.
     pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let mut result = self.synchronize(desired, stale);
         let before = self.extras;
@@ -46,7 +48,7 @@ impl<T: ManagedTable> TableWriter<T> {
             }
         }
         if result.is_err() {
-            // Another feature is missing.
+            // Leaving out rules has not helped, so the next write tries all of them again.
             self.extras = before;
         } else if self.extras == Extras::Nothing && before != Extras::Nothing {
             warn!("the kernel lacks nft_limit: the rate of new connections is not limited");
@@ -54,7 +56,7 @@ impl<T: ManagedTable> TableWriter<T> {
         result
     }
 
-    /// The same if only these addresses can differ from the last write.
+    /// As [`Self::write`], if only the peers with these `addresses` can differ from the last write.
     pub fn write_peers(
         &mut self,
         desired: &Firewall,
@@ -70,13 +72,16 @@ impl<T: ManagedTable> TableWriter<T> {
         let removed = addresses.iter().filter(|ip| {
             stale == StaleObjects::Delete && !desired.accepts(ip) && written.contains(ip)
         });
-        let (added, removed) = (added.copied().collect(), removed.copied().collect());
+        let added = added.copied().collect();
+        let removed = removed.copied().collect();
         match self.try_patch(desired, added, removed) {
             Some(count) => Ok(count),
             None => self.write(desired, stale),
         }
     }
 
+    /// Makes the kernel's table the desired one: by a patch if it has the desired rules, otherwise by replacing it.
+    /// Returns the number of transactions.
     fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let found = match self.current_peers(desired) {
             Some(peers) => peers.clone(),
@@ -85,18 +90,23 @@ impl<T: ManagedTable> TableWriter<T> {
         let mut wanted = desired.peers.clone();
         if stale == StaleObjects::Keep {
             // The kernel's peers count only if an earlier daemon has written them.
-            wanted.extend(
-                self.written
-                    .as_ref()
-                    .map_or(&found, |written| &written.peers),
-            );
+            let kept = self
+                .written
+                .as_ref()
+                .map_or(&found, |written| &written.peers);
+            wanted.extend(kept);
         }
         let added = wanted.difference(&found).copied().collect();
         let removed = found.difference(&wanted).copied().collect();
-        if (self.current_peers(desired).is_some() || self.adopt(desired, found)?)
-            && let Some(count) = self.try_patch(desired, added, removed)
-        {
-            return Ok(count);
+        let mut has_desired_rules = self.current_peers(desired).is_some();
+        if !has_desired_rules {
+            has_desired_rules = self.adopt(desired, found)?;
+        }
+        if has_desired_rules {
+            let patched = self.try_patch(desired, added, removed);
+            if let Some(count) = patched {
+                return Ok(count);
+            }
         }
         self.table
             .replace(|transaction| desired.fill(transaction, &wanted, self.extras))?;
@@ -111,6 +121,7 @@ impl<T: ManagedTable> TableWriter<T> {
         (written.rules_id == desired.rules_id && self.table.is_intact()).then_some(&written.peers)
     }
 
+    /// Reads the addresses in the kernel's sets of peers.
     fn read_peers(&mut self) -> netlink::Result<BTreeSet<IpAddr>> {
         let mut peers = BTreeSet::new();
         for set in PEER_SETS {
@@ -119,7 +130,7 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(peers)
     }
 
-    /// Takes the kernel's table over if it is the desired one with these peers.
+    /// Records the kernel's table as written if it is the desired one with these peers. Returns whether it is.
     fn adopt(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) -> netlink::Result<bool> {
         let is_equal = self
             .table
@@ -130,7 +141,8 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(is_equal)
     }
 
-    /// Returns the number of transactions; `None` if the whole table has to be written.
+    /// Adds and removes these peers, and updates the detoured CIDRs. Returns the number of transactions; `None` if
+    /// the patch has failed, so that the whole table has to be written.
     fn try_patch(
         &mut self,
         desired: &Firewall,
@@ -169,6 +181,7 @@ impl<T: ManagedTable> TableWriter<T> {
         Some(1)
     }
 
+    /// Remembers that the kernel has the desired table with these peers.
     fn record(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) {
         let rules_id = desired.rules_id.clone();
         self.written = Some(Written {

@@ -13,13 +13,13 @@ use super::Desired;
 /// The keys of the objects of changed peers. All other objects are the same in both plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AffectedKeys {
-    /// Of the FDBs of all devices.
+    /// MAC addresses in the FDBs of all devices.
     pub fdb: BTreeSet<Mac>,
-    /// Of the neighbours on all devices.
+    /// Addresses of neighbours on all devices.
     pub neighbours: BTreeSet<IpAddr>,
-    /// Of [`Desired::nexthops`].
+    /// Keys of [`Desired::nexthops`].
     pub nexthops: BTreeSet<u32>,
-    /// Of [`Desired::routes`].
+    /// Keys of [`Desired::routes`].
     pub routes: BTreeSet<IpNetwork>,
     /// The underlay addresses that the firewall of exactly one of the plans accepts.
     pub endpoints: BTreeSet<IpAddr>,
@@ -29,7 +29,9 @@ impl AffectedKeys {
     /// Adds the keys of all objects that a plan can contain for a peer.
     pub(super) fn add(&mut self, peer: &Node, plan: &Desired) {
         for endpoint in peer.endpoints.iter().filter(|ip| plan.firewall.accepts(ip)) {
-            if !self.endpoints.remove(endpoint) {
+            // An address that the old and the new plan both add is unchanged.
+            let was_added = self.endpoints.remove(endpoint);
+            if !was_added {
                 self.endpoints.insert(*endpoint);
             }
         }

@@ -1,6 +1,6 @@
 //! Incremental planning: a membership change updates only the objects of the changed peers.
 //!
-//! `tests/convergence.rs` compares the result with a plan from scratch.
+//! `overlay/convergence_tests.rs` compares the result with a plan from scratch.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Plan {
         })
     }
 
-    /// The nodes from which it was computed.
+    /// The nodes from which the plan was computed.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view)
     }
@@ -58,7 +58,8 @@ impl Plan {
         self.affected.as_ref()
     }
 
-    /// `None` if changed peers conflict with other nodes.
+    /// Updates this plan for the peers that differ in `view`. `None` if a plan from scratch is needed, because the
+    /// objects of these peers may depend on other nodes: with relays, colliding nexthop ids, or conflicts.
     fn replace_changed_peers(mut self, view: &Arc<View>, config: &Config) -> Option<Self> {
         // Transit routes are not tracked by peer: with WireGuard, each pass reads all peers from the kernel anyway.
         let has_transit = self
@@ -92,7 +93,10 @@ impl Plan {
         }
         self.affected = Some(affected);
         self.view = Arc::clone(view);
-        (!self.desired.has_id_collision).then_some(self)
+        if self.desired.has_id_collision {
+            return None;
+        }
+        Some(self)
     }
 }
 
@@ -105,11 +109,15 @@ impl Desired {
         }
         self.tunnel_peers.remove(&peer.name);
         let paths = self.peers.remove(peer.name.as_str()).unwrap_or_default();
-        for route in paths.cidrs().filter_map(|cidr| self.routes.remove(cidr)) {
-            // The routes of both address families can share a nexthop.
-            if let Some(nexthop) = self.nexthops.remove(&route.nexthop)
-                && let Interface::Vxlan(number) = nexthop.interface
-            {
+        for cidr in paths.cidrs() {
+            let Some(route) = self.routes.remove(cidr) else {
+                continue;
+            };
+            // The routes of both address families can share a nexthop, which the first one removes.
+            let Some(nexthop) = self.nexthops.remove(&route.nexthop) else {
+                continue;
+            };
+            if let Interface::Vxlan(number) = nexthop.interface {
                 let device = &mut self.devices[number];
                 device.neighbours.remove(&nexthop.gateway);
                 device.fdb.remove(&peer.vtep_mac.into());

@@ -30,9 +30,9 @@ pub enum Path {
 pub struct PeerPaths {
     /// The path to each of its pod CIDRs, sorted. Unreachable CIDRs are missing.
     pub paths: Vec<(IpNetwork, Path)>,
-    /// Its underlay address.
+    /// The peer's underlay address.
     pub endpoint: Option<IpAddr>,
-    /// Its underlay address of the other address family, which is used if `endpoint` does not respond. `None` if one of the nodes has only
+    /// The peer's underlay address of the other address family, which is used if `endpoint` does not respond. `None` if one of the nodes has only
     /// one family.
     pub other_endpoint: Option<IpAddr>,
     /// The size in bytes of the largest packet that fits all paths and the interface of a pod. Probes may find that less arrives.
@@ -53,7 +53,8 @@ impl PeerPaths {
         self.paths.iter().map(|(cidr, _)| cidr)
     }
 
-    /// Only the first problem is reported, because others are often its consequence.
+    /// Records why a pod CIDR is not reachable. Only the first problem is kept, because others are often its
+    /// consequence.
     pub(super) fn fail(&mut self, reason: String) {
         self.problem.get_or_insert(reason);
     }
@@ -64,9 +65,9 @@ impl PeerPaths {
 pub struct PeerChange<'a> {
     /// The name of the peer.
     pub name: &'a str,
-    /// `None` if it was added.
+    /// `None` if the peer was added.
     pub old: Option<&'a PeerPaths>,
-    /// `None` if it was removed.
+    /// `None` if the peer was removed.
     pub new: Option<&'a PeerPaths>,
 }
 
@@ -82,7 +83,8 @@ pub fn changed_peers<'a>(old: &'a Peers, new: &'a Peers) -> impl Iterator<Item =
     pairs.filter_map(|pair| {
         let (old, new) = pair.left_and_right();
         let (name, _) = old.or(new)?;
-        let [old, new] = [old, new].map(|entry| entry.map(|(_, paths)| paths));
+        let old = old.map(|(_, paths)| paths);
+        let new = new.map(|(_, paths)| paths);
         (old != new).then(|| PeerChange {
             name,
             old: old.map(Arc::as_ref),

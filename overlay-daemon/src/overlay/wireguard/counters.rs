@@ -18,7 +18,7 @@ use tracing::debug;
 
 use crate::core::State;
 use crate::overlay::wireguard::fail_closed;
-use crate::overlay::wireguard::state::RELAYED;
+use crate::overlay::wireguard::state::{DIRECT, RELAYED};
 use crate::system::clocks::wall_time;
 
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
 pub struct TunnelCounters {
     /// The peers of each device by public key.
     peers: [BTreeMap<PublicKey, Peer>; 4],
-    /// See [`fail_closed::dropped_packets`].
+    /// The numbers of sent and of received packets: see [`fail_closed::unencrypted_drops`].
     dropped: (u64, u64),
 }
 
@@ -56,10 +56,16 @@ impl TunnelCounters {
         // Relayed packets pass the first pair of devices too.
         let peers = || self.peers[..RELAYED].iter().flat_map(BTreeMap::values);
         let (dropped_sent, dropped_received) = self.dropped;
+        let [first_key, second_key] = &keys.keys;
+        let key_in_use = if keys.uses_second {
+            second_key
+        } else {
+            first_key
+        };
         let mode = *state.watch::<Option<Encryption>>().borrow();
         EncryptionState {
             mode: mode.unwrap_or(Encryption::Off),
-            public_key: encode_key(&keys.keys[usize::from(keys.uses_second)]),
+            public_key: encode_key(key_in_use),
             received_bytes: peers().map(|peer| peer.received).sum(),
             sent_bytes: peers().map(|peer| peer.sent).sum(),
             dropped_sent,
@@ -74,17 +80,20 @@ pub(super) async fn run(out: watch::Sender<TunnelCounters>) -> Infallible {
     loop {
         // The kernel can be busy with other devices for seconds.
         match spawn_blocking(read).await {
-            Ok(Ok(counters)) => drop(out.send_replace(counters)),
+            Ok(Ok(counters)) => {
+                out.send_replace(counters);
+            }
             Ok(Err(error)) => debug!(%error, "cannot read the WireGuard devices"),
             Err(error) => debug!(%error, "reading the WireGuard devices was interrupted"),
         }
-        let peers = u32::try_from(out.borrow().peers[0].len()).unwrap_or(u32::MAX);
+        let peers = u32::try_from(out.borrow().peers[DIRECT].len()).unwrap_or(u32::MAX);
         sleep(MIN_READ_INTERVAL.max(READ_INTERVAL_PER_PEER * peers)).await;
     }
 }
 
 fn read() -> netlink::Result<TunnelCounters> {
-    let (mut route, mut wireguard) = (Handle::new()?, wireguard::Handle::new()?);
+    let mut route = Handle::new()?;
+    let mut wireguard = wireguard::Handle::new()?;
     let mut counters = TunnelCounters::default();
     for (peers, name) in counters.peers.iter_mut().zip(TUNNELS) {
         if let Some(link) = route.link(name)? {

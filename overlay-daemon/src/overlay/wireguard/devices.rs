@@ -57,13 +57,14 @@ pub struct DesiredTunnels<'a> {
     pub keys: &'a OwnKeys,
     /// The state on which the plan is based.
     pub state: &'a TunnelState,
-    /// By name.
+    /// The peers by name.
     pub peers: &'a BTreeMap<String, TunnelPeer>,
-    /// Those of the VXLAN device, so that peers see the same source address in this node's packets.
+    /// The addresses of the devices. They are those of the VXLAN device, so that peers see the same source address in
+    /// this node's packets.
     pub addresses: Option<&'a BTreeSet<IpNetwork>>,
-    /// In bytes.
+    /// The MTU in bytes of the devices for direct packets.
     pub mtu: u32,
-    /// The same for the devices of relayed packets.
+    /// The MTU in bytes of the devices for relayed packets.
     pub relayed_mtu: u32,
     /// The UDP port of the first device. The others have the next ports.
     pub first_port: u16,
@@ -84,6 +85,8 @@ impl DesiredTunnels<'_> {
         }
     }
 
+    /// The interval in seconds of the keepalives of a device to a peer, or 0 for none. Only a hidden node sends them,
+    /// to keep the mapping of its router open.
     fn keepalive(&self, device: usize, peer: &TunnelPeer) -> u16 {
         let is_hidden = self
             .state
@@ -144,6 +147,8 @@ impl Tunnels {
         Ok(())
     }
 
+    /// Reads the link with this name; `None` if it is missing. A link of another kind counts as a device without key
+    /// and peers.
     fn read(&mut self, route: &mut Handle, name: &str) -> netlink::Result<Option<ObservedTunnel>> {
         let Some(link) = route.link(name)? else {
             return Ok(None);
@@ -179,14 +184,15 @@ impl Tunnels {
 
     /// See [`TunnelState::established`], as of the last [`Self::refresh`]. The handshakes of a device whose key changes do not count.
     pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 4] {
-        std::array::from_fn(|number| {
-            self.observed[number]
-                .iter()
-                .filter(|found| found.device.public_key == Some(*key_of(number, own)))
-                .flat_map(|found| &found.device.peers)
-                .filter(|(_, peer)| peer.last_handshake.is_some())
-                .map(|(key, _)| *key)
-                .collect()
+        std::array::from_fn(|number| match &self.observed[number] {
+            Some(found) if found.device.public_key == Some(*key_of(number, own)) => {
+                let peers = found.device.peers.iter();
+                peers
+                    .filter(|(_, peer)| peer.last_handshake.is_some())
+                    .map(|(key, _)| *key)
+                    .collect()
+            }
+            _ => BTreeSet::new(),
         })
     }
 
@@ -200,59 +206,85 @@ impl Tunnels {
         desired: &DesiredTunnels,
     ) -> netlink::Result<usize> {
         let mut count = 0;
-        for (number, name) in TUNNELS.into_iter().enumerate() {
-            if number >= RELAYED
+        for number in 0..TUNNELS.len() {
+            // The devices for relayed packets are created when the first peer has a relay.
+            let is_unneeded = number >= RELAYED
                 && self.observed[number].is_none()
-                && desired.peers.values().all(|peer| peer.relay.is_none())
-            {
+                && desired.peers.values().all(|peer| peer.relay.is_none());
+            if is_unneeded {
                 continue;
             }
-            let mtu = desired.mtu(number);
-            let observed = self.observed[number].take();
-            let wrong = observed
-                .as_ref()
-                .filter(|found| found.link.kind.as_deref() != Some(KIND));
-            if let Some(wrong) = wrong {
-                route.execute(vec![link::delete(wrong.link.index)])?;
-            }
-            let observed = match observed.filter(|found| found.link.kind.as_deref() == Some(KIND)) {
-                Some(observed) => observed,
-                None => {
-                    route.execute(vec![Wireguard { name, mtu }.request()])?;
-                    info!(name, "WireGuard device created");
+            let observed = match self.observed[number].take() {
+                Some(found) if found.link.kind.as_deref() == Some(KIND) => Some(found),
+                other => {
                     count += 1;
-                    let Some(observed) = self.read(route, name)? else {
-                        continue;
-                    };
-                    observed
+                    self.create(route, number, other, desired)?
                 }
             };
-            let index = observed.link.index;
-            let requests = link_changes(&observed, number, desired);
-            let mut changes = changes(&observed.device, number, desired);
-            self.removals[number].postpone(&mut changes, Instant::now(), self.removal_delay);
-            let handshakes = &mut self.first_handshakes[number];
-            if changes.is_empty() {
-                changes = handshakes.repetitions(&observed.device, Instant::now());
-            } else {
-                handshakes.record(&changes, Instant::now());
-            }
-            count += usize::from(self.set_port(number, &observed, desired.port(number))?);
-            self.observed[number] = Some(observed);
-            count += requests.len() + changes.len();
-            if !requests.is_empty() {
-                route.execute(requests)?;
-            }
-            if !changes.is_empty() {
-                info!(name, count = changes.len(), "WireGuard device changed");
-                self.handle.change(index, &changes)?;
+            // Another program can have deleted the new device at once.
+            if let Some(observed) = observed {
+                count += self.configure(route, number, observed, desired)?;
             }
         }
         Ok(count)
     }
 
-    /// Returns whether the port was changed. Any user can hold the configured one. The device then keeps the port that the kernel has
-    /// selected, which peers learn from its handshakes.
+    /// Creates a device, and reads it. `obstacle` is a link of another kind with its name, which is deleted first.
+    fn create(
+        &mut self,
+        route: &mut Handle,
+        number: usize,
+        obstacle: Option<ObservedTunnel>,
+        desired: &DesiredTunnels,
+    ) -> netlink::Result<Option<ObservedTunnel>> {
+        if let Some(obstacle) = obstacle {
+            route.execute(vec![link::delete(obstacle.link.index)])?;
+        }
+        let name = TUNNELS[number];
+        let mtu = desired.mtu(number);
+        route.execute(vec![Wireguard { name, mtu }.request()])?;
+        info!(name, "WireGuard device created");
+        self.read(route, name)
+    }
+
+    /// Writes the port, the link settings, the key and the peers of one existing device. Returns the number of
+    /// changes.
+    fn configure(
+        &mut self,
+        route: &mut Handle,
+        number: usize,
+        observed: ObservedTunnel,
+        desired: &DesiredTunnels,
+    ) -> netlink::Result<usize> {
+        let index = observed.link.index;
+        let requests = link_changes(&observed, number, desired);
+        let mut changes = changes(&observed.device, number, desired);
+        self.removals[number].postpone(&mut changes, Instant::now(), self.removal_delay);
+        let handshakes = &mut self.first_handshakes[number];
+        if changes.is_empty() {
+            changes = handshakes.take_repetitions(&observed.device, Instant::now());
+        } else {
+            handshakes.record(&changes, Instant::now());
+        }
+        let has_new_port = self.set_port(number, &observed, desired.port(number))?;
+        self.observed[number] = Some(observed);
+        let count = usize::from(has_new_port) + requests.len() + changes.len();
+        if !requests.is_empty() {
+            route.execute(requests)?;
+        }
+        if !changes.is_empty() {
+            info!(
+                name = TUNNELS[number],
+                count = changes.len(),
+                "WireGuard device changed"
+            );
+            self.handle.change(index, &changes)?;
+        }
+        Ok(count)
+    }
+
+    /// Sets the UDP port of a device, and returns whether it has changed. Any user can hold the configured port. The
+    /// device then keeps the port that the kernel has selected, which peers learn from its handshakes.
     fn set_port(
         &mut self,
         number: usize,
@@ -263,11 +295,12 @@ impl Tunnels {
         if observed.device.port == port {
             return Ok(false);
         }
-        match self
+        let changed = self
             .handle
-            .change(observed.link.index, &[Change::SetPort(port)])
-        {
+            .change(observed.link.index, &[Change::SetPort(port)]);
+        match changed {
             Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
+                // The holder is searched once, because this reads the directories of all processes.
                 self.port_conflicts[number] = known.or_else(|| {
                     let holder = port_holder(Protocol::Udp, port);
                     let name = TUNNELS[number];
@@ -277,7 +310,8 @@ impl Tunnels {
                 });
                 Ok(false)
             }
-            changed => changed.map(|()| true),
+            Err(error) => Err(error),
+            Ok(()) => Ok(true),
         }
     }
 }
@@ -313,19 +347,11 @@ fn link_changes(
     if !observed.link.up {
         requests.push(link::set_up(index));
     }
-    let wanted: BTreeSet<IpNetwork> = desired
-        .addresses
-        .into_iter()
-        .flatten()
-        .copied()
-        .chain(
-            desired
-                .state
-                .transit_addresses()
-                .filter(|_| number < RELAYED),
-        )
-        .filter(|address| address.is_ipv4() || desired.state.has_ipv6)
-        .collect();
+    let mut wanted = desired.addresses.cloned().unwrap_or_default();
+    if number < RELAYED {
+        wanted.extend(desired.state.transit_addresses());
+    }
+    wanted.retain(|address| address.is_ipv4() || desired.state.has_ipv6);
     let flags = address::Flags {
         nodad: true,
         noprefixroute: true,
@@ -338,14 +364,16 @@ fn link_changes(
     requests
 }
 
-/// The changes of a device, from its state to the desired one.
+/// The changes of the key and the peers of the device with this number, from its observed state to the desired
+/// one.
 fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Change> {
     let DesiredTunnels {
         keys, state, peers, ..
     } = desired;
     let mut changes = Vec::new();
-    let is_new = observed.public_key != Some(*key_of(number, &state.own));
-    if is_new {
+    // A device that gets another key counts as having no peers.
+    let gets_new_key = observed.public_key != Some(*key_of(number, &state.own));
+    if gets_new_key {
         changes.push(Change::SetKey(keys.private[number % 2].clone()));
     }
     let mut wanted = BTreeSet::new();
@@ -355,12 +383,16 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
         };
         let key = *key_of(number, &peer.keys);
         wanted.insert(key);
-        let found = observed.peers.get(&key).filter(|_| !is_new);
+        let found = if gets_new_key {
+            None
+        } else {
+            observed.peers.get(&key)
+        };
         let current = found.and_then(|found| found.endpoint);
         let endpoint = match endpoint {
             // The port is that of the peer's last packet: see `Tunnels::set_port`.
             Endpoint::Host(ip) => current
-                .filter(|it| it.ip() == ip)
+                .filter(|current| current.ip() == ip)
                 .or(Some(SocketAddr::new(ip, desired.port(number)))),
             Endpoint::Learned => current,
             Endpoint::Attempt(address) => Some(address),
@@ -376,16 +408,17 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
             changes.extend(peer_changes(key, found, settings));
         }
     }
-    if !is_new && desired.stale == StaleObjects::Delete {
+    if !gets_new_key && desired.stale == StaleObjects::Delete {
         let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
         changes.extend(stale.map(|key| Change::RemovePeer(*key)));
     }
-    // An address may move to another peer, so its removal comes first.
+    // An address may move to another peer, so its removal comes first. False sorts first, and the sort is stable.
     changes.sort_by_key(|change| !matches!(change, Change::RemoveAllowedIps(_)));
     changes
 }
 
-/// A peer that carries packets loses none with the addresses that it keeps.
+/// The changes that give the peer with this key the `wanted` settings. A peer with a handshake is changed in
+/// steps instead of being set anew, so that it loses no packet to the addresses that it keeps.
 fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Change> {
     let Peer {
         endpoint,
@@ -405,15 +438,22 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Chang
     };
     let removed = &found.allowed_ips - &allowed_ips;
     let added = &allowed_ips - &found.allowed_ips;
-    let changes = [
-        endpoint
-            .filter(|_| endpoint != found.endpoint)
-            .map(|endpoint| Change::SetEndpoint(key, endpoint)),
-        (keepalive != found.keepalive).then_some(Change::SetKeepalive(key, keepalive)),
-        (!removed.is_empty()).then_some(Change::RemoveAllowedIps(removed)),
-        (!added.is_empty()).then_some(Change::AddAllowedIps(key, added)),
-    ];
-    changes.into_iter().flatten().collect()
+    let mut changes = Vec::new();
+    if let Some(endpoint) = endpoint
+        && found.endpoint != Some(endpoint)
+    {
+        changes.push(Change::SetEndpoint(key, endpoint));
+    }
+    if keepalive != found.keepalive {
+        changes.push(Change::SetKeepalive(key, keepalive));
+    }
+    if !removed.is_empty() {
+        changes.push(Change::RemoveAllowedIps(removed));
+    }
+    if !added.is_empty() {
+        changes.push(Change::AddAllowedIps(key, added));
+    }
+    changes
 }
 
 #[cfg(test)]

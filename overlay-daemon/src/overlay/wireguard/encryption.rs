@@ -16,7 +16,7 @@ use super::state::{TunnelPeer, TunnelState};
 use crate::membership::sites::Transit;
 use crate::nft::{KernelTable, Monitor};
 
-/// The delay until the first check for missing handshakes, which cause no event. It doubles with each check.
+/// The delay until the first check for missing handshakes, which cause no event. The delay doubles with each check.
 const MIN_HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
 const MAX_HANDSHAKE_DELAY: Duration = Duration::from_secs(30);
 /// After encryption was disabled, peers use the devices until they have learned of it.
@@ -56,26 +56,29 @@ pub struct TunnelSummary {
 }
 
 impl Encryptor {
-    /// Fails if encryption is on and the kernel does not support WireGuard.
+    /// Opens what the configured `encryption` needs. Fails if encryption is on and the kernel does not support
+    /// WireGuard. `on_drift` is called when another program has changed the table of the barriers.
     pub fn new(
         config: &Config,
         monitor: &Monitor,
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<Self> {
-        let is_off = config.encryption == Encryption::Off;
-        Ok(Self {
-            tunnels: match config.encryption {
-                Encryption::Off => None,
-                Encryption::Preferred => Some(Tunnels::new(PEER_REMOVAL_DELAY)?),
-                Encryption::Required => Some(Tunnels::new(Duration::ZERO)?),
-            },
-            barriers: (config.encryption == Encryption::Required)
-                .then(|| monitor.manage(ENCRYPTION_TABLE, on_drift))
-                .transpose()?,
-            removal: is_off.then(|| Instant::now() + REMOVAL_DELAY),
+        let mut encryptor = Self {
+            tunnels: None,
+            barriers: None,
+            removal: None,
             lacks_handshakes: false,
             handshake_delay: MIN_HANDSHAKE_DELAY,
-        })
+        };
+        match config.encryption {
+            Encryption::Off => encryptor.removal = Some(Instant::now() + REMOVAL_DELAY),
+            Encryption::Preferred => encryptor.tunnels = Some(Tunnels::new(PEER_REMOVAL_DELAY)?),
+            Encryption::Required => {
+                encryptor.tunnels = Some(Tunnels::new(Duration::ZERO)?);
+                encryptor.barriers = Some(monitor.manage(ENCRYPTION_TABLE, on_drift)?);
+            }
+        }
+        Ok(encryptor)
     }
 
     /// The interface indices; `None` for missing devices.
@@ -127,7 +130,7 @@ impl Encryptor {
         Ok(count)
     }
 
-    /// Ends a pass.
+    /// Ends a pass: remembers whether handshakes are missing, and returns the state of the devices for the report.
     pub fn summarize(
         &mut self,
         state: &TunnelState,
@@ -160,15 +163,15 @@ impl Encryptor {
     /// The time until the next check of the devices; `None` without missing handshakes and stale peers.
     pub fn check_delay(&self) -> Option<Duration> {
         let removal = self.tunnels.as_ref().and_then(Tunnels::next_removal);
-        removal
-            .map(|due| MIN_HANDSHAKE_DELAY + due.saturating_duration_since(Instant::now()))
-            .into_iter()
-            .chain(self.lacks_handshakes.then_some(self.handshake_delay))
-            .min()
+        let until_removal =
+            removal.map(|due| MIN_HANDSHAKE_DELAY + due.saturating_duration_since(Instant::now()));
+        let until_handshake_check = self.lacks_handshakes.then_some(self.handshake_delay);
+        until_removal.into_iter().chain(until_handshake_check).min()
     }
 
-    /// The same after a check, with exponential back-off.
-    pub fn next_check_delay(&mut self) -> Option<Duration> {
+    /// Doubles the delay while handshakes are missing, and returns the new [`Self::check_delay`]. To be called after
+    /// each check.
+    pub fn back_off_checks(&mut self) -> Option<Duration> {
         if self.lacks_handshakes {
             self.handshake_delay = MAX_HANDSHAKE_DELAY.min(self.handshake_delay * 2);
         }

@@ -8,7 +8,7 @@
 
 use gossip::transit;
 use netlink::Handle;
-use netlink::nft::{self, Chain, Expr, Hook, Op, Transaction};
+use netlink::nft::{self, Expr, Hook, Op, Transaction};
 use node_api::config::{Config, Encryption};
 use node_api::names::{BARRIER_METRIC, TUNNEL};
 use node_host::tables::ENCRYPTION_TABLE;
@@ -42,7 +42,9 @@ pub fn apply(
     table: &mut impl ManagedTable,
     config: &Config,
 ) -> netlink::Result<bool> {
-    let has_changed = apply_routes(route, config)? | apply_rules(table, config)?;
+    let has_changed_routes = apply_routes(route, config)?;
+    let has_changed_rules = apply_rules(table, config)?;
+    let has_changed = has_changed_routes || has_changed_rules;
     if has_changed {
         let is_required = config.encryption == Encryption::Required;
         info!(is_required, "barriers for unencrypted packets updated");
@@ -62,6 +64,7 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     Ok((count(SENT)?, count(RECEIVED)?))
 }
 
+/// Writes or removes the routes that reject unencrypted packets. Returns whether there was a difference.
 fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     let is_required = config.encryption == Encryption::Required;
     let mut cidrs = if is_required {
@@ -69,13 +72,17 @@ fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     } else {
         Vec::new()
     };
-    // A kernel without IPv6 refuses this route, and cannot send to transit addresses either.
-    if std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
-        cidrs.extend(config.relayed_ports().map(|_| transit::PREFIX));
+    // A kernel without IPv6 refuses this route, and cannot send to transit addresses either. If the check fails, the
+    // route is attempted, which reports an error.
+    let has_ipv6 = std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true);
+    if has_ipv6 && config.relayed_ports().is_some() {
+        cidrs.push(transit::PREFIX);
     }
-    Ok(reject_routes::replace(route, &cidrs, BARRIER_METRIC)? > 0)
+    let changed_routes = reject_routes::replace(route, &cidrs, BARRIER_METRIC)?;
+    Ok(changed_routes > 0)
 }
 
+/// Writes or removes the table that drops unencrypted packets. Returns whether there was a difference.
 fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
     if config.encryption != Encryption::Required {
         return table.delete();
@@ -87,13 +94,8 @@ fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Resul
 }
 
 fn fill(transaction: &mut Transaction, config: &Config) {
-    for (name, hook) in [
-        (SENT, Hook::LAST_POSTROUTING),
-        (RECEIVED, Hook::EARLY_RAW_PREROUTING),
-    ] {
-        let hook = Some(hook);
-        transaction.add_chain(&Chain { name, hook });
-    }
+    transaction.add_base_chain(SENT, Hook::LAST_POSTROUTING);
+    transaction.add_base_chain(RECEIVED, Hook::EARLY_RAW_PREROUTING);
     if config.relayed_ports().is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
@@ -104,11 +106,12 @@ fn fill(transaction: &mut Transaction, config: &Config) {
     }
 }
 
+/// All rules of the table with their chains, in order.
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = transit_rules(config);
-    // The order is that of frequency.
+    // Packets on the tunnels, the bridge and the loopback interface pass. The most frequent ones are first.
     rules.push((
         SENT,
         accept(Expr::output_interface_prefix(TUNNEL, Op::Equal)),
@@ -122,6 +125,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
     }
 
+    // On all other interfaces, no packet to a pod leaves, and none of a pod unless it was masqueraded.
     let cidrs = || config.cluster_cidrs.iter().copied();
     rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, Op::Equal)))));
     if config.masquerade {
@@ -133,6 +137,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, Op::Equal)))));
     }
 
+    // Neither VXLAN packets for this node nor packets of pods may arrive on those interfaces.
     let vxlan = Expr::vxlan(config.vxlan_port, config.vni);
     rules.push((
         RECEIVED,
@@ -142,7 +147,8 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     rules
 }
 
-/// A relay may use any source on its lane, so such a source must reach neither a pod nor another service of the host.
+/// The rules that confine the transit addresses; none without relays. A relay may use any source on its lane, so
+/// such a source must reach neither a pod nor another service of the host.
 fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let Some(ports) = config.relayed_ports() else {
         return Vec::new();

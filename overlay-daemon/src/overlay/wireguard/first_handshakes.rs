@@ -31,22 +31,24 @@ impl FirstHandshakes {
         }
     }
 
-    /// The changes that repeat the handshakes, once for each peer.
-    pub fn repetitions(&mut self, device: &Device, now: Instant) -> Vec<Change> {
+    /// Forgets the peers whose first handshake should be complete. Returns the changes that repeat it for those whose
+    /// handshake has crossed ours.
+    pub fn take_repetitions(&mut self, device: &Device, now: Instant) -> Vec<Change> {
         let mut changes = Vec::new();
-        self.0.retain(|&key, added| {
-            if now < *added + HANDSHAKE_TIME {
-                return true;
+        for (key, added) in std::mem::take(&mut self.0) {
+            if now < added + HANDSHAKE_TIME {
+                self.0.insert(key, added);
+                continue;
             }
-            if let Some(peer) = device.peers.get(&key)
-                && peer.received > 0
-                && peer.last_handshake.is_none()
-                && device.public_key < Some(key)
-            {
+            let Some(peer) = device.peers.get(&key) else {
+                continue;
+            };
+            let has_crossed = peer.received > 0 && peer.last_handshake.is_none();
+            let has_lower_key = device.public_key < Some(key);
+            if has_crossed && has_lower_key {
                 changes.extend(renewal(key, peer));
             }
-            false
-        });
+        }
         changes
     }
 }
@@ -93,7 +95,7 @@ mod tests {
             handshakes.record(&[added], start);
             [0, 1, 2].map(|n| {
                 handshakes
-                    .repetitions(&device, start + n * HANDSHAKE_TIME)
+                    .take_repetitions(&device, start + n * HANDSHAKE_TIME)
                     .len()
             })
         };

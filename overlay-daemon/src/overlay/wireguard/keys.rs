@@ -25,7 +25,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::devices::OwnKeys;
 use super::encryption::TunnelSummary;
@@ -43,6 +43,10 @@ const PEER_ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The delay after the file could not be written.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+const SECONDS_PER_DAY: u64 = 86_400;
+/// The positions of the two devices of a pair in the arrays of keys.
+const FIRST: usize = 0;
+const SECOND: usize = 1;
 
 /// Reads the keys, or creates them at the first start. A damaged file is set aside: peers get the new public key from this node. `None` if
 /// encryption is off.
@@ -55,17 +59,22 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     }
     let path = FILE.path(&config.state_dir);
     let text = match files::read_text(&path) {
-        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
-            return Err(file_problem(config, &error));
+        Ok(text) => text,
+        // A file that is missing or not text contains no key, so a new one is created below.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+            String::new()
         }
-        text => text.unwrap_or_default(),
+        Err(error) => return Err(file_problem(config, &error)),
     };
     // A clone needs a key of its own. `nodes_file` names the key, so there the administrator decides.
     let is_copied = config.membership != MembershipKind::Static
         && identity::is_copied(&config.state_dir, &config.node_name, host_addresses);
-    let lines: Option<Vec<_>> = text.lines().map(decode_key).collect();
-    let lines = lines.filter(|_| !is_copied);
-    let private = match lines.as_deref() {
+    let stored: Option<Vec<_>> = if is_copied {
+        None
+    } else {
+        text.lines().map(decode_key).collect()
+    };
+    let private = match stored.as_deref() {
         Some([key]) => [*key, *key],
         Some([first, second]) => [*first, *second],
         _ => {
@@ -88,10 +97,20 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     Ok(Some(keys))
 }
 
-/// The age of the key in whole days; `None` if there is none, or if the clock is before its creation.
+/// The age of the key in whole days, according to its file. `None` if the age is unknown: there is no accessible
+/// file, or the clock is before its creation.
 pub fn key_age_days(config: &Config) -> Option<u64> {
-    let file = fs::metadata(FILE.path(&config.state_dir)).ok()?;
-    Some(file.modified().ok()?.elapsed().ok()?.as_secs() / 86_400)
+    let file = match fs::metadata(FILE.path(&config.state_dir)) {
+        Ok(file) => file,
+        Err(error) => {
+            debug!(%error, "the age of the WireGuard key is unknown");
+            return None;
+        }
+    };
+    // Linux always has the time of the last write, and `elapsed` fails only for one in the future.
+    let written = file.modified().ok()?;
+    let age = written.elapsed().ok()?;
+    Some(age.as_secs() / SECONDS_PER_DAY)
 }
 
 fn new_key(config: &Config) -> Result<[u8; 32], Problem> {
@@ -101,7 +120,7 @@ fn new_key(config: &Config) -> Result<[u8; 32], Problem> {
     Ok(key)
 }
 
-/// One line for each device, or one for both.
+/// The content of the key file: one line for each device, or one for both if their keys are equal.
 fn file_content(keys: &OwnKeys) -> String {
     let [first, second] = keys.private.each_ref().map(|key| encode_key(&key.0) + "\n");
     if first == second {
@@ -145,36 +164,31 @@ pub(super) async fn replace_keys(
     mut keys: OwnKeys,
     mut commands: mpsc::Receiver<RotateKey>,
 ) -> Infallible {
-    let (config, mut tunnels) = (&config, state.watch::<Option<TunnelSummary>>());
+    let config = &config;
+    let mut tunnels = state.watch::<Option<TunnelSummary>>();
     loop {
-        if keys.private[0] == keys.private[1] {
+        // Different keys mean that an earlier daemon has begun a replacement, which continues at once.
+        if keys.private[FIRST] == keys.private[SECOND] {
             tokio::select! {
                 Some(RotateKey) = commands.recv() => {}
                 () = wait_until_expired(config) => {}
             }
-            // The second device may carry the traffic to a peer that is replacing its key. Nodes that start at the same time do not
-            // disturb each other: neither proceeds before a handshake with the new key of the other one.
-            let is_unused = tunnels.wait_for(|tunnels| {
-                !tunnels
-                    .as_ref()
-                    .is_some_and(|tunnels| tunnels.has_rotating_peer)
-            });
-            let _ = timeout(PEER_ROTATION_TIMEOUT, is_unused).await;
-            keys.private[1] = PrivateKey(retry(|| async { new_key(config) }).await);
+            wait_for_rotating_peers(&mut tunnels).await;
+            keys.private[SECOND] = PrivateKey(retry(|| async { new_key(config) }).await);
             retry(|| store(config, &keys)).await;
         }
         info!("replacing the WireGuard key");
         publish(&state, &keys);
-        wait_for_handshakes(&mut tunnels, &keys, 1).await;
+        wait_for_handshakes(&mut tunnels, &keys, SECOND).await;
         info!("moving the traffic to the second WireGuard device");
         keys.uses_second = true;
         publish(&state, &keys);
         sleep(HANDOVER_TIME).await;
         info!("replacing the key of the first WireGuard device");
-        keys.private[0] = keys.private[1].clone();
+        keys.private[FIRST] = keys.private[SECOND].clone();
         retry(|| store(config, &keys)).await;
         publish(&state, &keys);
-        wait_for_handshakes(&mut tunnels, &keys, 0).await;
+        wait_for_handshakes(&mut tunnels, &keys, FIRST).await;
         info!("moving the traffic to the first WireGuard device");
         keys.uses_second = false;
         publish(&state, &keys);
@@ -183,10 +197,24 @@ pub(super) async fn replace_keys(
     }
 }
 
+/// Waits until no peer is replacing its key, because the second device may carry the traffic to such a peer.
+/// Nodes that start at the same time do not disturb each other: neither proceeds before a handshake with the new
+/// key of the other one.
+async fn wait_for_rotating_peers(tunnels: &mut watch::Receiver<Option<TunnelSummary>>) {
+    let has_none = |tunnels: &Option<TunnelSummary>| {
+        tunnels
+            .as_ref()
+            .is_none_or(|tunnels| !tunnels.has_rotating_peer)
+    };
+    // After the timeout, the peer is probably down, and the replacement proceeds without it.
+    let _ = timeout(PEER_ROTATION_TIMEOUT, tunnels.wait_for(has_none)).await;
+}
+
+/// Returns when the key is `key_rotation_days` old; never if that setting is 0, or while the age is unknown.
 async fn wait_until_expired(config: &Config) {
     let limit = u64::from(config.key_rotation_days);
     sleep(HANDOVER_TIME).await;
-    while limit == 0 || key_age_days(config) < Some(limit) {
+    while limit == 0 || key_age_days(config).is_none_or(|age| age < limit) {
         sleep(AGE_CHECK_INTERVAL).await;
     }
 }
@@ -214,6 +242,6 @@ async fn wait_for_handshakes(
             .as_ref()
             .is_some_and(|tunnels| tunnels.own_keys == public && !tunnels.lacks_handshakes[device])
     };
-    // An error means that the daemon is about to exit.
+    // After the timeout, the remaining peers are probably down, and the replacement proceeds without them.
     let _ = timeout(HANDSHAKE_TIMEOUT, tunnels.wait_for(is_complete)).await;
 }

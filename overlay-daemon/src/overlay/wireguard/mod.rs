@@ -26,17 +26,18 @@ use crate::core::{Cleanup, Context, Error, Metrics, State};
 
 produces!(super::Overlay: Option<Encryption>, Option<devices::OwnKeys>, Option<encryption::TunnelSummary>, counters::TunnelCounters, RotateKey);
 
-/// Sets up the barriers before anything else, then the keys.
+/// Sets up the barriers before anything else. With encryption, then publishes the keys, and starts the tasks for
+/// counters, silent peers and key rotation.
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {
-    match fail_closed::apply_at_start(&context.config) {
-        Err(error) if context.config.encryption == Encryption::Required => {
+    if let Err(error) = fail_closed::apply_at_start(&context.config) {
+        if context.config.encryption == Encryption::Required {
             return Err(Error::Host(error.into()));
         }
-        Err(error) => warn!(%error, "cannot remove the barriers for unencrypted packets"),
-        Ok(_) => {}
+        warn!(%error, "cannot remove the barriers for unencrypted packets");
     }
     check_kernel(&mut context.config).map_err(Error::Configuration)?;
-    let (config, state) = (context.config.clone(), context.state.clone());
+    let config = context.config.clone();
+    let state = context.state.clone();
     let Some(own) = keys::load_keys(&config)? else {
         return Ok(());
     };
@@ -100,6 +101,8 @@ pub(super) fn routes() -> Router<State> {
     Router::new().route("/rotate-key", post(rotate_key))
 }
 
+/// Starts the replacement of the key; a full queue means that one is already requested. Responds with 501 if this
+/// node cannot replace its key.
 async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode {
     match state.queue().try_send(RotateKey) {
         Ok(()) | Err(TrySendError::Full(_)) => StatusCode::ACCEPTED,
@@ -107,7 +110,7 @@ async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode 
     }
 }
 
-/// The barriers go last, so that no packet is sent unencrypted before.
+/// Deletes the devices, and then the barriers, so that no packet is sent unencrypted in between.
 pub(super) fn cleanup(config: &Config, cleanup: &mut Cleanup) {
     let devices = Handle::new().and_then(|mut handle| devices::delete(&mut handle));
     cleanup.record("WireGuard devices", devices);

@@ -13,7 +13,8 @@ use netlink::wireguard::{Change, PublicKey};
 pub(super) struct Removals(BTreeMap<PublicKey, Instant>);
 
 impl Removals {
-    /// Leaves out each removal until all passes have requested it for `delay`.
+    /// Takes each removal of a peer out of `changes`, until all passes have requested it for `delay`. Remembers when
+    /// the postponed ones are due.
     pub fn postpone(&mut self, changes: &mut Vec<Change>, now: Instant, delay: Duration) {
         let known = take(&mut self.0);
         changes.retain(|change| {
@@ -21,10 +22,11 @@ impl Removals {
                 return true;
             };
             let due = known.get(key).copied().unwrap_or(now + delay);
-            if due > now {
+            let is_due = due <= now;
+            if !is_due {
                 self.0.insert(*key, due);
             }
-            due <= now
+            is_due
         });
     }
 

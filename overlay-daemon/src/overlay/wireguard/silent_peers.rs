@@ -36,10 +36,12 @@ struct Suspect {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Observation {
     /// The peer sends, or has no timestamp to forget.
     Clear,
+    /// The peer has sent nothing, but not yet for long enough.
     Undecided,
+    /// The peer has missed a keepalive.
     Silent,
 }
 
@@ -71,7 +73,7 @@ pub(super) async fn run(state: State) -> Infallible {
         }
         // The kernel can be busy with other devices for seconds.
         let observed = suspects.clone();
-        match spawn_blocking(move || check(observed)).await {
+        match spawn_blocking(move || renew_silent(observed)).await {
             Ok(Ok(remaining)) => suspects = remaining,
             Ok(Err(error)) => debug!(%error, "cannot check the silent peers of WireGuard"),
             Err(error) => debug!(%error, "the check of the silent peers was interrupted"),
@@ -79,17 +81,21 @@ pub(super) async fn run(state: State) -> Infallible {
     }
 }
 
-/// None for a hidden node: two of those initiate through a relay in both directions.
+/// The names and keys of the hidden peers. There are none if this node is hidden too: two hidden nodes initiate
+/// through a relay in both directions.
 fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, TunnelKeys)> {
     membership.nodes.iter().filter_map(|node| {
         let transit = membership.transit.as_ref()?;
         let is_hidden = transit.peers.get(&node.name)?.is_hidden;
-        (is_hidden && !transit.own.is_hidden).then_some((&node.name, node.tunnel_keys?))
+        if !is_hidden || transit.own.is_hidden {
+            return None;
+        }
+        Some((&node.name, node.tunnel_keys?))
     })
 }
 
 /// Adds the silent peers again, and returns the undecided ones.
-fn check(suspects: Suspects) -> netlink::Result<Suspects> {
+fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
     let mut route = Handle::new()?;
     let mut handle = wireguard::Handle::new()?;
     let mut indices = Vec::new();
@@ -104,11 +110,11 @@ fn check(suspects: Suspects) -> netlink::Result<Suspects> {
     let mut undecided = Suspects::new();
     for (name, mut suspect) in suspects {
         match suspect.observe(&devices, Instant::now()) {
-            Verdict::Clear => {}
-            Verdict::Undecided => {
+            Observation::Clear => {}
+            Observation::Undecided => {
                 undecided.insert(name, suspect);
             }
-            Verdict::Silent => {
+            Observation::Silent => {
                 info!(
                     peer = name,
                     "a node behind NAT is silent: WireGuard forgets its last handshake"
@@ -126,22 +132,24 @@ fn check(suspects: Suspects) -> netlink::Result<Suspects> {
 }
 
 impl Suspect {
-    fn observe(&mut self, devices: &[Device], now: Instant) -> Verdict {
+    /// Compares the bytes that the `devices` have received from this peer with those at the first call, which it
+    /// records.
+    fn observe(&mut self, devices: &[Device], now: Instant) -> Observation {
         let peers = || {
             let numbered = devices.iter().enumerate();
             numbered.filter_map(|(number, device)| device.peers.get(key_of(number, &self.keys)))
         };
         if peers().all(|peer| peer.last_handshake.is_none()) {
-            return Verdict::Clear;
+            return Observation::Clear;
         }
         let received = peers().map(|peer| peer.received).sum();
         let (before, since) = *self.received.get_or_insert((received, now));
         if received != before {
-            Verdict::Clear
+            Observation::Clear
         } else if now < since + SILENCE {
-            Verdict::Undecided
+            Observation::Undecided
         } else {
-            Verdict::Silent
+            Observation::Silent
         }
     }
 }
@@ -171,7 +179,7 @@ mod tests {
                 suspect.observe(&[device], start + step * SILENCE)
             })
         };
-        use Verdict::{Clear, Silent, Undecided};
+        use Observation::{Clear, Silent, Undecided};
         assert_eq!(verdicts(Some(Duration::ZERO), [9, 9]), [Undecided, Silent]);
         assert_eq!(verdicts(Some(Duration::ZERO), [9, 41]), [Undecided, Clear]);
         assert_eq!(verdicts(None, [0, 0]), [Clear, Clear]);

@@ -16,7 +16,8 @@ use crate::overlay::detours::Detours;
 pub const DIRECT: usize = 0;
 pub const RELAYED: usize = 2;
 
-/// The key of a device.
+/// The key for the device with this number: the first device of each pair has the first key, the other one the
+/// second.
 pub fn key_of(device: usize, keys: &TunnelKeys) -> &PublicKey {
     &keys.keys[device % 2]
 }
@@ -28,7 +29,7 @@ pub enum Endpoint {
     Host(IpAddr),
     /// To the source of the peer's last packet.
     Learned,
-    /// To this port of a router, which may let them pass.
+    /// To this port of a router, which may let the packets pass.
     Attempt(SocketAddr),
     /// As [`Self::Learned`], after that attempt has succeeded.
     Punched(SocketAddr),
@@ -37,8 +38,9 @@ pub enum Endpoint {
 /// A peer of the devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelPeer {
-    /// Its public keys.
+    /// The peer's public keys.
     pub keys: TunnelKeys,
+    /// Where the devices for direct packets send; `None` if only a relay reaches the peer.
     direct: Option<Endpoint>,
     /// The relay, and the peer's address on its lane.
     pub relay: Option<(NodeId, IpAddr)>,
@@ -50,14 +52,15 @@ pub struct TunnelPeer {
 }
 
 impl TunnelPeer {
-    /// `None` if the device does not have this peer. Only the port of the first device is punched.
+    /// Where the device with this number sends; `None` if it does not have this peer. Only the port of the first
+    /// device is punched.
     pub fn endpoint(&self, device: usize) -> Option<Endpoint> {
         match device {
             DIRECT => self.direct,
             RELAYED.. => self.relay.map(|(_, address)| Endpoint::Host(address)),
             _ => self
                 .direct
-                .filter(|it| matches!(it, Endpoint::Host(_) | Endpoint::Learned)),
+                .filter(|direct| matches!(direct, Endpoint::Host(_) | Endpoint::Learned)),
         }
     }
 
@@ -70,9 +73,19 @@ impl TunnelPeer {
         }
     }
 
+    /// The destinations that the device with this number sends to the peer, and the sources that it accepts from it.
     pub fn allowed_ips(&self, device: usize) -> BTreeSet<IpNetwork> {
-        let transit = self.transit_ips.iter().filter(|_| device < RELAYED);
-        self.pod_cidrs.iter().chain(transit).copied().collect()
+        let mut allowed = self.pod_cidrs.clone();
+        if device < RELAYED {
+            allowed.extend(&self.transit_ips);
+        }
+        allowed
+    }
+
+    /// The relay that carries the packets of pods; `None` if there is none, or only one in reserve.
+    pub fn relay_in_use(&self) -> Option<NodeId> {
+        let (relay, _) = self.relay?;
+        (self.pair == RELAYED).then_some(relay)
     }
 }
 
@@ -88,6 +101,19 @@ pub struct TunnelState {
     /// `None` if the cluster has no relays.
     pub transit: Option<Arc<Transit>>,
     pub detours: Arc<Detours>,
+}
+
+/// The transit addresses behind the direct tunnel to a peer: its address on the direct lane, its address on this
+/// node's lane if this node is a relay, and its whole lane if it is a relay itself.
+fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
+    let mut ranges = BTreeSet::from([IpNetwork::from(peer.address(Lane::DIRECT))]);
+    if transit.relays.contains_key(&transit.own.id) {
+        ranges.insert(peer.address(Lane::through(transit.own.id)).into());
+    }
+    if transit.relays.contains_key(&peer) {
+        ranges.insert(Lane::through(peer).range());
+    }
+    ranges
 }
 
 impl TunnelState {
@@ -106,43 +132,43 @@ impl TunnelState {
             pod_cidrs: BTreeSet::new(),
             transit_ips: BTreeSet::new(),
         };
-        if let Some(transit) = self.transit.as_deref().filter(|_| self.has_ipv6)
+        if self.has_ipv6
+            && let Some(transit) = self.transit.as_deref()
             && let Some(node) = transit.peers.get(name)
         {
             self.add_transit(&mut peer, transit, *node);
         }
-        peer.endpoint(peer.pair).map(|_| peer)
+        let is_reachable = peer.endpoint(peer.pair).is_some();
+        is_reachable.then_some(peer)
     }
 
+    /// Completes a peer in a cluster with relays: its direct endpoint if it is hidden, its relay, the pair of devices
+    /// in use, and its transit addresses.
     fn add_transit(&self, peer: &mut TunnelPeer, transit: &Transit, node: TransitNode) {
         let detour = self.detours.get(&node.id).copied().unwrap_or_default();
-        let mut needs_relay = detour.is_relayed;
-        if transit.are_both_hidden(node) {
-            peer.direct = detour.endpoint.map(if detour.is_relayed {
-                Endpoint::Attempt
-            } else {
-                Endpoint::Punched
-            });
-            needs_relay |= self.is_rotating(&peer.keys) || !self.is_established(DIRECT, &peer.keys);
+        let are_both_hidden = transit.are_both_hidden(node);
+        if are_both_hidden && detour.is_relayed {
+            peer.direct = detour.endpoint.map(Endpoint::Attempt);
+        } else if are_both_hidden {
+            peer.direct = detour.endpoint.map(Endpoint::Punched);
         } else if node.is_hidden {
             peer.direct = Some(Endpoint::Learned);
         }
-        needs_relay |= peer.direct.is_none();
-        let chosen = detour
+        // Only the first device has a punched port, so the path is unusable during a key rotation and before a handshake.
+        let is_punch_unusable = are_both_hidden
+            && (self.is_rotating(&peer.keys) || !self.is_established(DIRECT, &peer.keys));
+        let needs_relay = detour.is_relayed || is_punch_unusable || peer.direct.is_none();
+        let mut relay = detour
             .relay
             .filter(|relay| transit.relays.contains_key(relay));
-        let relay =
-            chosen.or_else(|| needs_relay.then(|| transit.relays_to(node.id).first().copied())?);
+        if relay.is_none() && needs_relay {
+            relay = transit.relays_to(node.id).first().copied();
+        }
         peer.relay = relay.map(|relay| (relay, node.id.address(Lane::through(relay))));
         if needs_relay && relay.is_some() {
             peer.pair = RELAYED;
         }
-        let lane_of = |id: NodeId| transit.relays.contains_key(&id).then(|| Lane::through(id));
-        let lanes = [Lane::DIRECT].into_iter().chain(lane_of(transit.own.id));
-        peer.transit_ips = lanes
-            .map(|lane| node.id.address(lane).into())
-            .chain(lane_of(node.id).map(Lane::range))
-            .collect();
+        peer.transit_ips = transit_ips(transit, node.id);
     }
 
     /// This node's address on each lane.
@@ -157,36 +183,50 @@ impl TunnelState {
         })
     }
 
-    /// The device of a pair for packets to a peer: one that has completed a handshake, and if possible the one that the keys prefer.
+    /// The number of the device for packets to a peer, within the `pair` [`DIRECT`] or [`RELAYED`]. The keys prefer
+    /// one device, which is used unless only the other one has completed a handshake. `None` if neither device has
+    /// the peer.
     pub fn device(&self, pair: usize, peer: &TunnelPeer) -> Option<usize> {
-        let preferred = usize::from(self.own.uses_second || peer.keys.uses_second);
-        [pair + preferred, pair + 1 - preferred]
-            .into_iter()
-            .filter(|device| peer.endpoint(*device).is_some())
-            .min_by_key(|device| !self.is_established(*device, &peer.keys))
+        let first = pair;
+        let second = pair + 1;
+        let by_preference = if self.own.uses_second || peer.keys.uses_second {
+            [second, first]
+        } else {
+            [first, second]
+        };
+        let candidates = || {
+            by_preference
+                .into_iter()
+                .filter(|device| peer.endpoint(*device).is_some())
+        };
+        let established = candidates().find(|device| self.is_established(*device, &peer.keys));
+        established.or_else(|| candidates().next())
     }
 
     /// Whether a device must have a peer with these keys. The second one of a pair gets it only for a key rotation, because each peer costs
     /// the kernel a handshake and memory.
     pub fn needs(&self, device: usize, peer: &TunnelKeys) -> bool {
-        device.is_multiple_of(2) || self.is_rotating(peer)
+        let is_first_of_pair = device.is_multiple_of(2);
+        is_first_of_pair || self.is_rotating(peer)
     }
 
+    /// Whether this node or the peer with these keys is replacing its key.
     fn is_rotating(&self, peer: &TunnelKeys) -> bool {
         self.own.is_rotating() || peer.is_rotating()
     }
 
-    /// Whether a handshake with one of these peers is missing on its path, for each key.
+    /// Whether a handshake with one of these peers is missing on its path: for the first key, and for the second one.
     pub fn lacks_handshakes(&self, peers: &BTreeMap<String, TunnelPeer>) -> [bool; 2] {
-        [0, 1].map(|key| {
-            peers.values().any(|peer| {
-                // A punched path carries packets again as soon as it has a handshake.
-                let is_punched = matches!(peer.endpoint(key), Some(Endpoint::Punched(_)))
-                    && !self.is_rotating(&peer.keys);
-                let device = if is_punched { DIRECT } else { peer.pair + key };
-                self.needs(device, &peer.keys) && !self.is_established(device, &peer.keys)
-            })
-        })
+        std::array::from_fn(|key| peers.values().any(|peer| self.lacks_handshake(peer, key)))
+    }
+
+    /// Whether the device that needs a handshake with a peer for the key with this index, 0 or 1, has none.
+    fn lacks_handshake(&self, peer: &TunnelPeer, key: usize) -> bool {
+        // A punched path carries packets again as soon as it has a handshake.
+        let is_punched = matches!(peer.endpoint(DIRECT + key), Some(Endpoint::Punched(_)))
+            && !self.is_rotating(&peer.keys);
+        let device = if is_punched { DIRECT } else { peer.pair + key };
+        self.needs(device, &peer.keys) && !self.is_established(device, &peer.keys)
     }
 
     /// Whether a device has completed a handshake with this peer.

@@ -15,7 +15,7 @@ const MAX_LOGGED_CHANGES: usize = 8;
 /// Limits the memory for requests, which the allocator would keep.
 const MAX_ENCODED_CHANGES: usize = 1000;
 
-/// Sends all changes, and returns the first error.
+/// Sends all changes, also those after a failed one, and returns the first error.
 pub(super) fn execute(
     route: &mut Handle,
     changes: &[Change],
@@ -24,13 +24,15 @@ pub(super) fn execute(
     let mut result = Ok(());
     for batch in changes.chunks(MAX_ENCODED_CHANGES) {
         let requests = batch.iter().map(|change| change.request(desired));
-        result = result.and(route.execute(requests.collect()));
+        let executed = route.execute(requests.collect());
+        result = result.and(executed);
     }
-    match changes.len() {
-        ..=MAX_LOGGED_CHANGES => changes
-            .iter()
-            .for_each(|change| info!(%change, "kernel object changed")),
-        count => info!(count, "kernel objects changed"),
+    if changes.len() <= MAX_LOGGED_CHANGES {
+        for change in changes {
+            info!(%change, "kernel object changed");
+        }
+    } else {
+        info!(count = changes.len(), "kernel objects changed");
     }
     result
 }

@@ -17,6 +17,7 @@ pub(in crate::overlay) struct Inbox(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     pending: Mutex<Wakeup>,
+    /// A byte written to `wake` makes `woken` readable, which ends the poll(2) of the thread.
     wake: UnixStream,
     woken: UnixStream,
 }
@@ -54,12 +55,20 @@ impl Inbox {
         self.0.pending.lock().input.is_some()
     }
 
+    /// Returns what has been posted since the last call, and resets the wake-up signal.
     pub(super) fn take(&self) -> Wakeup {
         let mut bytes = [0; 64];
-        while matches!((&self.0.woken).read(&mut bytes), Ok(1..)) {}
+        loop {
+            let read = (&self.0.woken).read(&mut bytes);
+            // The socket does not block, so an error means that it is empty.
+            if !matches!(read, Ok(1..)) {
+                break;
+            }
+        }
         std::mem::take(&mut self.0.pending.lock())
     }
 
+    /// Changes the pending messages, and wakes the thread.
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
         change(&mut self.0.pending.lock());
         // This fails only if the socket is full, so that the thread wakes up anyway.

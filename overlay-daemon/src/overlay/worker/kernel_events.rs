@@ -12,12 +12,12 @@ use node_api::names::PROTOCOL;
 
 use super::Wakeup;
 
-/// After more writes, a resync follows in any case.
+/// The maximum number of expected events. The events of further writes count as drift, and cause a resync.
 const MAX_EXPECTED: usize = 128;
 
 /// The interface indices of the links that the overlay uses; `None` for missing ones.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Links {
+pub(super) struct OverlayLinks {
     pub uplink: Option<u32>,
     pub vxlan: [Option<u32>; 2],
     pub tunnels: [Option<u32>; 4],
@@ -25,7 +25,8 @@ pub(super) struct Links {
 
 pub(super) struct KernelEvents {
     monitor: Monitor,
-    /// The devices of a previous overlay need sysctls, and their indices are not tracked.
+    /// Whether every route event causes a resync: the devices of a previous overlay need sysctls, and their indices
+    /// are not tracked.
     follows_all_routes: bool,
     /// The events of own writes since the last call of [`KernelEvents::read`].
     expected: Vec<Event>,
@@ -47,7 +48,7 @@ impl KernelEvents {
     }
 
     /// Reads the pending events, and notes in `wakeup` what they require.
-    pub fn read(&mut self, links: Links, wakeup: &mut Wakeup) -> netlink::Result<()> {
+    pub fn read(&mut self, links: OverlayLinks, wakeup: &mut Wakeup) -> netlink::Result<()> {
         let expected = std::mem::take(&mut self.expected);
         let mut received = Vec::new();
         self.monitor.drain(|mut event| {
@@ -57,6 +58,7 @@ impl KernelEvents {
             } = &mut event
                 && (*protocol == PROTOCOL || self.follows_all_routes)
             {
+                // Without a link, the event counts as drift whichever interface the route uses.
                 *only_link = None;
             }
             received.push(event);
@@ -82,10 +84,14 @@ impl AsFd for KernelEvents {
     }
 }
 
-fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: Links) -> bool {
+/// Whether the `received` events differ from the `expected` ones of the reconciler's own writes: an expected one
+/// is missing, or another one affects the overlay.
+fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: OverlayLinks) -> bool {
     for event in received {
         match expected.iter().position(|own| own == event) {
-            Some(position) => drop(expected.swap_remove(position)),
+            Some(position) => {
+                expected.swap_remove(position);
+            }
             None if links.are_affected_by(*event) => return true,
             None => {}
         }
@@ -93,7 +99,8 @@ fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: Links) -
     !expected.is_empty()
 }
 
-impl Links {
+impl OverlayLinks {
+    /// Whether an event can mean that an object of the overlay has changed.
     fn are_affected_by(&self, event: Event) -> bool {
         match event {
             Event::Link(index)
@@ -103,7 +110,7 @@ impl Links {
                 only_link: Some(index),
                 ..
             } => {
-                // While one of them is missing, a change of any link can be its return.
+                // While the uplink or the first VXLAN device is missing, a change of any link can be its return.
                 let is_missing = self.uplink.is_none() || self.vxlan[0].is_none();
                 let mut links = self.vxlan.iter().chain(&self.tunnels).chain([&self.uplink]);
                 is_missing || links.any(|link| *link == Some(index))
@@ -122,7 +129,7 @@ mod tests {
 
     #[test]
     fn additional_and_missing_events_indicate_drift() {
-        let links = Links {
+        let links = OverlayLinks {
             uplink: Some(2),
             vxlan: [Some(3), None],
             tunnels: [None; 4],

@@ -17,7 +17,7 @@ use node_host::tables::TABLE;
 use tracing::{debug, debug_span, warn};
 
 use super::inbox::Inbox;
-use super::kernel_events::{KernelEvents, Links};
+use super::kernel_events::{KernelEvents, OverlayLinks};
 use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
 use super::vxlan_port::VxlanPort;
@@ -74,7 +74,7 @@ struct KernelState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     All,
-    /// Those in which the plans differ, because the kernel state matches the previous one.
+    /// Only the objects in which the plans differ, because the kernel state matches the previous plan.
     Changed,
 }
 
@@ -113,7 +113,7 @@ impl Host for KernelHost {
     fn wait(&mut self, deadline: Instant) -> Wakeup {
         wait_readable([self.events.as_fd(), self.inbox.as_fd()], Some(deadline));
         let underlay = self.reporter.draft.underlay.as_ref();
-        let links = Links {
+        let links = OverlayLinks {
             uplink: underlay.map(|underlay| underlay.index),
             vxlan: self.vxlan_indices,
             tunnels: self.encryptor.indices(),
@@ -126,9 +126,13 @@ impl Host for KernelHost {
     }
 
     fn apply_input(&mut self, input: &ReconcilerInput) -> PassOutcome {
-        let (Some(state), Some(view)) = (self.cached.take(), &input.view) else {
+        let Some(state) = self.cached.take() else {
             return PassOutcome::Incomplete;
         };
+        let Some(view) = &input.view else {
+            return PassOutcome::Incomplete;
+        };
+        // Other known addresses can select another uplink, which only a resync reads.
         if input.known_addresses != self.reporter.draft.known_addresses {
             return PassOutcome::Incomplete;
         }
@@ -147,14 +151,16 @@ impl Host for KernelHost {
 
     fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome {
         let _span = debug_span!("pass", kind = "resync", revision = input.revision).entered();
-        let (start, reason) = (Instant::now(), resync.reason);
+        let start = Instant::now();
+        let reason = resync.reason;
         let maintained = self.encryptor.maintain(&mut self.route, &self.config);
         self.note_error(maintained);
         self.reporter.draft.known_addresses = input.known_addresses.clone();
         match Underlay::select(&mut self.route, &self.config, &input.known_addresses) {
             Ok(underlay) => {
                 self.reporter.draft.underlay = Some(underlay.clone());
-                if self.read_and_reconcile(input, underlay, resync).is_break() {
+                let progress = self.read_and_reconcile(input, underlay, resync);
+                if progress.is_break() {
                     debug!(%reason, duration = ?start.elapsed(), "resync preempted by new input");
                     self.reporter.problems.clear();
                     return PassOutcome::Preempted;
@@ -162,7 +168,8 @@ impl Host for KernelHost {
             }
             // The kernel objects stay: they may be correct again when the uplink returns.
             Err(problem) => {
-                (self.reporter.draft.underlay, self.cached) = (None, None);
+                self.reporter.draft.underlay = None;
+                self.cached = None;
                 self.reporter.problems.push(problem);
                 self.restore_table();
             }
@@ -173,7 +180,7 @@ impl Host for KernelHost {
         if problems > 0 {
             return PassOutcome::Incomplete;
         }
-        let delay = self.encryptor.next_check_delay();
+        let delay = self.encryptor.back_off_checks();
         delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
@@ -183,7 +190,8 @@ impl Host for KernelHost {
         if let Err(problem) = self.write_for_host(&plan.desired().firewall) {
             // The resync reports the problem if it persists.
             debug!(%problem, "cannot adapt to a change of the host");
-            self.inbox.on_drift()();
+            let request_resync = self.inbox.on_drift();
+            request_resync();
         }
         self.plan = Some(plan);
         if self.reporter.draft.writes != writes {
@@ -193,6 +201,7 @@ impl Host for KernelHost {
 }
 
 impl KernelHost {
+    /// Writes what depends on other programs: the rules in FORWARD, redirects, forwarding, and routing rules.
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
         let count = self.forward.write(firewall);
         self.reporter.count_writes(NFTABLES, count);
@@ -209,7 +218,8 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Breaks if new input preempts the dumps.
+    /// Reads our kernel objects, and writes all differences. Breaks if new input preempts the dumps. Does nothing
+    /// while the nodes are unknown.
     fn read_and_reconcile(
         &mut self,
         input: &ReconcilerInput,
@@ -242,8 +252,10 @@ impl KernelHost {
     fn restore_table(&mut self) {
         let Some(plan) = &self.plan else { return };
         let written = self.table.write(&plan.desired().firewall, self.stale);
-        let counted = written.map(|count| self.reporter.count_writes(NFTABLES, count));
-        self.note_error(counted);
+        match written {
+            Ok(count) => self.reporter.count_writes(NFTABLES, count),
+            Err(error) => self.note_error(Err(error)),
+        }
     }
 
     /// Plans for the input and writes the differences. The result becomes the cached kernel state, unless there was a problem.
@@ -266,17 +278,20 @@ impl KernelHost {
         } else {
             StaleObjects::Keep
         };
-        let affected = plan
-            .affected()
-            .filter(|_| scope == Scope::Changed && stale == self.stale);
+        // When stale objects begin to be deleted, all objects have to be compared once.
+        let is_incremental = scope == Scope::Changed && stale == self.stale;
+        let affected = if is_incremental {
+            plan.affected()
+        } else {
+            None
+        };
         self.stale = stale;
         let written = self.write(input, plan.desired(), &mut state, affected);
         self.note_error(written);
 
         let is_in_sync = self.reporter.problems.is_empty();
-        self.reporter
-            .problems
-            .extend(sysctls::configure(&self.config));
+        let sysctl_problems = sysctls::configure(&self.config);
+        self.reporter.problems.extend(sysctl_problems);
         if affected.is_none() {
             let written = self.write_for_host(&plan.desired().firewall);
             self.reporter.problems.extend(written.err());
@@ -291,7 +306,8 @@ impl KernelHost {
         self.plan = Some(plan);
     }
 
-    /// Adds what the plan depends on besides the uplink.
+    /// Adds to the underlay what the plan depends on besides the uplink: the VXLAN port, the findings of the probes,
+    /// and the state of WireGuard.
     fn complete_underlay(
         &mut self,
         input: &ReconcilerInput,
@@ -326,25 +342,12 @@ impl KernelHost {
     ) -> netlink::Result<()> {
         let changes = diff::devices(desired, observed);
         if !changes.is_empty() {
+            // A failure is among the problems of this pass, and the dump shows what has been written.
             self.execute(&changes, desired);
             *observed = Observed::read(&mut self.route)?;
             affected = None;
         }
-        if let (Some(keys), Some(state)) = (&input.tunnel_keys, &underlay.tunnels) {
-            let tunnels = DesiredTunnels {
-                keys,
-                state,
-                peers: &desired.tunnel_peers,
-                addresses: desired.devices.first().map(|device| &device.addresses),
-                mtu: underlay.tunnel_mtu(),
-                relayed_mtu: underlay.relayed_mtu(),
-                first_port: self.config.wireguard_port,
-                stale: self.stale,
-            };
-            let count = self.encryptor.write(&mut self.route, &tunnels)?;
-            self.reporter.count_writes("wireguard", count);
-            observed.tunnels = self.encryptor.indices();
-        }
+        self.write_tunnels(input, desired, underlay, observed)?;
         self.vxlan_indices = [observed.index(0), observed.index(1)];
         let links = OffloadedLinks {
             uplink: underlay.index,
@@ -352,16 +355,7 @@ impl KernelHost {
         };
         self.offloads.configure(&mut self.route, links);
         if self.vxlan_indices[0].is_some() {
-            let mut changes = diff::missing(desired, observed, underlay.index, affected);
-            if self.stale == StaleObjects::Delete {
-                changes.extend(diff::stale(desired, observed, affected));
-            }
-            if self.execute(&changes, desired) && affected.is_some() {
-                self.events.expect(changes.iter().filter_map(Change::event));
-            }
-            for change in changes {
-                change.record(observed);
-            }
+            self.write_paths(desired, underlay.index, observed, affected);
         }
         // A change of this node's CIDRs affects all objects.
         if affected.is_none() {
@@ -381,30 +375,77 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Returns whether the kernel has executed each change.
+    /// Writes the WireGuard devices, if encryption is on, and records their indices in `observed`.
+    fn write_tunnels(
+        &mut self,
+        input: &ReconcilerInput,
+        desired: &Desired,
+        underlay: &Underlay,
+        observed: &mut Observed,
+    ) -> netlink::Result<()> {
+        let Some((keys, state)) = input.tunnel_keys.as_ref().zip(underlay.tunnels.as_deref())
+        else {
+            return Ok(());
+        };
+        let tunnels = DesiredTunnels {
+            keys,
+            state,
+            peers: &desired.tunnel_peers,
+            addresses: desired.devices.first().map(|device| &device.addresses),
+            mtu: underlay.tunnel_mtu(),
+            relayed_mtu: underlay.relayed_mtu(),
+            first_port: self.config.wireguard_port,
+            stale: self.stale,
+        };
+        let count = self.encryptor.write(&mut self.route, &tunnels)?;
+        self.reporter.count_writes("wireguard", count);
+        observed.tunnels = self.encryptor.indices();
+        Ok(())
+    }
+
+    /// Writes the addresses, FDB entries, neighbours, nexthops and routes, and records them in `observed`. `uplink`
+    /// is an interface index.
+    fn write_paths(
+        &mut self,
+        desired: &Desired,
+        uplink: u32,
+        observed: &mut Observed,
+        affected: Option<&AffectedKeys>,
+    ) {
+        let mut changes = diff::missing(desired, observed, uplink, affected);
+        if self.stale == StaleObjects::Delete {
+            changes.extend(diff::stale(desired, observed, affected));
+        }
+        let is_executed = self.execute(&changes, desired);
+        if is_executed && affected.is_some() {
+            self.events.expect(changes.iter().filter_map(Change::event));
+        }
+        for change in changes {
+            change.record(observed);
+        }
+    }
+
+    /// Sends the changes to the kernel, and counts them. Returns whether the kernel has executed each one. A harmful
+    /// error is added to the problems of the running pass.
     fn execute(&mut self, changes: &[Change], desired: &Desired) -> bool {
-        // The new routes precede the deletion of stale entries.
-        let kept = changes
-            .iter()
-            .rposition(|change| {
-                !matches!(
-                    change,
-                    Change::DeleteAddress(..)
-                        | Change::DeleteNeighbour(_)
-                        | Change::DeleteFdb(_)
-                        | Change::DeleteDevice(_)
-                )
-            })
-            .map_or(0, |last| last + 1);
-        let deletes_entry = changes
+        let deletes_fdb_entry = changes
             .iter()
             .any(|change| matches!(change, Change::DeleteFdb(_)));
-        let (first, rest) = changes.split_at(if deletes_entry { kept } else { changes.len() });
-        let mut result = changes::execute(&mut self.route, first, desired);
-        if deletes_entry {
+        let result = if deletes_fdb_entry {
+            // Cached routes are forgotten after the new routes exist, and before what the old ones lead to is deleted.
+            let deletions = changes
+                .iter()
+                .rev()
+                .take_while(|change| deletes_device_object(change))
+                .count();
+            let (first, rest) = changes.split_at(changes.len() - deletions);
+            let first_result = changes::execute(&mut self.route, first, desired);
             self.cache.flush();
-            result = result.and(changes::execute(&mut self.route, rest, desired));
-        }
+            let rest_result = changes::execute(&mut self.route, rest, desired);
+            first_result.and(rest_result)
+        } else {
+            changes::execute(&mut self.route, changes, desired)
+        };
         for change in changes {
             self.reporter.count_writes(change.kind(), 1);
         }
@@ -415,8 +456,20 @@ impl KernelHost {
         result.is_ok()
     }
 
+    /// Adds an error to the problems of the running pass.
     fn note_error(&mut self, result: netlink::Result<()>) {
         let problem = result.err().map(|error| netlink_problem(&error));
         self.reporter.problems.extend(problem);
     }
+}
+
+/// Whether a change deletes a VXLAN device, or one of its addresses, neighbours or FDB entries.
+fn deletes_device_object(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::DeleteAddress(..)
+            | Change::DeleteNeighbour(_)
+            | Change::DeleteFdb(_)
+            | Change::DeleteDevice(_)
+    )
 }

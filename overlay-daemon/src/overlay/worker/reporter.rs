@@ -18,7 +18,7 @@ pub(super) struct Reporter {
     /// The problems of the running pass.
     pub problems: Vec<Problem>,
     reports: watch::Sender<Report>,
-    /// For the key rotation.
+    /// The state of the WireGuard devices, which the key rotation follows.
     tunnels: watch::Sender<Option<TunnelSummary>>,
 }
 
@@ -39,6 +39,8 @@ impl Reporter {
         }
     }
 
+    /// Copies the peers into the next report, unless they are unchanged: readers recognise unchanged peers by their
+    /// pointer.
     pub fn set_peers(&mut self, peers: &Peers) {
         if changed_peers(&self.draft.peers, peers).next().is_some() {
             self.draft.peers = Arc::new(peers.clone());

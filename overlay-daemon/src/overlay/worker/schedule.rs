@@ -31,9 +31,12 @@ pub(super) const MAX_RESYNC_GAP: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct Schedule {
+    /// When the next resync is due.
     resync_at: Instant,
     resync: Resync,
+    /// Drift causes no resync before this time.
     earliest_resync: Instant,
+    /// No input is applied before this time.
     earliest_apply: Instant,
     has_new_input: bool,
     pass_gap: Duration,
@@ -89,12 +92,13 @@ impl Schedule {
         }
     }
 
-    /// `pass_gap` is the minimum time between passes from now on.
+    /// Records that a new input has arrived. `pass_gap` is the minimum time between passes from now on.
     pub fn note_input(&mut self, pass_gap: Duration) {
         self.has_new_input = true;
         self.pass_gap = pass_gap;
     }
 
+    /// Brings the next resync forward, because the kernel state may have changed.
     pub fn note_drift(&mut self) {
         // The resync waits for the end of a burst of inputs.
         let at = self.earliest_resync.max(self.earliest_apply);
@@ -105,6 +109,8 @@ impl Schedule {
         self.has_new_input && now >= self.earliest_apply
     }
 
+    /// Records the outcome of applying an input in the pass that began at `start`, and plans the resync that it
+    /// requires.
     pub fn finish_input(&mut self, start: Instant, outcome: PassOutcome) {
         self.has_new_input = false;
         self.earliest_apply = start + self.pass_gap;
@@ -114,7 +120,7 @@ impl Schedule {
                 self.advance_resync(start + delay, ResyncReason::Tunnels);
             }
             PassOutcome::Incomplete | PassOutcome::Preempted => {
-                (self.resync_at, self.resync.reason) = (start, ResyncReason::Input);
+                self.plan_resync(start, ResyncReason::Input);
             }
         }
     }
@@ -123,11 +129,13 @@ impl Schedule {
         (now >= self.resync_at).then_some(self.resync)
     }
 
-    /// A resync applies the latest input, too.
+    /// Records the outcome of the resync that ran during `time`, and plans the next one. A resync applies the latest
+    /// input, too.
     pub fn finish_resync(&mut self, time: Range<Instant>, outcome: PassOutcome) {
         self.has_new_input = false;
         self.resync.is_preemptible = outcome != PassOutcome::Preempted;
         let (delay, reason) = match outcome {
+            // The resync stays due, and the next attempt cannot be preempted.
             PassOutcome::Preempted => return,
             PassOutcome::InSync => (RESYNC_INTERVAL, ResyncReason::Interval),
             PassOutcome::AwaitsTunnels(delay) => (delay, ResyncReason::Tunnels),
@@ -135,13 +143,19 @@ impl Schedule {
         };
         let gap = (time.end - time.start).clamp(self.pass_gap, MAX_RESYNC_GAP);
         self.earliest_resync = time.end + gap;
-        (self.resync_at, self.resync.reason) = (time.end + delay, reason);
+        self.plan_resync(time.end + delay, reason);
     }
 
+    /// Moves the next resync to `at`, unless it is due earlier.
     fn advance_resync(&mut self, at: Instant, reason: ResyncReason) {
         if at < self.resync_at {
-            (self.resync_at, self.resync.reason) = (at, reason);
+            self.plan_resync(at, reason);
         }
+    }
+
+    fn plan_resync(&mut self, at: Instant, reason: ResyncReason) {
+        self.resync_at = at;
+        self.resync.reason = reason;
     }
 }
 

@@ -55,7 +55,8 @@ impl VxlanPort {
         Problem::new("\"vxlan_port\"", cause).with_remedy(remedy)
     }
 
-    /// Returns the reason.
+    /// Uses `port` instead of the configured one. Logs and returns the reason, which names the holder of the
+    /// configured port.
     fn switch_to(&mut self, port: u16) -> String {
         let configured = self.configured;
         let holder = port_holder(Protocol::Udp, configured);
