@@ -23,7 +23,8 @@ produces!(Reachability: ProbeTable, TroubledPeers, Arc<ProbeFindings>, MeasureMt
 /// Enough for the search on a path with a smaller MTU, and less than the timeout of the commands.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The entry point. It tells the overlay which paths lose packets, and the membership source which peers answer.
+/// The entry point. The feature tells the overlay which paths lose packets, and the membership source which peers
+/// answer.
 #[derive(Debug)]
 pub struct Reachability;
 
@@ -68,14 +69,18 @@ impl Feature for Reachability {
     }
 }
 
-/// An idle node rarely sends large probes, so `heddle doctor` asks for them.
+/// Measures the MTUs of all paths, for `heddle doctor`: an idle node rarely sends large probes. Responds with 204
+/// when the measurement has ended, with 202 if it continues, and with 503 if it cannot start.
 async fn measure_mtus(extract::State(state): extract::State<State>) -> StatusCode {
     let (end, ended) = oneshot::channel();
-    if state.queue().try_send(MeasureMtus(end)).is_err() {
+    let queued = state.queue().try_send(MeasureMtus(end));
+    if queued.is_err() {
+        // The queue is full, or the probe port is not open yet.
         return StatusCode::SERVICE_UNAVAILABLE;
     }
     match timeout(MEASUREMENT_TIMEOUT, ended).await {
-        Ok(_) => StatusCode::NO_CONTENT,
-        Err(_) => StatusCode::ACCEPTED,
+        // The prober signals the end by dropping the sender.
+        Ok(_dropped) => StatusCode::NO_CONTENT,
+        Err(_elapsed) => StatusCode::ACCEPTED,
     }
 }

@@ -19,11 +19,14 @@ use crate::overlay::underlay::ProbeFindings;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 
+/// Publishes what follows from the probe table, after each change of it: for the membership source, the relays
+/// and the overlay.
 pub(super) async fn publish_results(state: State) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
     let own = state.shared::<OwnNode>();
     let findings = state.output();
     let troubled = state.output();
+    // The loop ends when the state, which owns the table, is dropped.
     while probes.changed().await.is_ok() {
         let probes = probes.borrow_and_update();
         publish(&own.reachable, probes.reachable());
@@ -59,6 +62,8 @@ pub(super) fn add_results(state: &State, status: &mut Status) {
     }
 }
 
+/// Adds the results of the probes to the status of a peer. A peer that is `probing` becomes established or
+/// unreachable when there is a result.
 fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
     let Some(probe) = probes.get(name) else {
         return;
@@ -83,6 +88,7 @@ fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
     }
 }
 
+/// What the operator should check if a peer does not reply on this path.
 fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String {
     let port = match path {
         PeerPath::Wireguard => probes.wireguard_port,

@@ -1,7 +1,10 @@
 //! Probes: UDP datagrams to the VXLAN device of each peer, which its daemon returns.
 //!
-//! They use the path and the source addresses that packets of pods would use. They are as small as possible, and their [pace](pace) is
-//! limited for any number of peers. [One-way probes](one_way) accompany them. Large ones only [measure the MTU](path_mtu).
+//! Probes use the path and the source addresses that packets of pods would use. They are as small as possible,
+//! and their [pace](pace) is limited for any number of peers. [One-way probes](one_way) accompany them. Large
+//! ones only [measure the MTU](path_mtu).
+//!
+//! This file has the loop and the socket. The [`ProbeTable`] decides what is sent, and keeps the results.
 
 mod bridge;
 mod direct_paths;
@@ -59,10 +62,13 @@ const MAX_QUEUED_REQUESTS: usize = 8;
 #[derive(Debug)]
 pub struct MeasureMtus(pub(super) oneshot::Sender<()>);
 
-/// The id of a datagram with this number. It ends with random bits, so that only a host that receives the datagram can reply to it.
+/// The id of a datagram with this number. The id ends with random bits, so that only a host that receives the
+/// datagram can reply to it.
 fn random_id(number: u64) -> u64 {
-    let random = SysRng.try_next_u32().unwrap_or_default() >> 8;
-    (number << 24) | u64::from(random)
+    const RANDOM_BITS: u32 = 24;
+    // getrandom(2) does not fail on a supported kernel. Without it, the id would still be unique.
+    let random = SysRng.try_next_u32().unwrap_or_default() >> (u32::BITS - RANDOM_BITS);
+    (number << RANDOM_BITS) | u64::from(random)
 }
 
 /// The id of a datagram of any kind.
@@ -74,7 +80,8 @@ fn id_of(datagram: &[u8]) -> u64 {
 
 /// Probes all peers, replies to their probes, and publishes the results.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
-    let (channel, mut report) = (state.shared::<Channel>(), state.watch::<Report>());
+    let channel = state.shared::<Channel>();
+    let mut report = state.watch::<Report>();
     let mut datagrams = channel.register(&KINDS, MAX_QUEUED_DATAGRAMS);
     channel.opened().await;
     let mut requests = state.open_queue::<MeasureMtus>(MAX_QUEUED_REQUESTS);
@@ -135,21 +142,25 @@ struct Prober {
     /// The table is updated within the channel, to save the memory of a copy.
     table: watch::Sender<ProbeTable>,
     bridge: Bridge,
+    /// The requests that wait for the end of the running MTU tests.
     waiting: Vec<MeasureMtus>,
 }
 
 impl Prober {
-    /// Updates the table. Receivers are notified only if the state of a peer changes, not of each probe.
-    fn update<T>(&self, update: impl FnOnce(&mut ProbeTable) -> T) -> Option<T> {
-        let mut result = None;
+    /// Updates the table, and returns the result of `update`. Receivers are notified only if the state of a peer
+    /// changes, not of each probe.
+    fn update<T: Default>(&self, update: impl FnOnce(&mut ProbeTable) -> T) -> T {
+        // The closure below always runs, and replaces this value.
+        let mut result = T::default();
         self.table.send_if_modified(|table| {
             let before = table.state_changes;
-            result = Some(update(table));
+            result = update(table);
             table.state_changes != before
         });
         result
     }
 
+    /// Takes the peers and this node's addresses from a report of the overlay, if they have changed.
     fn set_peers(&mut self, report: &Report) {
         let now = Instant::now();
         let own_cidrs = report.programmed_cidrs.iter().flatten();
@@ -160,13 +171,15 @@ impl Prober {
         if is_same {
             return;
         }
-        (self.sources, self.peers) = (sources, Arc::clone(&report.peers));
+        self.sources = sources;
+        self.peers = Arc::clone(&report.peers);
         self.update(|table| {
             table.set_peers(&self.peers, now);
             table.one_way.set_peers(&self.peers, &self.sources, now);
         });
     }
 
+    /// Records a received datagram in the table, and replies to it if it is a request.
     async fn handle(&self, Datagram { kind, from, bytes }: Datagram) {
         let now = Instant::now();
         let Some((id, _)) = kind.split(&bytes) else {
@@ -180,8 +193,10 @@ impl Prober {
                 });
                 let size = u64::from(headers(from.ip())) + bytes.len() as u64;
                 let reply = match Opinion::of(&bytes) {
+                    // Commands and older daemons expect their whole request in the reply.
                     Opinion::Missing => probe::reply(&bytes),
-                    // The sender has to fragment for these pods. ICMP does not suffice: br_netfilter joins the fragments of its pods.
+                    // A test that is too large for this node's pods gets no reply, so that the sender lowers its MTU. ICMP does not
+                    // suffice: br_netfilter joins the fragments of the sender's pods.
                     Opinion::Test if !self.bridge.carries(size) => return,
                     _ => Kind::ProbeReply.header(id),
                 };
@@ -199,15 +214,19 @@ impl Prober {
         }
     }
 
-    /// The reply to a request is sent to the underlay address of the peer, so that it uses the direct path too.
+    /// Records a datagram of the test of a direct path, and replies if it is a request. The reply is sent to the
+    /// underlay address of the peer, so that it uses the direct path too.
     async fn handle_direct_test(&self, id: u64, bytes: &[u8], from: IpAddr) {
         let now = Instant::now();
         if bytes.get(HEADER_LENGTH) == Some(&TEST_REPLY) {
             self.update(|table| table.record_direct_reply(id, now));
-        } else if bytes.len() > HEADER_LENGTH
-            && let Some(peer) = self.update(|table| table.record_direct_test(from, now))
-            && let Some(address) = peer
-        {
+            return;
+        }
+        if bytes.len() <= HEADER_LENGTH {
+            return;
+        }
+        let reply_to = self.update(|table| table.record_direct_test(from, now));
+        if let Some(address) = reply_to {
             let mut reply = bytes.to_vec();
             reply[HEADER_LENGTH] = TEST_REPLY;
             self.send_as_pod(address, &reply).await;
@@ -218,7 +237,7 @@ impl Prober {
     async fn send_probes(&mut self) {
         while self.budget > 0 {
             let probe = self.update(|table| table.next_probe(Instant::now()));
-            let Some(datagrams) = probe.flatten() else {
+            let Some(datagrams) = probe else {
                 break;
             };
             self.budget -= 1;
@@ -228,7 +247,7 @@ impl Prober {
         }
     }
 
-    /// Another node has missed these peers. They stay up as long as they count as reachable.
+    /// Probes soon the peers that another node has missed. Such a peer stays up as long as it counts as reachable.
     fn hurry_suspects(&self, membership: &Membership) {
         let states = membership.states.iter();
         for (name, _) in states.filter(|(_, state)| **state != PeerLiveness::Up) {
@@ -236,6 +255,7 @@ impl Prober {
         }
     }
 
+    /// Records the time if the pods have sent packets, which makes the MTU tests more frequent.
     fn note_traffic(&mut self) {
         let has_sent = self.bridge.poll_traffic();
         if has_sent {
@@ -243,6 +263,7 @@ impl Prober {
         }
     }
 
+    /// Ends all waiting requests when no MTU test runs, and forgets those whose client has gone.
     fn finish_requests(&mut self) {
         let is_measuring = self.table.borrow().is_measuring_mtus();
         // A dropped channel ends the wait of its request.
@@ -262,27 +283,27 @@ impl Prober {
         }
         self.update(|table| table.mark_overdue(now));
         let datagrams = self.update(|table| table.advance_mtu_tests(now));
-        for (address, bytes) in datagrams.into_iter().flatten() {
+        for (address, bytes) in datagrams {
             let source = self.channel.overlay_address(address);
             self.channel
                 .send_unfragmented(source, SocketAddr::new(address, self.port), &bytes)
                 .await;
         }
         let datagrams = self.update(|table| table.advance_endpoint_tests(now));
-        for (address, bytes) in datagrams.into_iter().flatten() {
+        for (address, bytes) in datagrams {
             self.send(SocketAddr::new(address, self.port), &bytes).await;
         }
         let datagrams = self.update(|table| table.direct_paths.advance(now));
-        for (address, bytes) in datagrams.into_iter().flatten() {
+        for (address, bytes) in datagrams {
             self.send_as_pod(address, &bytes).await;
         }
     }
 
     /// Sends to an underlay address from the VXLAN device. Without a source of the same family, nothing is sent.
     async fn send_as_pod(&self, to: IpAddr, bytes: &[u8]) {
-        if let source @ Some(_) = self.channel.overlay_address(to) {
+        if let Some(source) = self.channel.overlay_address(to) {
             self.channel
-                .send(source, SocketAddr::new(to, self.port), bytes)
+                .send(Some(source), SocketAddr::new(to, self.port), bytes)
                 .await;
         }
     }
@@ -290,10 +311,11 @@ impl Prober {
     /// Sends from the VXLAN device if the destination is in the overlay, as packets of pods would.
     async fn send(&self, to: SocketAddr, bytes: &[u8]) {
         let is_in_cluster = self.cluster_cidrs.iter().any(|cidr| cidr.contains(to.ip()));
-        let source = self
-            .channel
-            .overlay_address(to.ip())
-            .filter(|_| is_in_cluster);
+        let source = if is_in_cluster {
+            self.channel.overlay_address(to.ip())
+        } else {
+            None
+        };
         self.channel.send(source, to, bytes).await;
     }
 }

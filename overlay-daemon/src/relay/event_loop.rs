@@ -15,10 +15,11 @@ use node_api::config::Config;
 use node_api::names::TUNNEL;
 use node_api::state_files::PATHS;
 use tokio::task::spawn_blocking;
+use tracing::debug;
 
-use super::message::{LENGTH, Message};
-use super::pair::Size;
-use super::paths::{Choices, Paths, Probe};
+use super::message::{LENGTH, LaneMessage};
+use super::pair::ProbeSize;
+use super::paths::{LaneProbe, PathChoices, Paths};
 use super::status::Causes;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
@@ -37,8 +38,9 @@ pub(super) struct EventLoop {
     state: State,
     channel: Channel,
     paths: Paths,
-    file: Cache<Choices>,
-    stored: Choices,
+    file: Cache<PathChoices>,
+    /// The content of `file`.
+    stored: PathChoices,
     /// See [`OwnNode::confirmed`].
     confirmed: BTreeSet<String>,
     /// The length of a large probe in bytes.
@@ -55,7 +57,7 @@ impl EventLoop {
             PATHS.path(&config.state_dir),
             "a restart may interrupt relayed traffic",
         );
-        let stored: Choices = file.load().unwrap_or_default();
+        let stored: PathChoices = file.load().unwrap_or_default();
         let paths = Paths::new(&config, stored.clone());
         let mut event_loop = Self {
             channel: state.shared(),
@@ -72,14 +74,14 @@ impl EventLoop {
         event_loop
     }
 
+    /// Handles datagrams, the tick of each second, and changes of the nodes and of the results of the overlay's
+    /// probes.
     pub async fn run(mut self) -> Infallible {
         let mut datagrams = self
             .channel
             .register(&[Kind::LaneProbe, Kind::LaneReply], MAX_QUEUED_DATAGRAMS);
-        let (mut membership, mut troubled) = (
-            self.state.watch::<Membership>(),
-            self.state.watch::<TroubledPeers>(),
-        );
+        let mut membership = self.state.watch::<Membership>();
+        let mut troubled = self.state.watch::<TroubledPeers>();
         let mut confirmed = self.state.shared::<OwnNode>().confirmed.subscribe();
         let mut seconds = ticks::every(Duration::from_secs(1));
         loop {
@@ -109,17 +111,18 @@ impl EventLoop {
         }
     }
 
+    /// Ends the rounds of the last second, sends the next probes, and publishes the choices. Does nothing without an
+    /// uplink.
     async fn tick(&mut self) {
         self.sources = None;
-        let underlay = self
-            .state
-            .watch::<Report>()
-            .borrow()
-            .underlay
-            .as_ref()
-            .map(|it| (it.endpoints.clone(), it.tunnel_mtu()));
-        let Some((local, mtu)) = underlay else { return };
-        self.paths.local = local;
+        let report = self.state.watch::<Report>();
+        let mtu = match &report.borrow().underlay {
+            Some(underlay) => {
+                self.paths.local.clone_from(&underlay.endpoints);
+                underlay.tunnel_mtu()
+            }
+            None => return,
+        };
         let large = mtu.min(MIN_IPV6_MTU);
         self.large_length = large.saturating_sub(headers(transit::PREFIX.ip())) as usize;
         let probes = self.paths.tick();
@@ -127,6 +130,8 @@ impl EventLoop {
         self.publish();
     }
 
+    /// Replaces the peers about which the overlay's probes have no doubt, and probes at once those that have dropped
+    /// out.
     async fn set_confirmed(&mut self, confirmed: BTreeSet<String>) {
         let doubted = self.confirmed.difference(&confirmed);
         let doubted = doubted
@@ -137,72 +142,89 @@ impl EventLoop {
         self.send_probes(probes).await;
     }
 
-    async fn send_probes(&self, probes: Vec<Probe>) {
+    async fn send_probes(&self, probes: Vec<LaneProbe>) {
         for probe in probes {
             let length = match probe.size {
-                Size::Small => LENGTH,
-                Size::Large => self.large_length,
+                ProbeSize::Small => LENGTH,
+                ProbeSize::Large => self.large_length,
             };
             self.send(Kind::LaneProbe, probe, length).await;
         }
     }
 
+    /// Records a reply, or answers a probe. The source address tells the lane and the peer.
     async fn receive(&mut self, Datagram { kind, from, bytes }: Datagram) {
-        let Some(((lane, peer), message)) = transit::split(from.ip()).zip(Message::decode(&bytes))
-        else {
+        let Some((lane, peer)) = transit::split(from.ip()) else {
+            return;
+        };
+        let Some(message) = LaneMessage::decode(&bytes) else {
             return;
         };
         let size = if bytes.len() > LENGTH {
-            Size::Large
+            ProbeSize::Large
         } else {
-            Size::Small
+            ProbeSize::Small
         };
-        let probe = Probe {
+        let probe = LaneProbe {
             peer,
             lane,
             size,
             message,
         };
         if kind == Kind::LaneReply {
-            self.paths.answered(probe);
-        } else if let Some(mut message) = self.paths.probed(probe) {
-            let transit = &self.paths.transit;
-            if lane == Lane::DIRECT && transit.relays.contains_key(&transit.own.id) {
-                message.seen = self.source_of(peer).await;
-            }
-            self.send(Kind::LaneReply, Probe { message, ..probe }, bytes.len())
-                .await;
+            self.paths.record_reply(probe);
+            return;
         }
+        let Some(mut reply) = self.paths.answer_probe(probe) else {
+            return;
+        };
+        let transit = &self.paths.transit;
+        let is_relay = transit.relays.contains_key(&transit.own.id);
+        if is_relay && lane == Lane::DIRECT {
+            // A hidden node learns from this which address and port its router has given it.
+            reply.seen = self.source_of(peer).await;
+        }
+        self.send(
+            Kind::LaneReply,
+            LaneProbe {
+                message: reply,
+                ..probe
+            },
+            bytes.len(),
+        )
+        .await;
     }
 
-    async fn send(
-        &self,
-        kind: Kind,
-        Probe {
-            peer,
-            lane,
-            message,
-            ..
-        }: Probe,
-        length: usize,
-    ) {
-        let (source, to) = (
-            self.paths.transit.own.id.address(lane),
-            SocketAddr::new(peer.address(lane), self.config.probe_port),
-        );
-        self.channel
-            .send(Some(source), to, &message.encode(kind, length))
-            .await;
+    /// Sends a probe or a reply of `length` bytes, between the addresses that both nodes have on its lane.
+    async fn send(&self, kind: Kind, probe: LaneProbe, length: usize) {
+        let source = self.paths.transit.own.id.address(probe.lane);
+        let to = SocketAddr::new(probe.peer.address(probe.lane), self.config.probe_port);
+        let bytes = probe.message.encode(kind, length);
+        self.channel.send(Some(source), to, &bytes).await;
     }
 
+    /// The address from which the WireGuard packets of a peer arrive. The kernel is read at most once a second.
     async fn source_of(&mut self, peer: NodeId) -> Option<SocketAddr> {
         if self.sources.is_none() {
             // The kernel can be busy with other devices for seconds.
-            self.sources = Some(spawn_blocking(read_sources).await.ok()?.unwrap_or_default());
+            self.sources = match spawn_blocking(read_sources).await {
+                Ok(Ok(sources)) => Some(sources),
+                Ok(Err(error)) => {
+                    // The peer repeats its request, and the next second has another attempt.
+                    debug!(%error, "cannot read the endpoints of the WireGuard peers");
+                    Some(BTreeMap::new())
+                }
+                Err(error) => {
+                    debug!(%error, "reading the endpoints of the WireGuard peers was interrupted");
+                    None
+                }
+            };
         }
         self.sources.as_ref()?.get(&peer).copied()
     }
 
+    /// Publishes the paths for the overlay, the lanes for gossip and the causes for the status. Stores the choices if
+    /// they have changed.
     fn publish(&mut self) {
         let choices = self.paths.choices();
         let detours: Detours = choices
@@ -225,19 +247,24 @@ impl EventLoop {
     }
 }
 
-/// The endpoints of the first device. A peer's address on the direct lane tells its id.
-fn read_sources() -> Option<BTreeMap<NodeId, SocketAddr>> {
-    let link = Handle::new().ok()?.link(TUNNEL).ok()??;
-    let device = wireguard::Handle::new().ok()?.device(link.index).ok()??;
-    let source = |peer: wireguard::Peer| {
-        let mut addresses = peer
-            .allowed_ips
-            .iter()
-            .filter_map(|range| transit::split(range.ip()));
-        addresses
-            .find(|(lane, _)| *lane == Lane::DIRECT)
-            .map(|(_, id)| id)
-            .zip(peer.endpoint)
+/// Reads the endpoints of the peers of the first WireGuard device; none if the device does not exist.
+fn read_sources() -> netlink::Result<BTreeMap<NodeId, SocketAddr>> {
+    let Some(link) = Handle::new()?.link(TUNNEL)? else {
+        return Ok(BTreeMap::new());
     };
-    Some(device.peers.into_values().filter_map(source).collect())
+    let device = wireguard::Handle::new()?.device(link.index)?;
+    let peers = device.unwrap_or_default().peers.into_values();
+    Ok(peers
+        .filter_map(|peer| Some((node_id(&peer)?, peer.endpoint?)))
+        .collect())
+}
+
+/// The id of a WireGuard peer, which is part of its allowed address on the direct lane.
+fn node_id(peer: &wireguard::Peer) -> Option<NodeId> {
+    let mut addresses = peer
+        .allowed_ips
+        .iter()
+        .filter_map(|range| transit::split(range.ip()));
+    let (_, id) = addresses.find(|(lane, _)| *lane == Lane::DIRECT)?;
+    Some(id)
 }

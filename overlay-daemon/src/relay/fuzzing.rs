@@ -8,60 +8,54 @@ use node_api::channel::Kind;
 use node_api::config::Config;
 use node_api::view::is_host;
 
-use super::message::{LENGTH, Message};
-use super::pair::Size;
-use super::paths::{Choices, Paths, Probe};
+use super::message::{LENGTH, LaneMessage};
+use super::pair::ProbeSize;
+use super::paths::{LaneProbe, PathChoices, Paths};
 use crate::membership::sites::{Transit, TransitNode};
 
 /// A message from a leading and from a following peer: no reply is larger, and neither a relay nor an endpoint is made up.
 pub fn lanes(bytes: &[u8]) {
     let mut datagram = [&Kind::LaneProbe.header(0), bytes].concat();
     datagram.resize(LENGTH, 0);
-    let Some(message) = Message::decode(&datagram) else {
+    let Some(message) = LaneMessage::decode(&datagram) else {
         return;
     };
     assert_eq!(
-        Message::decode(&message.encode(Kind::LaneReply, LENGTH)),
+        LaneMessage::decode(&message.encode(Kind::LaneReply, LENGTH)),
         Some(message)
     );
-    let (hidden, relay) = (
-        |id| TransitNode {
-            id: NodeId(id),
-            is_hidden: true,
-        },
-        NodeId(9),
-    );
+    let hidden = |id| TransitNode {
+        id: NodeId(id),
+        is_hidden: true,
+    };
+    let relay = NodeId(9);
     let transit = Transit {
         own: hidden(2),
         peers: [1, 3].map(|id| (id.to_string(), hidden(id))).into(),
         relays: [(relay, "relay".into())].into(),
         ..Transit::default()
     };
-    let mut paths = Paths::new(&Config::default(), Choices::new());
+    let mut paths = Paths::new(&Config::default(), PathChoices::new());
     paths.set_nodes(&Arc::new(transit), &BTreeSet::new());
     for _ in 0..3 {
         for probe in paths.tick() {
-            let probe = Probe {
+            let probe = LaneProbe {
                 message,
-                size: Size::Small,
+                size: ProbeSize::Small,
                 lane: Lane::through(relay),
                 ..probe
             };
-            paths.answered(probe);
+            paths.record_reply(probe);
+            let reply = paths.answer_probe(probe);
             assert!(
-                paths
-                    .probed(probe)
-                    .is_some_and(|reply| reply.encode(Kind::LaneReply, LENGTH).len() == LENGTH)
+                reply.is_some_and(|reply| reply.encode(Kind::LaneReply, LENGTH).len() == LENGTH)
             );
         }
     }
     for choice in paths.choices().values() {
         assert!(choice.detour.is_relayed && choice.detour.relay == Some(relay));
-        assert!(
-            choice
-                .detour
-                .endpoint
-                .is_none_or(|it| is_host(it.ip()) && !transit::PREFIX.contains(it.ip()))
-        );
+        assert!(choice.detour.endpoint.is_none_or(
+            |endpoint| is_host(endpoint.ip()) && !transit::PREFIX.contains(endpoint.ip())
+        ));
     }
 }

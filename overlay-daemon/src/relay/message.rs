@@ -11,28 +11,38 @@ use super::punch::{Candidates, Stage};
 /// The length of a small datagram in bytes. Only zeros follow in a large one.
 pub(super) const LENGTH: usize = 128;
 
-/// Later versions may append fields, for which zeros are the default.
+/// The content of a probe or a reply. The order of the fields is the wire format. Later versions may append
+/// fields, for which zeros are the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Message {
+pub(super) struct LaneMessage {
     /// The sender's relay to the receiver, in use or in reserve.
     pub relay: Option<NodeId>,
+    /// Whether the sender uses that relay for the packets of pods.
     pub is_relayed: bool,
     /// Whether the sender doubts the direct path, so that the receiver should test it too.
     pub has_doubts: bool,
+    /// Between hidden nodes: the address that the sender tries or uses.
     pub stage: Option<Stage>,
+    /// Where the sender may receive WireGuard's packets.
     pub candidates: Candidates,
     /// In the reply of a relay to a hidden node: the source of that node's WireGuard packets.
     pub seen: Option<SocketAddr>,
 }
 
-impl Message {
+impl LaneMessage {
+    /// The datagram of this message, padded with zeros to `length` bytes, but at least to [`LENGTH`].
     pub fn encode(&self, kind: Kind, length: usize) -> Vec<u8> {
+        // Serialization into a vector cannot fail.
         let mut bytes = postcard::to_extend(self, kind.header(0)).unwrap_or_default();
         bytes.resize(length.max(LENGTH), 0);
         bytes
     }
 
+    /// The message in a datagram; `None` if the datagram is too short or malformed.
     pub fn decode(datagram: &[u8]) -> Option<Self> {
-        postcard::from_bytes(datagram.get(HEADER_LENGTH..LENGTH)?).ok()
+        let content = datagram.get(HEADER_LENGTH..LENGTH)?;
+        postcard::from_bytes(content)
+            .inspect_err(|error| tracing::debug!(%error, "ignoring a malformed probe of a lane"))
+            .ok()
     }
 }

@@ -30,7 +30,7 @@ use crate::overlay::detours::Detours;
 
 produces!(Relays: Arc<Detours>, Causes);
 
-/// The entry point. Its output are the [`Detours`].
+/// The entry point. The feature publishes the [`Detours`].
 #[derive(Debug)]
 pub struct Relays;
 

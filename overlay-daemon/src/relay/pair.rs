@@ -1,4 +1,5 @@
-//! The path to one peer. It changes only to a path that has just carried probes, so a stopped daemon changes nothing.
+//! The choice of the path to one peer. The choice changes only to a path that has just carried probes, so a
+//! stopped daemon changes nothing. All times are the seconds that `paths` counts.
 //!
 //! ```text
 //!             three rounds: a relay answers, the direct path does not
@@ -15,7 +16,7 @@ use gossip::{Lane, NodeId};
 use node_api::status::RelayCause;
 use serde::{Deserialize, Serialize};
 
-use super::message::Message;
+use super::message::LaneMessage;
 use super::punch::{Attempts, Candidates, Stage};
 use crate::membership::sites::{Transit, TransitNode};
 use crate::overlay::detours::Detour;
@@ -29,13 +30,13 @@ const CHANGE_SECONDS: u64 = 3;
 
 /// What is stored about a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Choice {
+pub(super) struct PathChoice {
     pub detour: Detour,
     pub stage: Option<Stage>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Size {
+pub(super) enum ProbeSize {
     Small,
     /// The minimum MTU of IPv6. On a path that carries this, the overlay's probes find the exact MTU.
     Large,
@@ -43,44 +44,66 @@ pub(super) enum Size {
 
 /// Which relays a round tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Relays {
+enum TestedRelays {
     Chosen,
     All,
 }
 
 /// The probes of one second.
 #[derive(Debug, Default)]
-struct Round {
-    sent: Vec<(Lane, Size)>,
-    answered: BTreeSet<(Lane, Size)>,
+struct ProbeRound {
+    sent: Vec<(Lane, ProbeSize)>,
+    answered: BTreeSet<(Lane, ProbeSize)>,
 }
 
+impl ProbeRound {
+    fn has_small_reply(&self, lane: Lane) -> bool {
+        self.answered.contains(&(lane, ProbeSize::Small))
+    }
+
+    /// Whether the largest probe on the direct path has had a reply. False if none was sent.
+    fn has_direct_reply(&self) -> bool {
+        let largest = self
+            .sent
+            .iter()
+            .filter(|(lane, _)| *lane == Lane::DIRECT)
+            .max();
+        largest.is_some_and(|probe| self.answered.contains(probe))
+    }
+}
+
+/// This node's state for one peer.
 #[derive(Debug, Default)]
 pub(super) struct Pair {
-    pub choice: Choice,
+    pub choice: PathChoice,
+    /// Why the direct path has failed in the last round.
     pub cause: RelayCause,
     /// Whether a relay has answered in the last round.
     pub has_working_relay: bool,
+    /// When the last round began.
     pub last_round: u64,
-    /// In the order of preference.
+    /// The relays that reach both nodes, in the order of preference.
     relays: Vec<NodeId>,
     pub are_both_hidden: bool,
-    /// The other node follows the leader's relay and stage.
+    /// Whether this node leads. The other node follows the leader's relay and stage.
     is_leader: bool,
     /// The last message of the peer.
-    peer: Message,
-    /// The message of the last round.
-    own: Message,
+    peer: LaneMessage,
+    /// This node's message in the last second.
+    own: LaneMessage,
+    /// Until when the peer's doubts about the direct path count.
     doubted_until: u64,
+    /// Until when the pair is urgent because of a change.
     changed_until: u64,
-    round: Option<Round>,
+    /// The round that awaits its replies.
+    round: Option<ProbeRound>,
     /// The number of successive rounds in which the other path was better.
     streak: u8,
     attempts: Attempts,
 }
 
-impl From<Choice> for Pair {
-    fn from(choice: Choice) -> Self {
+impl From<PathChoice> for Pair {
+    fn from(choice: PathChoice) -> Self {
         Self {
             choice,
             ..Self::default()
@@ -89,27 +112,34 @@ impl From<Choice> for Pair {
 }
 
 impl Pair {
+    /// Adapts the pair to the current nodes, and corrects a choice that has become impossible.
     pub fn configure(&mut self, transit: &Transit, peer: TransitNode) {
         self.relays = transit.relays_to(peer.id);
-        (self.are_both_hidden, self.is_leader) =
-            (transit.are_both_hidden(peer), transit.own.id < peer.id);
-        let Choice { detour, stage } = &mut self.choice;
+        self.are_both_hidden = transit.are_both_hidden(peer);
+        self.is_leader = transit.own.id < peer.id;
+        let PathChoice { detour, stage } = &mut self.choice;
         if self.are_both_hidden {
-            detour.is_relayed |= detour.endpoint.is_none();
+            if detour.endpoint.is_none() {
+                detour.is_relayed = true;
+            }
         } else {
-            (detour.endpoint, *stage) = (None, None);
-            detour.is_relayed |= !transit.share_family(transit.own.id, peer.id);
-            detour.is_relayed &= !self.relays.is_empty();
+            // One of the nodes can be dialed, so no port has to be punched.
+            detour.endpoint = None;
+            *stage = None;
+            let needs_relay = detour.is_relayed || !transit.share_family(transit.own.id, peer.id);
+            detour.is_relayed = needs_relay && !self.relays.is_empty();
         }
-        if !detour
+        let has_valid_relay = detour
             .relay
-            .is_some_and(|relay| self.relays.contains(&relay))
-        {
-            detour.relay = self
-                .relays
-                .first()
-                .copied()
-                .filter(|_| detour.is_relayed || self.are_both_hidden);
+            .is_some_and(|relay| self.relays.contains(&relay));
+        if !has_valid_relay {
+            // Two hidden nodes always keep a relay in reserve.
+            let wants_relay = detour.is_relayed || self.are_both_hidden;
+            detour.relay = if wants_relay {
+                self.relays.first().copied()
+            } else {
+                None
+            };
         }
     }
 
@@ -118,7 +148,7 @@ impl Pair {
         !self.relays.is_empty() && (self.are_both_hidden || self.is_doubted(now))
     }
 
-    /// Whether a decision may be near.
+    /// Whether a decision may be near, so that the pair needs a round each second.
     pub fn is_urgent(&self, now: u64) -> bool {
         let is_suspect = !self.choice.detour.is_relayed && self.is_doubted(now);
         is_suspect
@@ -137,26 +167,30 @@ impl Pair {
         }
     }
 
-    /// Makes the pair urgent, because the overlay has lost a probe on its path. Returns the probes of an early round with all relays.
-    pub fn raise_doubt(&mut self, now: u64) -> Vec<(Lane, Size)> {
+    /// Makes the pair urgent, because the overlay has lost a probe on its path. Begins an early round with all
+    /// relays, unless the running one already tests all, and returns its probes.
+    pub fn raise_doubt(&mut self, now: u64) -> Vec<(Lane, ProbeSize)> {
         self.changed_until = now + CHANGE_SECONDS;
         if self.round.is_some() && !self.has_working_relay {
             return Vec::new();
         }
-        self.begin_round_with(Relays::All, now)
+        self.begin_round_with(TestedRelays::All, now)
     }
 
+    /// Whether two hidden nodes are trying a direct path while they use a relay.
     pub fn is_attempting(&self) -> bool {
         self.choice.detour.is_relayed && self.choice.stage.is_some()
     }
 
+    /// Whether this node or the peer has a reason to doubt the direct path.
     fn is_doubted(&self, now: u64) -> bool {
         self.choice.detour.is_relayed || self.choice.detour.is_troubled || now < self.doubted_until
     }
 
-    pub fn message(&self, candidates: Candidates) -> Message {
-        let Choice { detour, stage } = self.choice;
-        Message {
+    /// What this node tells the peer in each probe and reply.
+    pub fn message(&self, candidates: Candidates) -> LaneMessage {
+        let PathChoice { detour, stage } = self.choice;
+        LaneMessage {
             relay: detour.relay,
             is_relayed: detour.is_relayed,
             has_doubts: detour.is_relayed || detour.is_troubled,
@@ -166,49 +200,54 @@ impl Pair {
         }
     }
 
-    /// The probes to be sent.
-    pub fn begin_round(&mut self, now: u64) -> Vec<(Lane, Size)> {
+    /// Begins a round, and returns the lane and size of each probe to send. The round tests all relays if none has
+    /// answered in the last one.
+    pub fn begin_round(&mut self, now: u64) -> Vec<(Lane, ProbeSize)> {
         let relays = if self.has_working_relay {
-            Relays::Chosen
+            TestedRelays::Chosen
         } else {
-            Relays::All
+            TestedRelays::All
         };
         self.begin_round_with(relays, now)
     }
 
-    fn begin_round_with(&mut self, wanted: Relays, now: u64) -> Vec<(Lane, Size)> {
+    /// Begins a round that tests the `wanted` relays and, if there is one, the direct path. Returns its probes.
+    fn begin_round_with(&mut self, wanted: TestedRelays, now: u64) -> Vec<(Lane, ProbeSize)> {
         let detour = self.choice.detour;
-        let relays = self
-            .relays
-            .iter()
-            .filter(|relay| wanted == Relays::All || detour.relay.is_none_or(|it| it == **relay));
-        let mut sent: Vec<_> = relays
-            .map(|relay| (Lane::through(*relay), Size::Small))
-            .collect();
-        if !self.are_both_hidden || detour.endpoint.is_some() {
-            sent.push((Lane::DIRECT, Size::Small));
-            // While small probes are lost, large ones would only add traffic.
-            if self.is_doubted(now) && (self.cause != RelayCause::Blocked || self.is_urgent(now)) {
-                sent.push((Lane::DIRECT, Size::Large));
+        let mut sent = Vec::new();
+        for &relay in &self.relays {
+            if wanted == TestedRelays::All || detour.relay.is_none_or(|chosen| chosen == relay) {
+                sent.push((Lane::through(relay), ProbeSize::Small));
             }
         }
-        self.round = Some(Round {
+        let has_direct_address = !self.are_both_hidden || detour.endpoint.is_some();
+        if has_direct_address {
+            sent.push((Lane::DIRECT, ProbeSize::Small));
+            // While small probes are lost, large ones would only add traffic.
+            let may_pass = self.cause != RelayCause::Blocked || self.is_urgent(now);
+            if self.is_doubted(now) && may_pass {
+                sent.push((Lane::DIRECT, ProbeSize::Large));
+            }
+        }
+        self.round = Some(ProbeRound {
             sent: sent.clone(),
-            ..Round::default()
+            ..ProbeRound::default()
         });
         self.last_round = now;
         sent
     }
 
-    pub fn answered(&mut self, lane: Lane, size: Size) {
+    /// Records that the probe with this lane and size has had a reply in the running round.
+    pub fn record_reply(&mut self, lane: Lane, size: ProbeSize) {
         if let Some(round) = &mut self.round {
             round.answered.insert((lane, size));
         }
     }
 
-    /// Processes a probe or a reply of the peer.
-    pub fn heard(&mut self, lane: Lane, message: Message, port: u16, now: u64) {
-        let message = Message {
+    /// Records the message of a probe or a reply that has arrived on `lane`. A follower adopts the leader's relay and
+    /// stage. `port` is that of WireGuard.
+    pub fn record_message(&mut self, lane: Lane, message: LaneMessage, port: u16, now: u64) {
+        let message = LaneMessage {
             seen: None,
             ..message
         };
@@ -219,6 +258,7 @@ impl Pair {
         if message.has_doubts {
             self.doubted_until = now + DOUBT_SECONDS;
         }
+        // The peer's relay counts only if this message proves that it works.
         let relay = message
             .relay
             .filter(|relay| Lane::through(*relay) == lane && self.relays.contains(relay));
@@ -226,47 +266,69 @@ impl Pair {
             self.choice.detour.relay = relay;
         }
         if self.are_both_hidden {
-            self.enter(
-                if self.is_leader {
-                    self.choice.stage
-                } else {
-                    message.stage
-                },
-                port,
-                now,
-            );
+            let stage = if self.is_leader {
+                self.choice.stage
+            } else {
+                message.stage
+            };
+            self.enter(stage, port, now);
         }
     }
 
-    /// Evaluates the replies. Returns whether there was a round.
+    /// Ends the running round, and updates the choice according to its replies. Returns whether there was a round.
     pub fn end_round(&mut self, now: u64) -> bool {
-        let Some(Round { sent, answered }) = self.round.take() else {
+        let Some(round) = self.round.take() else {
             return false;
         };
-        let detour = &mut self.choice.detour;
-        let mut relays = detour.relay.into_iter().chain(self.relays.iter().copied());
-        let relay = relays.find(|relay| answered.contains(&(Lane::through(*relay), Size::Small)));
-        let largest = sent.iter().filter(|(lane, _)| *lane == Lane::DIRECT).max();
-        let is_direct = largest.is_some_and(|probe| answered.contains(probe));
-        self.has_working_relay = relay.is_some();
-        if relay.is_some() && (detour.relay.is_some() || !is_direct && self.streak > 0) {
-            detour.relay = relay;
-        }
-        let (is_other_better, rounds) = if detour.is_relayed {
-            (is_direct, ROUNDS_TO_RETURN)
-        } else {
-            (!is_direct && relay.is_some(), ROUNDS_TO_RELAY)
-        };
-        self.streak = if is_other_better { self.streak + 1 } else { 0 };
-        if is_direct || !detour.is_relayed {
+        let direct_works = round.has_direct_reply();
+        self.choose_relay(&round);
+        if direct_works || !self.choice.detour.is_relayed {
             self.attempts.hold(now);
         }
-        if self.streak >= rounds {
-            (detour.is_relayed, self.streak) = (!detour.is_relayed, 0);
+        self.choose_path(&round);
+        self.cause = self.cause_after(&round);
+        true
+    }
+
+    /// Finds a relay that has answered, if possible the chosen one. It becomes the choice if the pair already has
+    /// one, or if the direct path has failed in the previous round too.
+    fn choose_relay(&mut self, round: &ProbeRound) {
+        let detour = &mut self.choice.detour;
+        let mut by_preference = detour.relay.into_iter().chain(self.relays.iter().copied());
+        let working = by_preference.find(|relay| round.has_small_reply(Lane::through(*relay)));
+        self.has_working_relay = working.is_some();
+        let is_direct_failing = !round.has_direct_reply() && self.streak > 0;
+        if working.is_some() && (detour.relay.is_some() || is_direct_failing) {
+            detour.relay = working;
         }
-        self.cause = if is_direct {
+    }
+
+    /// Switches between the relay and the direct path when the other one has been better for enough successive
+    /// rounds.
+    fn choose_path(&mut self, round: &ProbeRound) {
+        let detour = &mut self.choice.detour;
+        let is_other_better = if detour.is_relayed {
+            round.has_direct_reply()
+        } else {
+            !round.has_direct_reply() && self.has_working_relay
+        };
+        self.streak = if is_other_better { self.streak + 1 } else { 0 };
+        let needed = if detour.is_relayed {
+            ROUNDS_TO_RETURN
+        } else {
+            ROUNDS_TO_RELAY
+        };
+        if self.streak >= needed {
+            detour.is_relayed = !detour.is_relayed;
+            self.streak = 0;
+        }
+    }
+
+    /// Why the direct path has failed in this round; `Untested` if it has not.
+    fn cause_after(&self, round: &ProbeRound) -> RelayCause {
+        if round.has_direct_reply() {
             RelayCause::Untested
-        } else if answered.contains(&(Lane::DIRECT, Size::Small)) {
+        } else if round.has_small_reply(Lane::DIRECT) {
             RelayCause::SmallMtu
         } else if !self.are_both_hidden {
             RelayCause::Blocked
@@ -274,11 +336,11 @@ impl Pair {
             RelayCause::RandomNat
         } else {
             RelayCause::Nat
-        };
-        true
+        }
     }
 
-    /// Lets the leader try the next address, while neither node relies on the current one.
+    /// Lets the leader of two hidden nodes move to the next stage when it is due, while neither node relies on the
+    /// current one. `own` are the candidates of this node.
     pub fn attempt(&mut self, own: Candidates, port: u16, now: u64) {
         if self.are_both_hidden
             && self.is_leader
@@ -293,20 +355,23 @@ impl Pair {
         }
     }
 
+    /// Sets the stage of two hidden nodes, and the peer's endpoint for it. A new stage is untested, so the pair
+    /// returns to its relay. `port` is that of WireGuard.
     fn enter(&mut self, stage: Option<Stage>, port: u16, now: u64) {
+        let endpoint = if self.attempts.is_yielding(now) {
+            // Without an endpoint, WireGuard waits for the first packet of the peer.
+            None
+        } else {
+            stage.and_then(|stage| self.peer.candidates.endpoint(stage, port))
+        };
         let detour = &mut self.choice.detour;
-        let endpoint = stage
-            .filter(|_| !self.attempts.is_yielding(now))
-            .and_then(|stage| self.peer.candidates.endpoint(stage, port));
         if stage != self.choice.stage {
-            (
-                self.choice.stage,
-                detour.endpoint,
-                detour.is_relayed,
-                self.streak,
-            ) = (stage, endpoint, true, 0);
-        } else if detour.is_relayed {
-            detour.endpoint = endpoint.or(detour.endpoint);
+            self.choice.stage = stage;
+            detour.endpoint = endpoint;
+            detour.is_relayed = true;
+            self.streak = 0;
+        } else if detour.is_relayed && endpoint.is_some() {
+            detour.endpoint = endpoint;
         }
     }
 }

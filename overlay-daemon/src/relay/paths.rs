@@ -12,36 +12,43 @@ use node_api::config::Config;
 use node_api::status::RelayCause;
 use node_api::view::is_host;
 
-use super::message::Message;
-use super::pair::{Choice, Pair, Size};
+use super::message::LaneMessage;
+use super::pair::{Pair, PathChoice, ProbeSize};
 use super::punch::Candidates;
 use crate::membership::sites::Transit;
 
-/// The pairs that get a round in one second: those near a decision, and others.
+/// The maximum number of pairs near a decision that get a round in one second.
 const MAX_URGENT: usize = 64;
+/// The maximum number of other pairs that get a round in one second.
 const MAX_CALM: usize = 4;
+/// The maximum number of hidden peers to which this node tries a direct path at the same time.
 const MAX_ATTEMPTS: usize = 8;
 /// The interval of the rounds of a pair that is not urgent, and at which a hidden node asks each relay for its mapping.
 const CALM_SECONDS: u64 = 20;
-/// The interval of those requests while a pair is urgent.
+/// The interval of the requests for mappings while a pair is urgent.
 const MAPPING_SECONDS: u64 = 5;
 /// A mapping is forgotten after this number of requests without a reply.
 const MAX_MAPPING_REQUESTS: u8 = 3;
 
-pub(super) type Choices = BTreeMap<NodeId, Choice>;
+pub(super) type PathChoices = BTreeMap<NodeId, PathChoice>;
 
 /// A probe or a reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Probe {
+pub(super) struct LaneProbe {
     /// The other node.
     pub peer: NodeId,
     pub lane: Lane,
-    pub size: Size,
-    pub message: Message,
+    pub size: ProbeSize,
+    pub message: LaneMessage,
 }
 
-impl Probe {
-    fn all(peer: NodeId, round: Vec<(Lane, Size)>, message: Message) -> impl Iterator<Item = Self> {
+impl LaneProbe {
+    /// The probes of a round with one peer, which all carry the same message.
+    fn all(
+        peer: NodeId,
+        round: Vec<(Lane, ProbeSize)>,
+        message: LaneMessage,
+    ) -> impl Iterator<Item = Self> {
         round.into_iter().map(move |(lane, size)| Self {
             peer,
             lane,
@@ -51,25 +58,35 @@ impl Probe {
     }
 }
 
+/// The address and port that the router of a hidden node has given its WireGuard packets to one relay.
+#[derive(Debug)]
+struct Mapping {
+    address: SocketAddr,
+    /// The number of requests since the relay's last reply.
+    unanswered_requests: u8,
+}
+
+/// The pairs of this node with all peers.
 #[derive(Debug)]
 pub(super) struct Paths {
     pub transit: Arc<Transit>,
     /// The underlay addresses of this node.
     pub local: Vec<IpAddr>,
     pairs: BTreeMap<NodeId, Pair>,
-    /// Where each relay has seen this node, and the number of requests since.
-    mappings: BTreeMap<NodeId, (SocketAddr, u8)>,
+    /// Where each relay has seen this node.
+    mappings: BTreeMap<NodeId, Mapping>,
     last_mapping_request: u64,
     /// For each lane, the time of the first probe since its last reply.
     unanswered: BTreeMap<Lane, u64>,
     cluster_cidrs: Vec<IpNetwork>,
+    /// The UDP port of the first WireGuard device.
     port: u16,
-    /// In seconds.
+    /// The number of ticks, which are a second apart.
     now: u64,
 }
 
 impl Paths {
-    pub fn new(config: &Config, stored: Choices) -> Self {
+    pub fn new(config: &Config, stored: PathChoices) -> Self {
         Self {
             transit: Arc::default(),
             local: Vec::new(),
@@ -86,6 +103,8 @@ impl Paths {
         }
     }
 
+    /// Replaces the nodes, and keeps the pairs of those that remain. `troubled` names the peers whose paths lose the
+    /// overlay's probes.
     pub fn set_nodes(&mut self, transit: &Arc<Transit>, troubled: &BTreeSet<String>) {
         let mut former = std::mem::take(&mut self.pairs);
         for (name, node) in &transit.peers {
@@ -103,11 +122,35 @@ impl Paths {
         self.transit = Arc::clone(transit);
     }
 
-    /// Ends the rounds of the last second, and begins the next ones.
-    pub fn tick(&mut self) -> Vec<Probe> {
+    /// Ends the rounds of the last second, and begins the next ones. Returns the probes to send.
+    pub fn tick(&mut self) -> Vec<LaneProbe> {
         self.now += 1;
-        let now = self.now;
         let own = self.candidates();
+        self.end_rounds(own);
+        self.mark_silent_relays();
+        for pair in self.pairs.values_mut() {
+            pair.note_own_message(own, self.now);
+        }
+        let has_urgent = self
+            .pairs
+            .values()
+            .any(|pair| pair.is_watched(self.now) && pair.is_urgent(self.now));
+        let mut probes = self.begin_rounds(own);
+        let mapping_interval = if own.mapped.is_none() {
+            1
+        } else if has_urgent {
+            MAPPING_SECONDS
+        } else {
+            CALM_SECONDS
+        };
+        if self.last_mapping_request + mapping_interval <= self.now {
+            probes.extend(self.request_mappings(own));
+        }
+        probes
+    }
+
+    /// Ends the running rounds, and lets their pairs try a direct path, at most [`MAX_ATTEMPTS`] at a time.
+    fn end_rounds(&mut self, own: Candidates) {
         let mut attempts = self
             .pairs
             .values()
@@ -115,21 +158,34 @@ impl Paths {
             .count();
         for pair in self.pairs.values_mut() {
             let was_attempting = pair.is_attempting();
-            if pair.end_round(now) && (was_attempting || attempts < MAX_ATTEMPTS) {
-                pair.attempt(own, self.port, now);
-                attempts += usize::from(!was_attempting && pair.is_attempting());
+            let had_round = pair.end_round(self.now);
+            if had_round && (was_attempting || attempts < MAX_ATTEMPTS) {
+                pair.attempt(own, self.port, self.now);
+                if !was_attempting && pair.is_attempting() {
+                    attempts += 1;
+                }
             }
         }
-        // One pair's probes reveal a failed relay for all.
-        let is_silent = |relay: NodeId| {
-            self.unanswered
-                .get(&Lane::through(relay))
-                .is_some_and(|since| since + 1 < now)
-        };
+    }
+
+    /// Marks a relay as failed in all pairs that have chosen it if its lane has had no reply for more than a second.
+    /// The probes of one pair thus reveal the failure for all.
+    fn mark_silent_relays(&mut self) {
         for pair in self.pairs.values_mut() {
-            pair.has_working_relay &= !pair.choice.detour.relay.is_some_and(is_silent);
-            pair.note_own_message(own, now);
+            let Some(relay) = pair.choice.detour.relay else {
+                continue;
+            };
+            let unanswered_since = self.unanswered.get(&Lane::through(relay));
+            if unanswered_since.is_some_and(|since| since + 1 < self.now) {
+                pair.has_working_relay = false;
+            }
         }
+    }
+
+    /// Begins the rounds of the urgent pairs, and of the calm ones that are due. Those that have waited longest are
+    /// first. Returns their probes.
+    fn begin_rounds(&mut self, own: Candidates) -> Vec<LaneProbe> {
+        let now = self.now;
         let watched = self
             .pairs
             .iter_mut()
@@ -137,38 +193,30 @@ impl Paths {
         let (urgent, calm): (Vec<_>, Vec<_>) = watched
             .sorted_by_key(|(_, pair)| pair.last_round)
             .partition(|(_, pair)| pair.is_urgent(now));
-        let has_urgent = !urgent.is_empty();
-        let calm = calm
+        let due_calm = calm
             .into_iter()
             .take_while(|(_, pair)| pair.last_round + CALM_SECONDS <= now)
             .take(MAX_CALM);
         let mut probes = Vec::new();
-        for (&peer, pair) in urgent.into_iter().take(MAX_URGENT).chain(calm) {
+        for (&peer, pair) in urgent.into_iter().take(MAX_URGENT).chain(due_calm) {
             let round = pair.begin_round(now);
-            probes.extend(Probe::all(peer, round, pair.message(own)));
+            probes.extend(LaneProbe::all(peer, round, pair.message(own)));
         }
         for probe in &probes {
             self.unanswered.entry(probe.lane).or_insert(now);
-        }
-        let interval = match own.mapped {
-            None => 1,
-            Some(_) if has_urgent => MAPPING_SECONDS,
-            Some(_) => CALM_SECONDS,
-        };
-        if self.last_mapping_request + interval <= now {
-            probes.extend(self.request_mappings(own));
         }
         probes
     }
 
     /// Tests the paths to peers that have missed a probe of the overlay, and all paths that have a relay in common with those. The
     /// rounds end with the next tick.
-    pub fn raise_doubts(&mut self, peers: &BTreeSet<NodeId>) -> Vec<Probe> {
+    pub fn raise_doubts(&mut self, peers: &BTreeSet<NodeId>) -> Vec<LaneProbe> {
         let own = self.candidates();
         let relay_of = |pair: &Pair| {
             let detour = pair.choice.detour;
             detour.relay.filter(|_| detour.is_relayed)
         };
+        // A doubted peer can be a relay itself, or be reached through one.
         let mut nodes = peers.clone();
         nodes.extend(peers.iter().filter_map(|id| relay_of(self.pairs.get(id)?)));
         let concerned = self.pairs.iter_mut().filter(|(id, pair)| {
@@ -178,93 +226,101 @@ impl Paths {
         let mut probes = Vec::new();
         for (&peer, pair) in concerned.take(MAX_URGENT) {
             let round = pair.raise_doubt(self.now);
-            probes.extend(Probe::all(peer, round, pair.message(own)));
+            probes.extend(LaneProbe::all(peer, round, pair.message(own)));
         }
         probes
     }
 
-    fn request_mappings(&mut self, own: Candidates) -> Vec<Probe> {
+    /// Forgets the mappings that relays have stopped confirming. Returns a probe for each relay, whose reply tells
+    /// the mapping; none unless this node and a peer are both hidden.
+    fn request_mappings(&mut self, own: Candidates) -> Vec<LaneProbe> {
         self.last_mapping_request = self.now;
-        self.mappings.retain(|_, (_, requests)| {
-            *requests += 1;
-            *requests <= MAX_MAPPING_REQUESTS
-        });
+        for mapping in self.mappings.values_mut() {
+            mapping.unanswered_requests += 1;
+        }
+        self.mappings
+            .retain(|_, mapping| mapping.unanswered_requests <= MAX_MAPPING_REQUESTS);
         let mut peers = self.transit.peers.values();
         if !peers.any(|peer| self.transit.are_both_hidden(*peer)) {
             return Vec::new();
         }
         let request = |&peer| {
-            Some(Probe {
+            Some(LaneProbe {
                 peer,
                 lane: Lane::DIRECT,
-                size: Size::Small,
+                size: ProbeSize::Small,
                 message: self.pairs.get(&peer)?.message(own),
             })
         };
         self.transit.relays.keys().filter_map(request).collect()
     }
 
-    /// Returns the reply.
-    pub fn probed(&mut self, probe: Probe) -> Option<Message> {
+    /// Records the probe of a peer, and returns the message for the reply; `None` if the peer is unknown.
+    pub fn answer_probe(&mut self, probe: LaneProbe) -> Option<LaneMessage> {
         let own = self.candidates();
-        Some(self.heard(probe)?.message(own))
+        let pair = self.record_message(probe)?;
+        Some(pair.message(own))
     }
 
-    pub fn answered(&mut self, reply: Probe) {
-        let Some(pair) = self.heard(reply) else {
+    /// Records the reply to a probe, and the mapping of this node if a relay reports it.
+    pub fn record_reply(&mut self, reply: LaneProbe) {
+        let Some(pair) = self.record_message(reply) else {
             return;
         };
-        pair.answered(reply.lane, reply.size);
+        pair.record_reply(reply.lane, reply.size);
         self.unanswered.remove(&reply.lane);
         if let Some(seen) = reply.message.seen
             && reply.lane == Lane::DIRECT
             && self.transit.relays.contains_key(&reply.peer)
         {
-            self.mappings.insert(reply.peer, (seen, 0));
+            self.mappings.insert(
+                reply.peer,
+                Mapping {
+                    address: seen,
+                    unanswered_requests: 0,
+                },
+            );
         }
     }
 
-    fn heard(
-        &mut self,
-        Probe {
-            peer,
-            lane,
-            mut message,
-            ..
-        }: Probe,
-    ) -> Option<&mut Pair> {
-        // A tunnel whose endpoint is behind a tunnel would carry only small packets.
-        let is_underlay = |ip: IpAddr| {
-            is_host(ip)
-                && !self
-                    .cluster_cidrs
-                    .iter()
-                    .chain([&transit::PREFIX])
-                    .any(|range| range.contains(ip))
-        };
+    /// Passes the message of a probe or a reply to the pair of its sender, and returns that pair. Candidates outside
+    /// the underlay are removed: a tunnel whose endpoint is behind a tunnel would carry only small packets.
+    fn record_message(&mut self, probe: LaneProbe) -> Option<&mut Pair> {
+        let mut message = probe.message;
         let Candidates { local, mapped, .. } = &mut message.candidates;
-        *local = local.map(|ip| ip.filter(|ip| is_underlay(*ip)));
-        mapped.take_if(|address| !is_underlay(address.ip()));
-        let pair = self.pairs.get_mut(&peer)?;
-        pair.heard(lane, message, self.port, self.now);
+        for address in local {
+            *address = address.filter(|ip| self.is_underlay(*ip));
+        }
+        *mapped = mapped.filter(|address| self.is_underlay(address.ip()));
+        let pair = self.pairs.get_mut(&probe.peer)?;
+        pair.record_message(probe.lane, message, self.port, self.now);
         Some(pair)
     }
 
+    /// Whether an address can be that of a host in the underlay.
+    fn is_underlay(&self, ip: IpAddr) -> bool {
+        let mut overlay_ranges = self.cluster_cidrs.iter().chain([&transit::PREFIX]);
+        is_host(ip) && !overlay_ranges.any(|range| range.contains(ip))
+    }
+
+    /// The addresses at which a hidden peer may reach this node directly.
     fn candidates(&self) -> Candidates {
-        let seen = || self.mappings.values().map(|(address, _)| *address);
-        // A relay in this node's site sees its private address.
+        let seen = || self.mappings.values().map(|mapping| mapping.address);
+        // A relay in this node's site sees its private address, so a public one is preferred, and then IPv4.
         let mapped = seen().min_by_key(|address| (is_private(address.ip()), address.is_ipv6()));
+        let is_random = mapped
+            .is_some_and(|mapped| seen().any(|other| other.ip() == mapped.ip() && other != mapped));
+        let ipv4 = self.local.iter().copied().find(IpAddr::is_ipv4);
+        let ipv6 = self.local.iter().copied().find(IpAddr::is_ipv6);
         Candidates {
-            local: [IpAddr::is_ipv4, IpAddr::is_ipv6]
-                .map(|is_of_family| self.local.iter().copied().find(is_of_family)),
+            local: [ipv4, ipv6],
             mapped,
-            is_random: mapped.is_some_and(|mapped| {
-                seen().any(|other| other.ip() == mapped.ip() && other != mapped)
-            }),
+            is_random,
         }
     }
 
-    pub fn choices(&self) -> Choices {
+    /// The choices of the pairs that have a relay or a stage. All other peers use their ordinary direct path.
+    pub fn choices(&self) -> PathChoices {
         let choices = self.pairs.iter().map(|(id, pair)| (*id, pair.choice));
         choices
             .filter(|(_, choice)| choice.detour.relay.is_some() || choice.stage.is_some())
@@ -281,6 +337,7 @@ impl Paths {
             .collect()
     }
 
+    /// Why each relayed peer is not reached directly.
     pub fn causes(&self) -> BTreeMap<NodeId, RelayCause> {
         let is_random = self.candidates().is_random;
         let cause = |pair: &Pair| match pair.cause {

@@ -8,9 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// WireGuard repeats a handshake after five seconds.
+/// The duration of a stage, enough for two handshakes: WireGuard repeats one after five seconds.
 const STAGE_SECONDS: u64 = 10;
-/// Longer than the 30 s for which Linux tracks an unanswered flow. It doubles after each series.
+/// The silence after the first failed series, longer than the 30 s for which Linux tracks an unanswered flow. It
+/// doubles after each series.
 const FIRST_REST_SECONDS: u64 = 40;
 /// In every second series, the leader waits this long for the first packet of the other node.
 const YIELD_SECONDS: u64 = 2;
@@ -24,33 +25,40 @@ pub(super) enum Stage {
     LocalV4,
 }
 
-/// Where the first WireGuard device of a hidden node may receive.
+/// Where the first WireGuard device of a hidden node may receive. The order of the fields is part of the
+/// protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidates {
-    /// Its own addresses, IPv4 first.
+    /// The node's own addresses: IPv4, then IPv6.
     pub local: [Option<IpAddr>; 2],
-    /// Where a relay sees it.
+    /// The address and port at which a relay sees the node.
     pub mapped: Option<SocketAddr>,
     /// Whether two relays see different ports.
     pub is_random: bool,
 }
 
 impl Candidates {
+    /// The endpoint to try in a stage, if the node has a usable one. `port` is that of WireGuard, for its own
+    /// addresses.
     pub fn endpoint(&self, stage: Stage, port: u16) -> Option<SocketAddr> {
-        let local = |index: usize| Some(SocketAddr::new(self.local[index]?, port));
+        let [ipv4, ipv6] = self.local;
         match stage {
-            Stage::Mapped => self.mapped.filter(|_| !self.is_random),
-            Stage::LocalV4 => local(0),
-            Stage::LocalV6 => local(1),
+            Stage::Mapped if self.is_random => None,
+            Stage::Mapped => self.mapped,
+            Stage::LocalV4 => ipv4.map(|ip| SocketAddr::new(ip, port)),
+            Stage::LocalV6 => ipv6.map(|ip| SocketAddr::new(ip, port)),
         }
     }
 
     /// The stages that may work with a peer, the most likely first.
     fn stages(&self, peer: &Self) -> Vec<Stage> {
         let mut stages = vec![Stage::Mapped, Stage::LocalV6, Stage::LocalV4];
-        if self.mapped.map(|it| it.ip()) == peer.mapped.map(|it| it.ip()) {
+        let router = |node: &Self| node.mapped.map(|mapped| mapped.ip());
+        if router(self) == router(peer) {
+            // Both nodes are behind the same router, so their own addresses are more likely to work.
             stages.reverse();
         }
+        // Both nodes need an endpoint, and not the same one. They use the same port, so its number does not matter.
         stages.retain(|stage| {
             self.endpoint(*stage, 0)
                 .zip(peer.endpoint(*stage, 0))
@@ -65,45 +73,62 @@ impl Candidates {
 pub(super) struct Attempts {
     /// The candidates of both nodes at the start of the series.
     tried: [Candidates; 2],
+    /// The end of the current stage, or of the silence after a series.
     deadline: u64,
     failed_series: u32,
 }
 
 impl Attempts {
-    /// The stage from now on.
+    /// Moves from `stage` to the next one if its time is over, and returns the stage from now on. `None` is the
+    /// silence after a series. `both` are the candidates of this node and of the peer; new ones begin a new series.
     pub fn advance(
         &mut self,
         stage: Option<Stage>,
         both: [Candidates; 2],
         now: u64,
     ) -> Option<Stage> {
-        let is_new = both != self.tried;
-        if both.iter().any(|it| it.mapped.is_none())
-            || now < self.deadline && !(is_new && stage.is_none())
-        {
+        let [own, peer] = both;
+        if own.mapped.is_none() || peer.mapped.is_none() {
             return stage;
         }
-        let stages = both[0].stages(&both[1]);
-        let done = stages.iter().position(|it| Some(*it) == stage && !is_new);
-        let next = stages.get(done.map_or(0, |done| done + 1)).copied();
-        if is_new {
-            (self.tried, self.failed_series) = (both, 0);
+        let has_new_candidates = both != self.tried;
+        let ends_silence = has_new_candidates && stage.is_none();
+        if now < self.deadline && !ends_silence {
+            return stage;
         }
-        self.deadline = now + STAGE_SECONDS;
-        if next.is_none() {
-            self.deadline = now + (FIRST_REST_SECONDS << self.failed_series.min(MAX_DOUBLINGS));
+        let stages = own.stages(&peer);
+        let next_index = if has_new_candidates {
+            self.tried = both;
+            self.failed_series = 0;
+            0
+        } else {
+            let current = stages
+                .iter()
+                .position(|candidate| Some(*candidate) == stage);
+            current.map_or(0, |current| current + 1)
+        };
+        let next = stages.get(next_index).copied();
+        if next.is_some() {
+            self.deadline = now + STAGE_SECONDS;
+        } else {
+            let silence = FIRST_REST_SECONDS << self.failed_series.min(MAX_DOUBLINGS);
+            self.deadline = now + silence;
             self.failed_series += 1;
         }
         next
     }
 
-    /// Whether the other node has to send first.
+    /// Whether the other node has to send first: in every second series, for the first [`YIELD_SECONDS`] of a stage.
     pub fn is_yielding(&self, now: u64) -> bool {
-        self.failed_series % 2 == 1 && now + STAGE_SECONDS < self.deadline + YIELD_SECONDS
+        let is_turn_of_peer = self.failed_series % 2 == 1;
+        // The stage began `STAGE_SECONDS` before its deadline. Both sides are sums, so that nothing underflows.
+        let has_just_begun = now + STAGE_SECONDS < self.deadline + YIELD_SECONDS;
+        is_turn_of_peer && has_just_begun
     }
 
-    /// The stage works, so it gets its full time again.
+    /// Gives the current stage its full time again and forgets the failed series, because the stage works.
     pub fn hold(&mut self, now: u64) {
-        (self.deadline, self.failed_series) = (now + STAGE_SECONDS, 0);
+        self.deadline = now + STAGE_SECONDS;
+        self.failed_series = 0;
     }
 }

@@ -17,30 +17,35 @@ pub struct Causes {
     pub(super) port: u16,
 }
 
+/// Adds to each peer in the status whether it is hidden, and which relay carries its packets and why.
 pub(super) fn fill(state: &State, status: &mut Status) {
-    let (report, causes) = (state.watch::<Report>(), state.watch::<Causes>());
-    let (report, causes) = (report.borrow(), causes.borrow());
-    let Some((tunnels, transit)) = report
-        .tunnels
-        .as_ref()
-        .and_then(|it| Some((it, it.transit.as_ref()?)))
-    else {
+    let report = state.watch::<Report>();
+    let causes = state.watch::<Causes>();
+    let report = report.borrow();
+    let causes = causes.borrow();
+    let Some(tunnels) = &report.tunnels else {
+        return;
+    };
+    let Some(transit) = &tunnels.transit else {
         return;
     };
     let is_rotating = tunnels.has_rotating_peer || tunnels.own_keys.is_rotating();
     for (name, peer) in &mut status.peers {
-        let Some((node, paths)) = transit.peers.get(name).zip(report.peers.get(name.as_str()))
-        else {
+        let Some(node) = transit.peers.get(name) else {
             continue;
         };
-        let found = if transit.share_family(transit.own.id, node.id) {
-            causes.by_peer.get(&node.id).copied()
-        } else {
-            Some(RelayCause::Families)
+        let Some(paths) = report.peers.get(name.as_str()) else {
+            continue;
         };
-        let cause = found
-            .or(is_rotating.then_some(RelayCause::KeyRotation))
-            .unwrap_or_default();
+        let cause = if !transit.share_family(transit.own.id, node.id) {
+            RelayCause::Families
+        } else if let Some(cause) = causes.by_peer.get(&node.id) {
+            *cause
+        } else if is_rotating {
+            RelayCause::KeyRotation
+        } else {
+            RelayCause::default()
+        };
         let relay = paths.relay.and_then(|relay| transit.relays.get(&relay));
         let dialed = if node.is_hidden { "this node" } else { name };
         peer.is_hidden = node.is_hidden;
@@ -56,6 +61,8 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     }
 }
 
+/// The explanation of a cause for the operator. `dialed` names the node that receives the first packet on the
+/// WireGuard `port`.
 fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
     match cause {
         RelayCause::Untested => "the direct path is being tested".into(),
@@ -77,15 +84,25 @@ fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
     }
 }
 
-/// Hidden nodes are reached at transit addresses, which are IPv6.
+/// A warning if the cluster has a hidden node, but the tunnels of this node have no IPv6: hidden nodes are
+/// reached at transit addresses, which are IPv6.
 pub(super) fn missing_ipv6(state: &State) -> Option<Warning> {
     let report = state.watch::<Report>();
     let report = report.borrow();
-    let transit = report
-        .tunnels
-        .as_ref()
-        .filter(|tunnels| !tunnels.has_ipv6)?
-        .transit
-        .as_ref()?;
-    transit.peers.values().chain([&transit.own]).any(|node| node.is_hidden).then(|| Warning::new(About::ADDRESSES, Severity::Error, "nodes behind NAT need IPv6 inside the tunnels, which this node lacks", "sysctl -w net.ipv6.conf.all.disable_ipv6=0, and use an underlay with an MTU of 1360 or more"))
+    let tunnels = report.tunnels.as_ref()?;
+    if tunnels.has_ipv6 {
+        return None;
+    }
+    let transit = tunnels.transit.as_ref()?;
+    let has_hidden_node =
+        transit.own.is_hidden || transit.peers.values().any(|node| node.is_hidden);
+    if !has_hidden_node {
+        return None;
+    }
+    Some(Warning::new(
+        About::ADDRESSES,
+        Severity::Error,
+        "nodes behind NAT need IPv6 inside the tunnels, which this node lacks",
+        "sysctl -w net.ipv6.conf.all.disable_ipv6=0, and use an underlay with an MTU of 1360 or more",
+    ))
 }

@@ -9,8 +9,8 @@ use gossip::{Lane, NodeId};
 use node_api::config::Config;
 use node_api::status::RelayCause;
 
-use super::pair::Size;
-use super::paths::{Choices, Paths, Probe};
+use super::pair::ProbeSize;
+use super::paths::{LaneProbe, PathChoices, Paths};
 use crate::membership::sites::{Transit, TransitNode};
 use crate::overlay::detours::Detour;
 
@@ -22,7 +22,7 @@ struct Net {
     nodes: Vec<Paths>,
     are_hidden: bool,
     /// The largest probe that passes directly between two nodes that are no relays.
-    direct: Option<Size>,
+    direct: Option<ProbeSize>,
     failed_relay: Option<NodeId>,
     stopped: BTreeSet<usize>,
 }
@@ -36,9 +36,9 @@ fn mapping(node: usize) -> SocketAddr {
 }
 
 impl Net {
-    fn new(count: usize, are_hidden: bool, direct: Option<Size>) -> Self {
+    fn new(count: usize, are_hidden: bool, direct: Option<ProbeSize>) -> Self {
         let nodes = (0..count)
-            .map(|_| Paths::new(&Config::default(), Choices::new()))
+            .map(|_| Paths::new(&Config::default(), PathChoices::new()))
             .collect();
         let mut net = Self {
             nodes,
@@ -84,7 +84,7 @@ impl Net {
         [self.detour(A, B), self.detour(B, A)]
     }
 
-    fn passes(&self, from: usize, to: usize, probe: Probe) -> bool {
+    fn passes(&self, from: usize, to: usize, probe: LaneProbe) -> bool {
         let dials = |from, to| self.detour(from, to).endpoint == Some(mapping(to));
         !self.stopped.contains(&to)
             && match probe.lane {
@@ -117,18 +117,18 @@ impl Net {
         self.deliver(node, probes);
     }
 
-    fn deliver(&mut self, from: usize, probes: Vec<Probe>) {
+    fn deliver(&mut self, from: usize, probes: Vec<LaneProbe>) {
         for probe in probes {
             let to = (probe.peer.0 >> 32) as usize - 1;
             if self.passes(from, to, probe) {
                 let mut message = self.nodes[to]
-                    .probed(Probe {
+                    .answer_probe(LaneProbe {
                         peer: id(from),
                         ..probe
                     })
                     .unwrap();
                 message.seen = Some(mapping(from));
-                self.nodes[from].answered(Probe { message, ..probe });
+                self.nodes[from].record_reply(LaneProbe { message, ..probe });
             }
         }
     }
@@ -138,7 +138,7 @@ impl Net {
 fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
     for (direct, cause) in [
         (None, RelayCause::Blocked),
-        (Some(Size::Small), RelayCause::SmallMtu),
+        (Some(ProbeSize::Small), RelayCause::SmallMtu),
     ] {
         let mut net = Net::new(4, false, direct);
         assert_eq!(net.run(5), 0);
@@ -148,7 +148,7 @@ fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
         let [a, b] = net.both();
         assert!(a.is_relayed && a == b, "{a:?} {b:?}");
         assert_eq!(net.nodes[B].causes()[&id(A)], cause);
-        net.direct = Some(Size::Large);
+        net.direct = Some(ProbeSize::Large);
         net.run(35);
         assert!(net.both().iter().all(|it| !it.is_relayed));
         assert_eq!(net.run(5), 0);
@@ -158,7 +158,7 @@ fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
 #[test]
 fn stopped_and_restarted_daemons_change_no_path() {
     for stopped in [A, B] {
-        let mut net = Net::new(4, true, Some(Size::Large));
+        let mut net = Net::new(4, true, Some(ProbeSize::Large));
         net.run(8);
         let before = net.both();
         assert!(before.iter().all(|it| !it.is_relayed), "{before:?}");
@@ -184,7 +184,7 @@ fn failed_attempt_is_followed_by_silence_and_by_another_one() {
             .all(|it| it.endpoint.is_some() && it.is_relayed)
     );
     net.run(10);
-    net.direct = Some(Size::Large);
+    net.direct = Some(ProbeSize::Large);
     for _ in 0..35 {
         assert!(net.both().iter().all(|it| it.endpoint.is_none()));
         net.run(1);

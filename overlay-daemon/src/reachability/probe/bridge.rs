@@ -1,7 +1,10 @@
 //! What the pods' bridge tells about the size and the amount of their packets. Unlike netlink, sysfs does not wait for the RTNL lock.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
+
+use tracing::debug;
 
 /// Less than one large packet, and more than the neighbour discovery of an idle pod.
 const THRESHOLD_BYTES: u64 = 1200;
@@ -30,14 +33,22 @@ impl Bridge {
         has_sent
     }
 
-    /// Whether the pods can receive a packet of `size` bytes. They keep their MTU for a while after that of the uplink was raised.
+    /// Whether the pods can receive a packet of `size` bytes. Pods keep their MTU for a while after that of the uplink was raised.
     pub(super) fn carries(&self, size: u64) -> bool {
         self.read("mtu").is_none_or(|mtu| size <= mtu)
     }
 
-    /// `None` before the first pod.
+    /// A numeric attribute of the bridge in sysfs. `None` before the first pod, which creates the bridge, and after
+    /// an error, which is logged.
     fn read(&self, attribute: &str) -> Option<u64> {
-        let text = fs::read_to_string(self.directory.join(attribute)).ok()?;
-        text.trim().parse().ok()
+        match fs::read_to_string(self.directory.join(attribute)) {
+            // The kernel always reports a number.
+            Ok(text) => text.trim().parse().ok(),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => {
+                debug!(%error, attribute, "cannot read an attribute of the bridge");
+                None
+            }
+        }
     }
 }

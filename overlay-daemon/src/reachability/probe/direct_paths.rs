@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use node_api::channel::Kind;
 
-use super::endpoints::Addresses;
+use super::endpoints::PeerAddresses;
 use super::rounds::{ROUNDS, Rounds};
 use super::{SMALL_PAYLOAD, headers, payload, random_id};
 
@@ -43,6 +43,7 @@ struct DirectPath {
     interval: Duration,
     /// The running test or, between two tests, the next one.
     rounds: Rounds,
+    /// The ids of the datagrams of the running test.
     sent: BTreeSet<u64>,
 }
 
@@ -53,8 +54,8 @@ impl DirectPaths {
         closed.map(|(address, _)| *address).collect()
     }
 
-    /// Packets with pod addresses are lost on the direct path to this peer.
-    pub(super) fn close(&mut self, peer: Addresses, now: Instant) {
+    /// Closes the direct path to a peer, because packets with pod addresses are lost on it, and plans its next test.
+    pub(super) fn close(&mut self, peer: PeerAddresses, now: Instant) {
         let Some(destination) = peer.direct() else {
             return;
         };
@@ -77,7 +78,7 @@ impl DirectPaths {
         closed.map(|path| path.rounds.deadline()).min()
     }
 
-    /// Starts the test of a closed path, unless it runs. The peer has just started one.
+    /// Starts the test of a closed path unless one runs, because the peer has just started its own.
     pub(super) fn test_now(&mut self, endpoint: IpAddr, now: Instant) {
         if let Some(path) = self.paths.get_mut(&endpoint)
             && path.rounds.sent() == 0
@@ -86,7 +87,8 @@ impl DirectPaths {
         }
     }
 
-    /// Returns the datagrams that are due, with their destinations.
+    /// Begins the rounds that are due, and ends the tests without further rounds. Returns the datagrams to send, with
+    /// their destinations.
     pub(super) fn advance(&mut self, now: Instant) -> Vec<(IpAddr, Vec<u8>)> {
         let mut datagrams = Vec::new();
         let closed = self.paths.values_mut().filter(|path| path.is_closed);
@@ -124,8 +126,8 @@ impl DirectPaths {
 }
 
 impl DirectPath {
-    /// Even a successful test doubles the time until the next one: the path can still lose packets of another kind, and each attempt to
-    /// use it then interrupts connections.
+    /// Ends the running test, and plans the next one. Even a successful test doubles the time until then: the path
+    /// can still lose packets of another kind, and each attempt to use it then interrupts connections.
     fn end_test(&mut self, now: Instant) {
         self.interval = MAX_INTERVAL.min(self.interval * 2);
         self.rounds = Rounds::starting_at(now + self.interval);
@@ -139,7 +141,7 @@ mod tests {
     use super::super::rounds::ROUND_INTERVAL;
     use super::*;
 
-    const PEER: Addresses = Addresses {
+    const PEER: PeerAddresses = PeerAddresses {
         overlay: IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 3, 0)),
         endpoint: IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 13)),
         other: None,

@@ -2,14 +2,14 @@
 //! lease has expired. Membership sources do not always know this: `nodes.toml` is static.
 //!
 //! ```text
-//! ┌───────────┐  a probe is lost, or the peer announces a change   ┌──────┐  the other address responds   ┌─────────────┐
+//! ┌───────────┐  a probe is lost, or the peer reports a change     ┌──────┐  the other address responds   ┌─────────────┐
 //! │ REACHABLE ├───────────────────────────────────────────────────▶│ TEST ├──────────────────────────────▶│ UNREACHABLE │
 //! └───────────┘◀───────────────────── otherwise ───────────────────┴──────┘                               └──────┬──────┘
 //!       ▲                                                                                                        │
 //!       └─────────────────── a reply: the address is tested again with each probe of the peer ───────────────────┘
 //! ```
 //!
-//! A node whose own addresses have changed announces this in the datagrams of a test of each peer. Both nodes thus use the same address
+//! A node whose own addresses have changed reports this in the datagrams of a test of each peer. Both nodes thus use the same address
 //! family again after about a second.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use node_api::channel::Kind;
 
-use super::opinion::Opinion;
+use super::opinion::{Opinion, SMALLEST};
 use super::rounds::{ROUNDS, Rounds};
 use super::{HEADER_LENGTH, random_id};
 
@@ -26,22 +26,22 @@ use super::{HEADER_LENGTH, random_id};
 const FIRST_ROUNDS: u32 = 9;
 /// The maximum number of simultaneous tests, so that the failure of many peers does not cause a flood.
 const MAX_TESTS: usize = 8;
-/// The same while tests announce a change of this node. In larger clusters, the membership source reports it.
-const MAX_ANNOUNCEMENTS: usize = 64;
+/// The maximum number of simultaneous tests while they report a change of this node. In larger clusters, the membership source reports it.
+const MAX_OWN_CHANGE_TESTS: usize = 64;
 /// This bit distinguishes the ids of tests from those of other probes.
 const ID_BIT: u64 = 1 << 63;
 /// The byte after the id of a request whose sender has other underlay addresses than before. It is 0 in all other requests.
 const ADDRESSES_CHANGED: u8 = 1;
 
-/// Whether the sender of a request announces that its underlay addresses have changed.
-pub(super) fn announces_change(request: &[u8]) -> bool {
+/// Whether the sender of a request reports that its underlay addresses have changed.
+pub(super) fn reports_change(request: &[u8]) -> bool {
     request.get(HEADER_LENGTH) == Some(&ADDRESSES_CHANGED)
 }
 
 /// The addresses of a peer that are tested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Addresses {
-    /// Its VXLAN device.
+pub(super) struct PeerAddresses {
+    /// The address of the peer's VXLAN device.
     pub(super) overlay: IpAddr,
     /// The underlay address in use.
     pub(super) endpoint: IpAddr,
@@ -51,7 +51,7 @@ pub(super) struct Addresses {
     pub(super) is_other_used: bool,
 }
 
-impl Addresses {
+impl PeerAddresses {
     /// The underlay address that packets with pod addresses use on the direct path.
     pub(super) fn direct(&self) -> Option<IpAddr> {
         let mut underlay = [Some(self.endpoint), self.other].into_iter().flatten();
@@ -61,7 +61,7 @@ impl Addresses {
 
 /// Why a test is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reason {
+pub(super) enum TestReason {
     /// This node uses other addresses than before, which the peer may not know.
     OwnChange,
     /// An address of the peer may work no longer, or work again.
@@ -74,15 +74,15 @@ pub(super) enum Reason {
 #[derive(Debug, Default)]
 pub(super) struct EndpointTests {
     /// By the name of the peer.
-    tests: BTreeMap<String, Test>,
+    tests: BTreeMap<String, EndpointTest>,
     unreachable: BTreeSet<IpAddr>,
     last_id: u64,
 }
 
 #[derive(Debug)]
-struct Test {
-    addresses: Addresses,
-    reason: Reason,
+struct EndpointTest {
+    addresses: PeerAddresses,
+    reason: TestReason,
     rounds: Rounds,
     /// The tested addresses, by the ids of the datagrams.
     sent: BTreeMap<u64, IpAddr>,
@@ -97,13 +97,19 @@ impl EndpointTests {
     }
 
     /// Starts a test, unless there is one for this peer or there are too many.
-    pub(super) fn start(&mut self, name: &str, addresses: Addresses, reason: Reason, now: Instant) {
+    pub(super) fn start(
+        &mut self,
+        name: &str,
+        addresses: PeerAddresses,
+        reason: TestReason,
+        now: Instant,
+    ) {
         let limit = match reason {
-            Reason::OwnChange => MAX_ANNOUNCEMENTS,
-            Reason::PeerChange | Reason::NewPeer => MAX_TESTS,
+            TestReason::OwnChange => MAX_OWN_CHANGE_TESTS,
+            TestReason::PeerChange | TestReason::NewPeer => MAX_TESTS,
         };
         if self.tests.len() < limit && !self.tests.contains_key(name) {
-            let test = Test {
+            let test = EndpointTest {
                 addresses,
                 reason,
                 rounds: Rounds::starting_at(now),
@@ -119,36 +125,33 @@ impl EndpointTests {
         self.tests.values().map(|test| test.rounds.deadline()).min()
     }
 
-    /// Returns the datagrams that are due, with their destinations. Ends the tests without further rounds, and returns whether an
-    /// address has become unreachable.
+    /// Begins the rounds that are due, and ends the tests without further rounds. Returns the datagrams to send with
+    /// their destinations, and whether an address has become unreachable.
     pub(super) fn advance(&mut self, now: Instant) -> (Vec<(IpAddr, Vec<u8>)>, bool) {
         let mut datagrams = Vec::new();
-        let (last_id, unreachable) = (&mut self.last_id, &mut self.unreachable);
-        let count = unreachable.len();
-        self.tests.retain(|_, test| {
+        let mut ended = Vec::new();
+        let unreachable_before = self.unreachable.len();
+        for (name, test) in &mut self.tests {
             if !test.rounds.is_due(now) {
-                return true;
+                continue;
             }
-            let is_patient = test.reason == Reason::NewPeer && !test.replied.is_empty();
-            let limit = if is_patient { FIRST_ROUNDS } else { ROUNDS };
-            if test.rounds.sent() == limit {
-                unreachable.extend(test.silent_address());
-                return false;
+            if test.rounds.sent() == test.max_rounds() {
+                self.unreachable.extend(test.silent_address());
+                ended.push(name.clone());
+                continue;
             }
             test.rounds.record_round(now);
             for address in test.pending_addresses() {
-                *last_id += 1;
-                let id = ID_BIT | random_id(*last_id);
+                self.last_id += 1;
+                let id = ID_BIT | random_id(self.last_id);
                 test.sent.insert(id, address);
-                let mut datagram = Opinion::Test.datagram(Kind::ProbeRequest, id, address, 0);
-                if test.reason == Reason::OwnChange {
-                    datagram[HEADER_LENGTH] = ADDRESSES_CHANGED;
-                }
-                datagrams.push((address, datagram));
+                datagrams.push((address, test.request(id, address)));
             }
-            true
-        });
-        (datagrams, self.unreachable.len() != count)
+        }
+        for name in ended {
+            self.tests.remove(&name);
+        }
+        (datagrams, self.unreachable.len() != unreachable_before)
     }
 
     /// Records a reply. Returns `None` if it does not belong to a test, otherwise whether an address has become reachable.
@@ -156,19 +159,23 @@ impl EndpointTests {
         if id & ID_BIT == 0 {
             return None;
         }
-        let found = self.tests.iter_mut().find_map(|(name, test)| {
-            let address = test.sent.remove(&id)?;
-            if test.replied.is_empty() {
-                // The peer's daemon may have started just now, so earlier rounds say nothing about its other address.
-                test.rounds.forget_earlier_rounds();
-            }
-            test.replied.insert(address);
-            let is_done = test.pending_addresses().next().is_none();
-            Some((address, is_done.then(|| name.clone())))
-        });
-        let (address, done) = found?;
-        done.map(|name| self.tests.remove(&name));
-        Some(self.unreachable.remove(&address))
+        let (name, test) = self
+            .tests
+            .iter_mut()
+            .find(|(_, test)| test.sent.contains_key(&id))?;
+        let address = test.sent.remove(&id)?;
+        if test.replied.is_empty() {
+            // The peer's daemon may have started just now, so earlier rounds say nothing about its other address.
+            test.rounds.forget_earlier_rounds();
+        }
+        test.replied.insert(address);
+        let is_done = test.pending_addresses().next().is_none();
+        if is_done {
+            let name = name.clone();
+            self.tests.remove(&name);
+        }
+        let was_unreachable = self.unreachable.remove(&address);
+        Some(was_unreachable)
     }
 
     /// Forgets unreachable addresses that no peer has any more.
@@ -177,10 +184,29 @@ impl EndpointTests {
     }
 }
 
-impl Test {
+impl EndpointTest {
+    /// The number of rounds after which the test ends. A new peer that has replied at one address gets more time for
+    /// the other.
+    fn max_rounds(&self) -> u32 {
+        if self.reason == TestReason::NewPeer && !self.replied.is_empty() {
+            FIRST_ROUNDS
+        } else {
+            ROUNDS
+        }
+    }
+
+    /// The datagram that tests an address.
+    fn request(&self, id: u64, address: IpAddr) -> Vec<u8> {
+        let mut datagram = Opinion::Test.datagram(Kind::ProbeRequest, id, address, SMALLEST);
+        if self.reason == TestReason::OwnChange {
+            datagram[HEADER_LENGTH] = ADDRESSES_CHANGED;
+        }
+        datagram
+    }
+
     /// The addresses whose reply could change the result.
     fn pending_addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
-        let Addresses {
+        let PeerAddresses {
             overlay,
             endpoint,
             other,
@@ -195,20 +221,26 @@ impl Test {
         current.into_iter().flatten().chain(other)
     }
 
+    /// Whether the peer has replied at the underlay address in use, or through the overlay, which uses that address.
     fn is_current_reachable(&self) -> bool {
-        let Addresses {
+        let PeerAddresses {
             overlay, endpoint, ..
         } = self.addresses;
         self.replied.contains(&overlay) || self.replied.contains(&endpoint)
     }
 
-    /// The address that is unreachable according to this test.
+    /// The address that is unreachable according to this test: one that is in use and silent, while the other one
+    /// replies.
     fn silent_address(&self) -> Option<IpAddr> {
         let other = self.addresses.other?;
-        match (self.is_current_reachable(), self.replied.contains(&other)) {
-            (false, true) => Some(self.addresses.endpoint),
-            (true, false) => Some(other).filter(|_| self.addresses.is_other_used),
-            _ => None,
+        let has_current_replied = self.is_current_reachable();
+        let has_other_replied = self.replied.contains(&other);
+        if has_other_replied && !has_current_replied {
+            Some(self.addresses.endpoint)
+        } else if has_current_replied && !has_other_replied && self.addresses.is_other_used {
+            Some(other)
+        } else {
+            None
         }
     }
 }
@@ -231,13 +263,13 @@ mod tests {
         is_other_used: bool,
         up: &[IpAddr],
     ) -> Vec<IpAddr> {
-        let addresses = Addresses {
+        let addresses = PeerAddresses {
             overlay: OVERLAY,
             endpoint,
             other: Some(other),
             is_other_used,
         };
-        tests.start("n3", addresses, Reason::PeerChange, Instant::now());
+        tests.start("n3", addresses, TestReason::PeerChange, Instant::now());
         answer(tests, |address| up.contains(&address));
         tests.unreachable().iter().copied().collect()
     }
@@ -245,7 +277,7 @@ mod tests {
     fn answer(tests: &mut EndpointTests, mut replies: impl FnMut(IpAddr) -> bool) {
         while let Some(now) = tests.next_round() {
             for (address, datagram) in tests.advance(now).0 {
-                assert!(!announces_change(&datagram));
+                assert!(!reports_change(&datagram));
                 let id = datagram[4..HEADER_LENGTH]
                     .try_into()
                     .map(u64::from_be_bytes);
@@ -278,14 +310,14 @@ mod tests {
 
     #[test]
     fn a_daemon_that_starts_during_a_test_is_reachable() {
-        let addresses = Addresses {
+        let addresses = PeerAddresses {
             overlay: OVERLAY,
             endpoint: V4,
             other: Some(V6),
             is_other_used: true,
         };
         let (mut tests, mut waited) = (EndpointTests::default(), Duration::ZERO);
-        tests.start("n3", addresses, Reason::NewPeer, Instant::now());
+        tests.start("n3", addresses, TestReason::NewPeer, Instant::now());
         answer(&mut tests, |address| {
             waited += ROUND_INTERVAL * u32::from(address == V6);
             address != V6 || waited > Duration::from_secs(2)
@@ -296,7 +328,7 @@ mod tests {
         );
         for missed in 0..3 * ROUNDS {
             let (mut tests, mut sent) = (EndpointTests::default(), 0);
-            tests.start("n3", addresses, Reason::PeerChange, Instant::now());
+            tests.start("n3", addresses, TestReason::PeerChange, Instant::now());
             answer(&mut tests, |_| {
                 sent += 1;
                 sent > missed
@@ -309,15 +341,15 @@ mod tests {
     fn own_changes_are_announced() {
         let mut tests = EndpointTests::default();
         let now = Instant::now();
-        let addresses = Addresses {
+        let addresses = PeerAddresses {
             overlay: OVERLAY,
             endpoint: V6,
             other: None,
             is_other_used: false,
         };
-        tests.start("n1", addresses, Reason::OwnChange, now);
+        tests.start("n1", addresses, TestReason::OwnChange, now);
         let (datagrams, _) = tests.advance(now);
-        assert!(datagrams.iter().all(|(_, bytes)| announces_change(bytes)));
+        assert!(datagrams.iter().all(|(_, bytes)| reports_change(bytes)));
         assert_eq!(datagrams.len(), 2);
     }
 }

@@ -17,7 +17,7 @@ use node_api::channel::Kind;
 use node_api::status::Received;
 
 use super::SMALL_PAYLOAD;
-use super::opinion::Opinion;
+use super::opinion::{Opinion, SMALLEST};
 use super::pace::Pace;
 use crate::overlay::plan::{PeerPaths, Peers, changed_peers};
 
@@ -28,7 +28,7 @@ const MAX_MISSING: u32 = 3;
 
 /// The datagrams that accompany a probe.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Round {
+pub(super) enum OneWayRound {
     /// A small one for the family that the probe does not have.
     SecondFamily(Opinion),
     /// A small one for each family.
@@ -51,10 +51,11 @@ pub(super) struct OneWayProbes {
 
 #[derive(Debug)]
 struct Arrivals {
-    /// The last datagram, or when the peer became known.
+    /// When the last datagram arrived, or when the peer became known.
     last: u32,
-    /// The last large one, or when the peer became known.
+    /// When a datagram last showed that large packets arrive, or when the peer became known.
     last_large: u32,
+    /// Whether any datagram has arrived.
     is_tested: bool,
 }
 
@@ -74,15 +75,28 @@ impl OneWayProbes {
     pub(super) fn set_peers(&mut self, peers: &Arc<Peers>, own: &[IpAddr], now: Instant) {
         let now = self.seconds(now);
         let mut previous = std::mem::replace(&mut self.peers, Arc::clone(peers));
-        let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
+        // The addresses of the changed peers, before and after the change.
+        let mut old = BTreeSet::new();
+        let mut new = BTreeSet::new();
         if self.own != own {
-            // The common address families of each peer can change.
+            // The common address families of each peer can change, so all peers count as new.
             old.extend(self.arrivals.keys());
-            (self.own, previous) = (own.to_vec(), Arc::default());
+            self.own = own.to_vec();
+            previous = Arc::default();
         }
         for change in changed_peers(&previous, peers) {
-            old.extend(change.old.into_iter().flat_map(|paths| common(paths, own)));
-            new.extend(change.new.into_iter().flat_map(|paths| common(paths, own)));
+            old.extend(
+                change
+                    .old
+                    .into_iter()
+                    .flat_map(|paths| common_addresses(paths, own)),
+            );
+            new.extend(
+                change
+                    .new
+                    .into_iter()
+                    .flat_map(|paths| common_addresses(paths, own)),
+            );
         }
         for address in old.difference(&new) {
             self.arrivals.remove(address);
@@ -99,6 +113,7 @@ impl OneWayProbes {
     /// Records a probe of either kind. Those of unknown senders are ignored.
     pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
+        // Older nodes send large datagrams. Newer ones measure the MTU themselves, and tell the result.
         let carries_large = match Opinion::of(datagram) {
             Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
             Opinion::Works | Opinion::Doubtful => true,
@@ -124,6 +139,7 @@ impl OneWayProbes {
         let arrivals = self.arrivals.get(&from)?;
         let now = self.seconds(now);
         let longest_gap = pace.gap() + SECOND_FAMILY_INTERVAL;
+        // The longest expected time between two datagrams. A peer with doubts sends more often, and in all families.
         let gap = if !arrivals.is_tested {
             pace.gap_in_doubt()
         } else if is_reachable {
@@ -131,6 +147,7 @@ impl OneWayProbes {
         } else {
             pace.gap()
         };
+        // One second is added, because the times are rounded to seconds.
         let is_lost = |last: u32, gap: Duration| {
             u64::from(now.saturating_sub(last)) > (gap * MAX_MISSING).as_secs() + 1
         };
@@ -150,20 +167,22 @@ impl OneWayProbes {
         &self,
         name: &str,
         probed: IpAddr,
-        round: Round,
+        round: OneWayRound,
     ) -> Vec<(IpAddr, Vec<u8>)> {
         let (opinion, size) = match round {
-            Round::SecondFamily(opinion) | Round::All(opinion) => (opinion, 0),
-            Round::Large(size) => (Opinion::Works, size),
+            OneWayRound::SecondFamily(opinion) | OneWayRound::All(opinion) => (opinion, SMALLEST),
+            OneWayRound::Large(size) => (Opinion::Works, size),
         };
+        let includes_probed = !matches!(round, OneWayRound::SecondFamily(_));
         let paths = self.peers.get(name).into_iter();
         paths
-            .flat_map(|paths| common(paths, &self.own))
-            .filter(|to| *to != probed || !matches!(round, Round::SecondFamily(_)))
+            .flat_map(|paths| common_addresses(paths, &self.own))
+            .filter(|to| includes_probed || *to != probed)
             .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, size)))
             .collect()
     }
 
+    /// A time as whole seconds since `start`.
     fn seconds(&self, now: Instant) -> u32 {
         let seconds = now.saturating_duration_since(self.start).as_secs();
         u32::try_from(seconds).unwrap_or(u32::MAX)
@@ -171,7 +190,7 @@ impl OneWayProbes {
 }
 
 /// The addresses of a peer's VXLAN device, one for each address family that both nodes have.
-fn common(paths: &PeerPaths, own: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
+fn common_addresses(paths: &PeerPaths, own: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
     let is_own = |family: &IpFamily| own.iter().any(|own| IpFamily::of(*own) == *family);
     IpFamily::ALL
         .into_iter()
@@ -219,9 +238,15 @@ mod tests {
             let lengths = datagrams.into_iter().map(|(to, bytes)| (to, bytes.len()));
             lengths.collect::<Vec<_>>()
         };
-        let all = Round::All(Opinion::Works);
-        assert_eq!(sent(&OWN, Round::Large(1450)), [(V4, 1422), (V6, 1402)]);
-        assert_eq!(sent(&OWN, Round::SecondFamily(Opinion::Works)), [(V6, 14)]);
+        let all = OneWayRound::All(Opinion::Works);
+        assert_eq!(
+            sent(&OWN, OneWayRound::Large(1450)),
+            [(V4, 1422), (V6, 1402)]
+        );
+        assert_eq!(
+            sent(&OWN, OneWayRound::SecondFamily(Opinion::Works)),
+            [(V6, 14)]
+        );
         assert_eq!(sent(&OWN[1..], all), [(V6, 14)]);
         assert_eq!(sent(&[], all), []);
     }

@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use node_api::channel::probe::{headers, payload};
 use node_api::channel::{HEADER_LENGTH, Kind};
 
-/// The position in a datagram, behind the byte that announces a change of addresses.
+/// The position of the opinion in a datagram, behind the byte that reports a change of addresses.
 const POSITION: usize = HEADER_LENGTH + 1;
 
-/// The numbers are part of the protocol.
+/// The `size` that makes [`Opinion::datagram`] as small as possible.
+pub(super) const SMALLEST: u32 = 0;
+
+/// What the sender of a probe thinks of the path. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
     /// The sender is a command or an older daemon, which expects its whole request in the reply.
@@ -23,6 +26,7 @@ pub(super) enum Opinion {
 }
 
 impl Opinion {
+    /// The opinion in a datagram. An unknown number, from a later version, says nothing about the path.
     pub(super) fn of(datagram: &[u8]) -> Self {
         match datagram.get(POSITION) {
             None | Some(0) => Self::Missing,
@@ -33,7 +37,8 @@ impl Opinion {
         }
     }
 
-    /// The payload of a packet of `size` bytes, or of the smallest possible one.
+    /// The payload, with this opinion, of an IP packet of `size` bytes, or of the smallest possible one if that is
+    /// larger.
     pub(super) fn datagram(self, kind: Kind, id: u64, to: IpAddr, size: u32) -> Vec<u8> {
         let mut bytes = payload(kind, id, to, size.max(smallest_size(to)));
         bytes[POSITION] = self as u8;

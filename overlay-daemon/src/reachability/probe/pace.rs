@@ -23,7 +23,9 @@ impl Pace {
     pub(super) fn interval(self, random: f64) -> Duration {
         let mean = MAX_INTERVAL.min(INTERVAL_PER_PEER.mul_f64(self.peers as f64));
         if self.has_gossip && mean > MIN_INTERVAL + INTERVAL_PER_PEER {
-            MIN_INTERVAL.max(mean.mul_f64(0.5 + random))
+            // From half of the mean to one and a half times the mean.
+            let factor = 0.5 + random;
+            MIN_INTERVAL.max(mean.mul_f64(factor))
         } else {
             MIN_INTERVAL
         }
@@ -31,6 +33,7 @@ impl Pace {
 
     /// The longest time between two probes of a peer that has doubts.
     pub(super) fn gap_in_doubt(self) -> Duration {
+        // The seconds that probes of all peers take. Each peer is probed at most in every second send interval.
         let round = self.peers as f64 / f64::from(MAX_PROBES_PER_SECOND);
         Duration::from_secs_f64(round.max(2.0))
     }

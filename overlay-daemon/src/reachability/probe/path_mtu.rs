@@ -33,7 +33,7 @@ const ID_BIT: u64 = 1 << 62;
 
 /// What a test has to know about a path. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject {
+pub(super) struct MtuSubject {
     pub address: IpAddr,
     /// The size that the path should carry.
     pub full: u32,
@@ -54,18 +54,19 @@ pub(super) struct Measurement {
 #[derive(Debug, Default)]
 pub(super) struct MtuTests {
     /// By the name of the peer.
-    tests: BTreeMap<String, Test>,
+    tests: BTreeMap<String, MtuTest>,
     last_id: u64,
 }
 
 #[derive(Debug)]
-struct Test {
-    subject: Subject,
+struct MtuTest {
+    subject: MtuSubject,
     /// The number of rounds that have begun, including the check.
     rounds: u32,
     next_round: Instant,
     /// The sizes of the current round, by the ids of the datagrams.
     sent: BTreeMap<u64, u32>,
+    /// Whether a datagram of the current round has had a reply.
     has_reply: bool,
     /// The largest size with a reply.
     passed: u32,
@@ -73,16 +74,19 @@ struct Test {
 
 /// What follows a round.
 enum Step {
+    /// Another round, with packets of these sizes.
     Send(Vec<u32>),
+    /// The largest size with a reply is the result.
     Finish,
+    /// The peer has not replied at all, so there is no result.
     GiveUp,
 }
 
 impl MtuTests {
     /// Starts a test, unless there is one for this peer or there are too many.
-    pub(super) fn start(&mut self, name: &str, subject: Subject, now: Instant) {
+    pub(super) fn start(&mut self, name: &str, subject: MtuSubject, now: Instant) {
         if self.tests.len() < MAX_TESTS && !self.tests.contains_key(name) {
-            let test = Test {
+            let test = MtuTest {
                 subject,
                 rounds: 0,
                 next_round: now,
@@ -104,33 +108,38 @@ impl MtuTests {
         self.tests.values().map(|test| test.next_round).min()
     }
 
-    /// Returns the datagrams that are due, with their destinations, and the results of the tests that have ended.
+    /// Begins the rounds that are due. Returns the datagrams to send with their destinations, and the results of the
+    /// tests that have ended.
     pub(super) fn advance(&mut self, now: Instant) -> (Vec<(IpAddr, Vec<u8>)>, Vec<Measurement>) {
         let mut datagrams = Vec::new();
         let mut results = Vec::new();
-        self.tests.retain(|name, test| {
+        let mut ended = Vec::new();
+        for (name, test) in &mut self.tests {
             if test.next_round > now {
-                return true;
+                continue;
             }
             match test.next_step() {
                 Step::Send(sizes) => {
                     test.begin_round(now);
                     for size in sizes {
                         self.last_id += 1;
-                        datagrams.push(test.probe(ID_BIT | random_id(self.last_id), size));
+                        let id = ID_BIT | random_id(self.last_id);
+                        datagrams.push(test.add_probe(id, size));
                     }
-                    true
                 }
                 Step::Finish => {
                     results.push(Measurement {
                         peer: name.clone(),
                         limit: Some(test.passed),
                     });
-                    false
+                    ended.push(name.clone());
                 }
-                Step::GiveUp => false,
+                Step::GiveUp => ended.push(name.clone()),
             }
-        });
+        }
+        for name in ended {
+            self.tests.remove(&name);
+        }
         (datagrams, results)
     }
 
@@ -149,34 +158,62 @@ impl MtuTests {
     }
 }
 
-impl Test {
+impl MtuTest {
+    /// Decides what follows the current round, or what the first one sends.
     fn next_step(&self) -> Step {
-        let Subject { full, limit, .. } = self.subject;
-        let smallest = smallest_size(self.subject.address);
         if self.rounds == 0 {
-            let known = limit.into_iter().flat_map(|limit| [limit, limit + RAISE]);
-            let known = known.filter(|size| *size < full);
-            return Step::Send(known.chain([full, smallest]).collect());
+            return Step::Send(self.check_sizes());
         }
         if !self.has_reply {
             return Step::GiveUp;
         }
-        let larger = self.sent.values().filter(|size| **size > self.passed);
-        let range = larger.min().unwrap_or(&full) - self.passed;
-        let is_found = match self.rounds - 1 {
-            0 => limit == Some(self.passed),
+        // The limit is at least `passed`, and below the smallest larger size of this round.
+        let lost = self
+            .sent
+            .values()
+            .copied()
+            .filter(|size| *size > self.passed);
+        let range = lost.min().unwrap_or(self.subject.full) - self.passed;
+        let search_rounds = self.rounds - 1;
+        let is_found = match search_rounds {
+            0 => self.subject.limit == Some(self.passed),
             1..MIN_SEARCH_ROUNDS => false,
             MIN_SEARCH_ROUNDS..MAX_SEARCH_ROUNDS => range == 1,
             MAX_SEARCH_ROUNDS.. => true,
         };
         if is_found {
-            return Step::Finish;
+            Step::Finish
+        } else {
+            Step::Send(self.search_sizes(range))
         }
+    }
+
+    /// The sizes of the first round: the last limit and a slightly larger size, the full size, and the smallest one.
+    fn check_sizes(&self) -> Vec<u32> {
+        let MtuSubject {
+            address,
+            full,
+            limit,
+            ..
+        } = self.subject;
+        let mut sizes = Vec::new();
+        if let Some(limit) = limit {
+            sizes.extend([limit, limit + RAISE]);
+        }
+        sizes.retain(|size| *size < full);
+        sizes.extend([full, smallest_size(address)]);
+        sizes
+    }
+
+    /// The sizes of a round of the search: [`PARTS`] steps through the `range` of bytes above the largest size that
+    /// has passed, the full size twice, and the smallest one.
+    fn search_sizes(&self, range: u32) -> Vec<u32> {
+        let MtuSubject { address, full, .. } = self.subject;
         let mut sizes = vec![full];
         sizes.extend((1..=PARTS).map(|part| self.passed + (range * part).div_ceil(PARTS)));
         sizes.dedup();
-        sizes.extend([full, smallest]);
-        Step::Send(sizes)
+        sizes.extend([full, smallest_size(address)]);
+        sizes
     }
 
     fn begin_round(&mut self, now: Instant) {
@@ -186,7 +223,8 @@ impl Test {
         self.has_reply = false;
     }
 
-    fn probe(&mut self, id: u64, size: u32) -> (IpAddr, Vec<u8>) {
+    /// Records a probe of `size` bytes as part of the current round. Returns its destination and its payload.
+    fn add_probe(&mut self, id: u64, size: u32) -> (IpAddr, Vec<u8>) {
         let to = self.subject.address;
         self.sent.insert(id, size);
         (to, Opinion::Test.datagram(Kind::ProbeRequest, id, to, size))
@@ -204,7 +242,7 @@ mod tests {
         limit: Option<u32>,
         mut passes: impl FnMut(u32) -> bool,
     ) -> (Option<Option<u32>>, usize) {
-        let subject = Subject {
+        let subject = MtuSubject {
             address: [10, 32, 3, 0].into(),
             full,
             limit,

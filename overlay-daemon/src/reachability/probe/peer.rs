@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use node_api::channel::Kind;
 
-use super::endpoints::Addresses;
-use super::one_way::{Round, SECOND_FAMILY_INTERVAL};
-use super::opinion::Opinion;
-use super::path_mtu::Subject;
+use super::endpoints::PeerAddresses;
+use super::one_way::{OneWayRound, SECOND_FAMILY_INTERVAL};
+use super::opinion::{Opinion, SMALLEST};
+use super::path_mtu::MtuSubject;
 use crate::overlay::plan::{Path, PeerPaths};
 use crate::overlay::underlay::min_route_mtu;
 
@@ -16,22 +16,24 @@ use crate::overlay::underlay::min_route_mtu;
 const LOSS_WINDOW: u32 = 10;
 /// A missing reply raises doubts after this time, as in SWIM, unless the path is known to be slow.
 const OVERDUE: Duration = Duration::from_millis(500);
-/// If this number of probes is lost on a direct path, but probes with underlay addresses arrive in both directions, the underlay drops
-/// packets with pod addresses. The first number applies if the path has never worked.
-const FILTERED_THRESHOLD: [u32; 2] = [2, 4];
+/// If this number of probes is lost on a direct path, but probes with underlay addresses arrive in both
+/// directions, the underlay drops packets with pod addresses.
+const FILTERED_THRESHOLD: u32 = 4;
+/// The [`FILTERED_THRESHOLD`] for a path that has never worked.
+const NEW_FILTERED_THRESHOLD: u32 = 2;
 /// A path is doubtful until this number of probes in a row have had a reply.
 const DOUBTFUL_PROBES: u32 = 3;
 /// The time between two checks of the path MTU while pods send, or while the path is too small for them.
 const MTU_INTERVAL: Duration = Duration::from_secs(10);
-/// The same otherwise, for the packets of the host itself.
+/// The time between two checks of the path MTU on an idle node, for the packets of the host itself.
 const IDLE_MTU_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Where the probes of a peer go. Results hold for one target only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     /// The first address of the peer's first pod CIDR, which is that of its VXLAN device.
     pub address: IpAddr,
-    /// Its underlay address, if the path is direct.
+    /// The peer's underlay address, if the path is direct.
     pub direct: Option<IpAddr>,
     /// The size in bytes of the largest packet that the path should carry.
     pub mtu: u32,
@@ -39,7 +41,8 @@ pub(super) struct Target {
     pub min_mtu: u32,
 }
 
-impl Target {
+impl ProbeTarget {
+    /// The target for a peer; `None` if none of its pod CIDRs is reachable.
     pub(super) fn of(paths: &PeerPaths) -> Option<Self> {
         let ((cidr, path), mtu) = paths.paths.first().zip(paths.mtu)?;
         Some(Self {
@@ -54,21 +57,21 @@ impl Target {
 /// The probes of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerProbe {
-    pub(super) target: Target,
-    /// Its underlay addresses, if known.
-    pub(super) addresses: Option<Addresses>,
+    pub(super) target: ProbeTarget,
+    /// The peer's underlay addresses, if known.
+    pub(super) addresses: Option<PeerAddresses>,
     /// When the next probe is due; `None` for the first one.
     pub(super) due: Option<Instant>,
     pub(super) last_sent: Option<Instant>,
     /// Whether the last probe was sent to the underlay address.
     pub(super) is_underlay_probe: bool,
-    /// Whether there was a reply to the last such probe.
+    /// Whether there was a reply to the last probe to the underlay address.
     has_underlay_reply: bool,
-    /// Whether the peer has sent such a probe, so that it knows this node.
+    /// Whether the peer has sent a probe from its underlay address, so that it knows this node.
     pub(super) has_underlay_request: bool,
     /// The number of other probes lost since `has_underlay_reply` is true.
     pub(super) direct_lost: u32,
-    /// The last of these probes.
+    /// The id of the last lost probe on a direct path, whose reply may still arrive.
     pub(super) lost_id: Option<u64>,
     /// The last round trip time.
     pub rtt: Option<Duration>,
@@ -78,12 +81,14 @@ pub struct PeerProbe {
     window: u32,
     /// The number of probes since the last entry in the histogram of loss ratios.
     uncounted: u32,
+    /// Whether the pending probe has had no reply within [`OVERDUE`].
     pub(super) is_overdue: bool,
     /// What the peer's last probe has said.
     pub(super) opinion: Opinion,
     /// When the peer last sent a probe to this node.
     pub(super) last_request: Option<Instant>,
-    last_one_way: Option<(Instant, Round)>,
+    /// When the last one-way probes were sent, and which.
+    last_one_way: Option<(Instant, OneWayRound)>,
     /// The size in bytes of the largest packet that the path carries, if that is less than the target's.
     pub(super) limit: Option<u32>,
     /// When `limit` was measured; `None` if the path has changed since.
@@ -91,7 +96,7 @@ pub struct PeerProbe {
 }
 
 impl PeerProbe {
-    pub(super) fn new(target: Target) -> Self {
+    pub(super) fn new(target: ProbeTarget) -> Self {
         Self {
             target,
             addresses: None,
@@ -115,6 +120,13 @@ impl PeerProbe {
         }
     }
 
+    /// Whether the peer's VXLAN device or its uplink has this address.
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        let is_on_uplink =
+            |known: PeerAddresses| known.endpoint == address || known.other == Some(address);
+        self.target.address == address || self.addresses.is_some_and(is_on_uplink)
+    }
+
     /// Whether there was a reply to one of the last two probes.
     pub fn is_reachable(&self) -> bool {
         self.replies & 0b11 != 0
@@ -132,6 +144,7 @@ impl PeerProbe {
 
     /// The percentage of lost probes in the window.
     pub fn loss_percent(&self) -> u8 {
+        // The quotient is at most 100, so the conversion cannot fail.
         let lost = self.window - self.replies.count_ones();
         u8::try_from(lost * 100 / self.window.max(1)).unwrap_or(100)
     }
@@ -155,11 +168,16 @@ impl PeerProbe {
 
     /// Whether the underlay drops packets with pod addresses.
     pub(super) fn is_filtered(&self) -> bool {
-        let threshold = FILTERED_THRESHOLD[usize::from(self.rtt.is_some())];
+        let threshold = if self.rtt.is_some() {
+            FILTERED_THRESHOLD
+        } else {
+            NEW_FILTERED_THRESHOLD
+        };
         self.has_underlay_reply && self.has_underlay_request && self.direct_lost >= threshold
     }
 
-    /// What other features and the status learn without delay.
+    /// A value that differs whenever something changes that other features and the status have to learn without
+    /// delay.
     pub(super) fn state(&self) -> impl PartialEq + use<> {
         (
             self.is_new(),
@@ -176,7 +194,7 @@ impl PeerProbe {
             && !matches!(self.opinion, Opinion::Doubtful | Opinion::Missing)
     }
 
-    /// When the pending probe raises doubts.
+    /// When the pending probe raises doubts. `None` if the path is slow, or if there already are doubts.
     pub(super) fn overdue_at(&self) -> Option<Instant> {
         let is_fast = self.rtt? < OVERDUE / 2;
         (is_fast && self.is_confirmed()).then_some(self.last_sent? + OVERDUE)
@@ -187,14 +205,19 @@ impl PeerProbe {
         &self,
         last_traffic: Option<Instant>,
         now: Instant,
-    ) -> Option<Subject> {
-        let interval = if last_traffic > self.measured || self.lost_size().is_some() {
+    ) -> Option<MtuSubject> {
+        // `None` is less than every time.
+        let has_new_traffic = last_traffic > self.measured;
+        let interval = if has_new_traffic || self.lost_size().is_some() {
             MTU_INTERVAL
         } else {
             IDLE_MTU_INTERVAL
         };
         let is_due = self.measured.is_none_or(|time| time + interval <= now);
-        (is_due && self.has_replies(1)).then_some(Subject {
+        if !is_due || !self.has_replies(1) {
+            return None;
+        }
+        Some(MtuSubject {
             address: self.target.address,
             full: self.target.mtu,
             limit: self.limit,
@@ -202,31 +225,35 @@ impl PeerProbe {
         })
     }
 
-    /// The next probe and its destination. After losses on a direct path, every second probe is sent to the underlay address, to
-    /// distinguish filtered pod addresses from a missing node.
+    /// Records that a probe is sent now, and returns its destination and its payload. After losses on a direct path,
+    /// every second probe is sent to the underlay address, to distinguish filtered pod addresses from a missing node.
     pub(super) fn begin_probe(&mut self, id: u64, now: Instant) -> (IpAddr, Vec<u8>) {
         let was_lost = self.window > 0 && !self.has_replies(1);
-        let underlay = self
-            .target
-            .direct
-            .filter(|_| was_lost && !self.is_underlay_probe);
+        let underlay = if was_lost && !self.is_underlay_probe {
+            self.target.direct
+        } else {
+            None
+        };
         self.is_underlay_probe = underlay.is_some();
         self.last_sent = Some(now);
         let to = underlay.unwrap_or(self.target.address);
-        let datagram = self.own_opinion().datagram(Kind::ProbeRequest, id, to, 0);
+        let datagram = self
+            .own_opinion()
+            .datagram(Kind::ProbeRequest, id, to, SMALLEST);
         (to, datagram)
     }
 
-    /// The one-way probes that accompany the next probe.
-    pub(super) fn begin_one_way_round(&mut self, now: Instant) -> Option<Round> {
+    /// Chooses and records the one-way probes that accompany the next probe; `None` if none are due.
+    pub(super) fn begin_one_way_round(&mut self, now: Instant) -> Option<OneWayRound> {
         let opinion = self.own_opinion();
         let round = match self.last_one_way {
-            Some((_, Round::All(_))) if self.opinion == Opinion::Missing => {
-                Round::Large(self.limit.unwrap_or(self.target.mtu))
+            // Nodes before 0.3.0 expect small and large datagrams in turn.
+            Some((_, OneWayRound::All(_))) if self.opinion == Opinion::Missing => {
+                OneWayRound::Large(self.limit.unwrap_or(self.target.mtu))
             }
-            _ if !self.is_settled() => Round::All(opinion),
+            _ if !self.is_settled() => OneWayRound::All(opinion),
             Some((time, _)) if now < time + SECOND_FAMILY_INTERVAL => return None,
-            _ => Round::SecondFamily(opinion),
+            _ => OneWayRound::SecondFamily(opinion),
         };
         self.last_one_way = Some((now, round));
         Some(round)
@@ -236,14 +263,16 @@ impl PeerProbe {
     pub(super) fn record(&mut self, has_reply: bool) -> Option<f64> {
         self.is_overdue = false;
         if self.is_underlay_probe {
-            // This says nothing about the path of pods. Without a reply, the node or its daemon does not run.
+            // An underlay probe says nothing about the path of pods. Without a reply, the node or its daemon does not run.
             self.has_underlay_reply = has_reply;
             if !has_reply {
                 self.direct_lost = 0;
             }
             return None;
         }
-        self.has_underlay_reply &= !has_reply;
+        if has_reply {
+            self.has_underlay_reply = false;
+        }
         self.direct_lost = if self.has_underlay_reply {
             self.direct_lost + 1
         } else {
@@ -257,12 +286,19 @@ impl PeerProbe {
             // The path may return by other links.
             self.measured = None;
         }
-        self.replies = ((self.replies << 1) | u16::from(has_reply)) & ((1 << LOSS_WINDOW) - 1);
+        self.add_to_window(has_reply)
+    }
+
+    /// Shifts a result into the window. Returns the ratio of lost probes after each [`LOSS_WINDOW`] results.
+    fn add_to_window(&mut self, has_reply: bool) -> Option<f64> {
+        let window_mask = (1 << LOSS_WINDOW) - 1;
+        self.replies = ((self.replies << 1) | u16::from(has_reply)) & window_mask;
         self.window = (self.window + 1).min(LOSS_WINDOW);
         self.uncounted = (self.uncounted + 1) % LOSS_WINDOW;
         (self.uncounted == 0).then(|| f64::from(self.loss_percent()) / 100.0)
     }
 
+    /// What this node tells the peer about the path.
     fn own_opinion(&self) -> Opinion {
         if !self.has_replies(DOUBTFUL_PROBES) {
             Opinion::Doubtful

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
-    /// The last one is next.
+pub(super) struct ProbeSchedule {
+    /// The peers that have not been probed yet. The last one is next.
     new: Vec<Arc<str>>,
     planned: BTreeSet<(Instant, Arc<str>)>,
 }
 
-impl Schedule {
+impl ProbeSchedule {
     pub(super) fn add_first(&mut self, name: Arc<str>) {
         self.new.push(name);
     }
@@ -20,7 +20,7 @@ impl Schedule {
         self.planned.insert((due, name));
     }
 
-    /// `due` is the time with which the peer was added, if any.
+    /// Removes a peer. `due` is the time with which it was added, or `None` after [`Self::add_first`].
     pub(super) fn remove(&mut self, name: &Arc<str>, due: Option<Instant>) {
         if let Some(due) = due {
             self.planned.remove(&(due, Arc::clone(name)));

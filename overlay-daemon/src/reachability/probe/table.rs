@@ -10,14 +10,14 @@ use node_api::status::Received;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::direct_paths::DirectPaths;
-use super::endpoints::{self, Addresses, EndpointTests, Reason};
+use super::endpoints::{self, EndpointTests, PeerAddresses, TestReason};
 use super::one_way::OneWayProbes;
 use super::opinion::Opinion;
 use super::pace::{MIN_INTERVAL, Pace};
 use super::path_mtu::{Measurement, MtuTests};
-use super::peer::{PeerProbe, Target};
+use super::peer::{PeerProbe, ProbeTarget};
 use super::random_id;
-use super::schedule::Schedule;
+use super::schedule::ProbeSchedule;
 use crate::overlay::plan::{Path, PeerChange, PeerPaths, Peers, changed_peers};
 
 /// A probe without a reply is lost after this time, slightly less than a send interval.
@@ -31,6 +31,13 @@ const LOSS_BUCKETS: [f64; 7] = [0.0, 0.1, 0.2, 0.3, 0.5, 0.9, 1.0];
 /// Datagrams with their destinations.
 type Datagrams = Vec<(IpAddr, Vec<u8>)>;
 
+/// How a probe has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Answered,
+    Lost,
+}
+
 /// The probes of all peers.
 #[derive(Debug, Default)]
 pub struct ProbeTable {
@@ -38,7 +45,7 @@ pub struct ProbeTable {
     peers: BTreeMap<Arc<str>, Box<PeerProbe>>,
     /// The last argument of [`ProbeTable::set_peers`].
     paths: Arc<Peers>,
-    schedule: Schedule,
+    schedule: ProbeSchedule,
     /// The peers with a pending reply, by the id of the probe.
     pending: BTreeMap<u64, Arc<str>>,
     /// The peers whose last probe on a direct path was lost, by the id of the probe. The reply can still arrive.
@@ -55,7 +62,7 @@ pub struct ProbeTable {
     pub loss_ratios: LossRatios,
     /// The UDP port of VXLAN, for messages.
     pub vxlan_port: u16,
-    /// The same for WireGuard.
+    /// The first UDP port of WireGuard, for messages.
     pub wireguard_port: u16,
     /// See [`Pace::has_gossip`].
     pub(super) has_gossip: bool,
@@ -107,8 +114,13 @@ impl ProbeTable {
     /// The names of the encrypted peers that do not reply, or only to packets below the minimum MTU.
     pub fn troubled(&self) -> BTreeSet<String> {
         self.names(|name, probe| {
-            let is_lost = !probe.is_new() && !probe.is_reachable() || probe.lost_size().is_some();
-            is_lost && self.paths.get(name).is_some_and(|it| it.tunnel.is_some())
+            let is_silent = !probe.is_new() && !probe.is_reachable();
+            let is_encrypted = || {
+                self.paths
+                    .get(name)
+                    .is_some_and(|paths| paths.tunnel.is_some())
+            };
+            (is_silent || probe.lost_size().is_some()) && is_encrypted()
         })
     }
 
@@ -123,6 +135,7 @@ impl ProbeTable {
 
     /// Whether probes of this peer arrive at this node.
     pub fn receives_from(&self, name: &str) -> bool {
+        // One probe may be lost, and the next one a second late.
         let timeout = self.pace().gap() * 2 + Duration::from_secs(1);
         let last = self.get(name).and_then(|probe| probe.last_request);
         last.is_some_and(|last| last.elapsed() < timeout)
@@ -187,29 +200,34 @@ impl ProbeTable {
         }
     }
 
+    /// Adds a peer, or updates one whose paths have changed. Its results are kept if its probes still have the same
+    /// target.
     fn set_peer(&mut self, name: &Arc<str>, paths: &PeerPaths, now: Instant) {
-        let target = Target::of(paths);
-        let mut limit = None;
+        let target = ProbeTarget::of(paths);
+        let mut former_limit = None;
         if let Some(probe) = self.peers.get_mut(name) {
-            let underlay = |all: Addresses| (all.endpoint, all.other);
+            let underlay = |addresses: PeerAddresses| (addresses.endpoint, addresses.other);
             let known = probe.addresses.map(underlay);
             probe.addresses = addresses(probe.target.address, paths);
-            if let Some(addresses) = probe.addresses.filter(|all| Some(underlay(*all)) != known) {
+            if let Some(addresses) = probe.addresses
+                && known != Some(underlay(addresses))
+            {
                 self.endpoint_tests
-                    .start(name, addresses, Reason::OwnChange, now);
+                    .start(name, addresses, TestReason::OwnChange, now);
             }
             if target == Some(probe.target) {
                 probe.measured = None;
-                return self.hurry(name);
+                self.hurry(name);
+                return;
             }
             // The narrow link is probably part of the new path too.
-            limit = probe.limit;
+            former_limit = probe.limit;
             self.remove_peer(name);
         }
         if let Some(target) = target {
             let mut probe = PeerProbe::new(target);
             probe.addresses = addresses(target.address, paths);
-            probe.limit = limit.filter(|limit| *limit < target.mtu);
+            probe.limit = former_limit.filter(|limit| *limit < target.mtu);
             self.peers.insert(Arc::clone(name), Box::new(probe));
             self.schedule.add_first(Arc::clone(name));
         }
@@ -217,7 +235,10 @@ impl ProbeTable {
 
     fn remove_peer(&mut self, name: &str) {
         if let Some((name, probe)) = self.peers.remove_entry(name) {
-            self.state_changes += u64::from(probe.limit.is_some());
+            if probe.limit.is_some() {
+                // The published path MTUs lose an entry.
+                self.state_changes += 1;
+            }
             self.pending.retain(|_, other| *other != name);
             self.late.retain(|_, other| *other != name);
             self.schedule.remove(&name, probe.due);
@@ -234,6 +255,7 @@ impl ProbeTable {
         }
     }
 
+    /// Moves the next probe of a peer to the time `due`.
     fn plan_probe(&mut self, name: Arc<str>, due: Instant) {
         if let Some(probe) = self.peers.get_mut(&name) {
             self.schedule.remove(&name, probe.due);
@@ -242,7 +264,8 @@ impl ProbeTable {
         }
     }
 
-    /// Records probes without a reply as lost. Returns the next probe with its one-way probes, if one is due.
+    /// Records probes without a reply as lost. If a probe is due, records it as sent, plans the next one of that
+    /// peer, and returns it with its one-way probes.
     pub(super) fn next_probe(&mut self, now: Instant) -> Option<Datagrams> {
         self.expire_probes(now);
         let name = self.schedule.due(now)?;
@@ -255,15 +278,17 @@ impl ProbeTable {
             datagrams.extend(self.one_way.datagrams(&name, probe.target.address, round));
         }
         let unreachable = self.endpoint_tests.unreachable();
-        let is_unreachable =
-            |all: &Addresses| all.other.is_some_and(|ip| unreachable.contains(&ip));
-        if let Some(addresses) = probe.addresses.filter(is_unreachable) {
+        // An unreachable address is tested again with each probe of its peer.
+        if let Some(addresses) = probe.addresses
+            && addresses.other.is_some_and(|ip| unreachable.contains(&ip))
+        {
             self.endpoint_tests
-                .start(&name, addresses, Reason::PeerChange, now);
+                .start(&name, addresses, TestReason::PeerChange, now);
         }
         let interval = if probe.is_settled() {
-            // The id ends with random bits.
-            pace.interval(f64::from(id as u8) / f64::from(u8::MAX))
+            // The last byte of the id is random.
+            let random = f64::from(id as u8) / f64::from(u8::MAX);
+            pace.interval(random)
         } else {
             MIN_INTERVAL
         };
@@ -272,9 +297,14 @@ impl ProbeTable {
         Some(datagrams)
     }
 
+    /// Records the pending probes as lost that have had no reply within [`REPLY_TIMEOUT`]. Ids rise, so the first one
+    /// is the oldest.
     fn expire_probes(&mut self, now: Instant) {
         while let Some(oldest) = self.pending.first_entry() {
-            let sent = self.peers.get(oldest.get()).and_then(|it| it.last_sent);
+            let sent = self
+                .peers
+                .get(oldest.get())
+                .and_then(|probe| probe.last_sent);
             if sent.is_some_and(|sent| now <= sent + REPLY_TIMEOUT) {
                 break;
             }
@@ -283,47 +313,71 @@ impl ProbeTable {
         }
     }
 
+    /// Records a lost probe, and draws the consequences: an early next probe, the closing of a filtered direct path,
+    /// and a test of both underlay addresses.
     fn record_loss(&mut self, id: u64, name: &Arc<str>, now: Instant) {
         self.lost += 1;
-        self.record_result(name, false);
+        self.record_result(name, Outcome::Lost);
         self.hurry(name);
         let Some(probe) = self.peers.get_mut(name) else {
             return;
         };
-        if let Some(addresses) = probe.addresses.filter(|_| probe.is_filtered()) {
+        if let Some(addresses) = probe.addresses
+            && probe.is_filtered()
+        {
             self.direct_paths.close(addresses, now);
         }
         if probe.target.direct.is_some() && !probe.is_underlay_probe {
-            if let Some(before) = probe.lost_id.replace(id) {
+            // Only the last lost probe of a peer can still get its reply.
+            if let Some(before) = probe.lost_id {
                 self.late.remove(&before);
             }
+            probe.lost_id = Some(id);
             self.late.insert(id, Arc::clone(name));
         }
-        if let Some(addresses) = probe.addresses.filter(|all| all.other.is_some()) {
-            let reason = probe.rtt.map_or(Reason::NewPeer, |_| Reason::PeerChange);
+        if let Some(addresses) = probe.addresses
+            && addresses.other.is_some()
+        {
+            let reason = if probe.rtt.is_some() {
+                TestReason::PeerChange
+            } else {
+                TestReason::NewPeer
+            };
             self.endpoint_tests.start(name, addresses, reason, now);
         }
     }
 
-    /// Ignores ids without a pending reply.
+    /// Records a reply to whichever probe or test has this id. Ignores ids without a pending reply.
     pub(super) fn record_reply(&mut self, id: u64, now: Instant) {
-        if let Some(has_changed) = self.endpoint_tests.record_reply(id) {
-            self.state_changes += u64::from(has_changed);
-        } else if let Some(name) = self.late.remove(&id) {
+        let of_endpoint_test = self.endpoint_tests.record_reply(id);
+        if let Some(has_changed) = of_endpoint_test {
+            if has_changed {
+                self.state_changes += 1;
+            }
+            return;
+        }
+        if let Some(name) = self.late.remove(&id) {
             // The path is slow, for example because a node is overloaded, but nothing drops the packets.
             self.change(&name, |probe| probe.direct_lost = 0);
-        } else if let Some(name) = self.pending.remove(&id) {
+            return;
+        }
+        if let Some(name) = self.pending.remove(&id) {
             self.record_round_trip(&name, now);
-            self.record_result(&name, true);
+            self.record_result(&name, Outcome::Answered);
             self.start_due_mtu_test(&name, now);
-        } else if let Some(measurement) = self.mtu_tests.record_reply(id) {
+            return;
+        }
+        let measurement = self.mtu_tests.record_reply(id);
+        if let Some(measurement) = measurement {
             self.record_mtu(&measurement, now);
         }
     }
 
+    /// Records the time since the last probe of a peer, unless that was sent to its underlay address.
     fn record_round_trip(&mut self, name: &str, now: Instant) {
         if let Some(probe) = self.peers.get_mut(name)
-            && let Some(sent) = probe.last_sent.filter(|_| !probe.is_underlay_probe)
+            && !probe.is_underlay_probe
+            && let Some(sent) = probe.last_sent
         {
             let rtt = now.saturating_duration_since(sent);
             probe.rtt = Some(rtt);
@@ -331,7 +385,9 @@ impl ProbeTable {
         }
     }
 
-    fn record_result(&mut self, name: &str, has_reply: bool) {
+    /// Records how the last probe of a peer has ended, and each complete window in the histogram of losses.
+    fn record_result(&mut self, name: &str, outcome: Outcome) {
+        let has_reply = outcome == Outcome::Answered;
         let mut loss = None;
         self.change(name, |probe| loss = probe.record(has_reply));
         if let Some(ratio) = loss {
@@ -339,25 +395,27 @@ impl ProbeTable {
         }
     }
 
-    /// Records a probe of a peer.
+    /// Records a probe that a peer has sent. Its sender may report a change of its addresses, which starts a test, or
+    /// doubts, which hurry this node's next probe.
     pub(super) fn record_request(&mut self, from: IpAddr, request: &[u8], now: Instant) {
-        let is_sender = |(_, probe): &(&Arc<str>, &mut Box<PeerProbe>)| {
-            let mut underlay = probe.addresses.iter();
-            probe.target.address == from
-                || underlay.any(|all| all.endpoint == from || all.other == Some(from))
-        };
-        let Some((name, probe)) = self.peers.iter_mut().find(is_sender) else {
+        let Some((name, probe)) = self
+            .peers
+            .iter_mut()
+            .find(|(_, probe)| probe.has_address(from))
+        else {
             return;
         };
         let name = Arc::clone(name);
         let opinion = Opinion::of(request);
         if let Some(addresses) = probe.addresses
-            && endpoints::announces_change(request)
+            && endpoints::reports_change(request)
         {
             self.endpoint_tests
-                .start(&name, addresses, Reason::PeerChange, now);
+                .start(&name, addresses, TestReason::PeerChange, now);
         }
-        probe.has_underlay_request |= probe.target.direct == Some(from);
+        if probe.target.direct == Some(from) {
+            probe.has_underlay_request = true;
+        }
         if probe.target.address == from {
             probe.last_request = Some(now);
             if opinion != Opinion::Test {
@@ -374,7 +432,9 @@ impl ProbeTable {
         if let Some(probe) = self.peers.get_mut(name) {
             let before = probe.state();
             change(probe);
-            self.state_changes += u64::from(probe.state() != before);
+            if probe.state() != before {
+                self.state_changes += 1;
+            }
         }
     }
 }
@@ -405,14 +465,17 @@ impl ProbeTable {
         }
     }
 
-    /// The datagrams of the tests of underlay addresses.
+    /// Advances the tests of underlay addresses, and returns the datagrams to send.
     pub(super) fn advance_endpoint_tests(&mut self, now: Instant) -> Datagrams {
         let (datagrams, has_changed) = self.endpoint_tests.advance(now);
-        self.state_changes += u64::from(has_changed);
+        if has_changed {
+            self.state_changes += 1;
+        }
         datagrams
     }
 
-    /// The datagrams of the tests of path MTUs.
+    /// Advances the tests of path MTUs, records the results of those that have ended, and returns the datagrams to
+    /// send.
     pub(super) fn advance_mtu_tests(&mut self, now: Instant) -> Datagrams {
         let (datagrams, measurements) = self.mtu_tests.advance(now);
         for measurement in measurements {
@@ -437,7 +500,7 @@ impl ProbeTable {
 
     fn start_due_mtu_test(&mut self, name: &str, now: Instant) {
         let probe = self.get(name);
-        if let Some(subject) = probe.and_then(|it| it.due_mtu_test(self.last_traffic, now)) {
+        if let Some(subject) = probe.and_then(|probe| probe.due_mtu_test(self.last_traffic, now)) {
             self.mtu_tests.start(name, subject, now);
         }
     }
@@ -452,23 +515,30 @@ impl ProbeTable {
     /// Records a test of the direct path from a VXLAN device. Returns the underlay address of the peer, to which the reply is sent.
     pub(super) fn record_direct_test(&mut self, from: IpAddr, now: Instant) -> Option<IpAddr> {
         let mut probes = self.peers.values();
-        let addresses = probes.find(|it| it.target.address == from)?.addresses?;
+        let addresses = probes
+            .find(|probe| probe.target.address == from)?
+            .addresses?;
         self.direct_paths.test_now(addresses.endpoint, now);
         addresses.direct()
     }
 
     /// Records the reply to a test of a direct path.
     pub(super) fn record_direct_reply(&mut self, id: u64, now: Instant) {
-        self.state_changes += u64::from(self.direct_paths.record_reply(id, now));
+        let has_opened = self.direct_paths.record_reply(id, now);
+        if has_opened {
+            self.state_changes += 1;
+        }
     }
 }
 
-fn addresses(overlay: IpAddr, paths: &PeerPaths) -> Option<Addresses> {
+/// The addresses of a peer whose VXLAN device has the address `overlay`; `None` if it has no usable underlay
+/// address.
+fn addresses(overlay: IpAddr, paths: &PeerPaths) -> Option<PeerAddresses> {
     let other = paths.other_endpoint;
     let is_other_used = paths.paths.iter().any(|(cidr, path)| {
         *path == Path::Direct && other.is_some_and(|other| other.is_ipv4() == cidr.is_ipv4())
     });
-    paths.endpoint.map(|endpoint| Addresses {
+    paths.endpoint.map(|endpoint| PeerAddresses {
         overlay,
         endpoint,
         other,
