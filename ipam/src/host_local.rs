@@ -20,7 +20,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use cni::networks::Networks;
-use cni::{AddResult, Attachment, Call, Code, Error, IpConfig, Plugin, Result};
+use cni::{AddResult, Attachment, Call, Code, Error, Plugin, Result};
 
 pub use self::index::read_current_leases;
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
@@ -44,33 +44,27 @@ impl Plugin for HostLocal {
         let mut store = Store::create(&conf.data_dir)?;
         let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
         if conf.data_dir.stores_names {
-            let addresses = ips.iter().map(|(address, _)| address.ip());
+            let addresses = ips.iter().map(|ip| ip.address.ip());
             let details = LeaseDetails {
                 names: name_sources::of_call(call),
                 networks,
                 ..Owner(call.attachment.clone()).into()
             };
-            if let Err(error) = store.describe(addresses, &details) {
+            if let Err(error) = store.write_details(addresses, &details) {
                 store.release(&call.attachment)?;
                 return Err(error);
             }
         }
         Ok(AddResult {
-            ips: ips
-                .into_iter()
-                .map(|(address, gateway)| IpConfig {
-                    interface: None,
-                    address,
-                    gateway: Some(gateway),
-                })
-                .collect(),
+            ips,
             routes: conf.routes,
             dns: conf.dns,
             ..AddResult::default()
         })
     }
 
-    /// Only uses the data directory of the configuration: the ranges may have changed since ADD.
+    /// Releases the attachment's leases. Of the configuration, DEL uses only the data directory: the ranges may have
+    /// changed since ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let data_dir = DataDir::new(call)?;
         let released = match Store::open(&data_dir) {
@@ -80,7 +74,9 @@ impl Plugin for HostLocal {
         };
         match released {
             // The store cannot be opened on a read-only disk. DEL succeeds nevertheless if there is nothing to release.
-            Err(error) if error.code == Code::Io && !has_lease(&data_dir, &call.attachment) => {
+            Err(error)
+                if error.code == Code::Io && !may_have_lease(&data_dir, &call.attachment) =>
+            {
                 Ok(())
             }
             released => released,
@@ -110,9 +106,9 @@ impl Plugin for HostLocal {
             .iter()
             .flat_map(|result| &result.ips)
             .map(|ip| ip.address.ip());
-        for address in previous.filter(|address| conf.sets.iter().any(|set| set.contains(*address)))
-        {
-            if !leased.contains(&address) {
+        for address in previous {
+            let is_in_ranges = conf.sets.iter().any(|set| set.contains(address));
+            if is_in_ranges && !leased.contains(&address) {
                 return Err(Error::new(
                     Code::Internal,
                     format!(
@@ -154,11 +150,12 @@ pub fn leased_addresses(call: &Call) -> Result<HashSet<IpAddr>> {
 }
 
 /// Whether the attachment may have a lease; `true` if the leases cannot be read.
-fn has_lease(data_dir: &DataDir, attachment: &Attachment) -> bool {
-    read_leases(&data_dir.leases()).map_or(true, |leases| {
-        leases
-            .iter()
-            .filter_map(|lease| lease.owner.as_ref())
-            .any(|owner| owner.0.container_id == attachment.container_id)
-    })
+fn may_have_lease(data_dir: &DataDir, attachment: &Attachment) -> bool {
+    let Ok(leases) = read_leases(&data_dir.leases()) else {
+        return true;
+    };
+    leases
+        .iter()
+        .filter_map(|lease| lease.owner.as_ref())
+        .any(|owner| owner.0.container_id == attachment.container_id)
 }

@@ -1,4 +1,4 @@
-//! `static`: returns the addresses in the configuration. It does not store anything.
+//! `static`: returns the addresses in the configuration. The plugin does not store anything.
 
 use std::net::IpAddr;
 
@@ -115,16 +115,14 @@ fn configured_result(call: &Call) -> Result<AddResult> {
         ("runtimeConfig.ips", &requests.runtime_config.ips),
     ] {
         if !list.is_empty() {
-            ips = list
-                .iter()
-                .map(|text| {
-                    Ok(IpConfig {
-                        interface: None,
-                        address: parse_address(key, text)?,
-                        gateway: None,
-                    })
-                })
-                .collect::<Result<_>>()?;
+            ips.clear();
+            for text in list {
+                ips.push(IpConfig {
+                    interface: None,
+                    address: parse_address(key, text)?,
+                    gateway: None,
+                });
+            }
         }
     }
     if call.conf.version < Version::V0_3_0 {
@@ -165,6 +163,7 @@ fn apply_cni_args(call: &Call, ips: &mut Vec<IpConfig>) -> Result<()> {
     Ok(())
 }
 
+/// The items of an argument's comma-separated list; none if the argument is absent.
 fn split(text: Option<String>) -> Vec<String> {
     let text = text.unwrap_or_default();
     text.split(',')
@@ -174,9 +173,10 @@ fn split(text: Option<String>) -> Vec<String> {
 }
 
 fn require_one_per_family(ips: &[IpConfig]) -> Result<()> {
-    for v6 in [false, true] {
-        let family = if v6 { "IPv6" } else { "IPv4" };
-        if ips.iter().filter(|ip| ip.address.is_ipv6() == v6).count() > 1 {
+    let ipv4_count = ips.iter().filter(|ip| ip.address.is_ipv4()).count();
+    let ipv6_count = ips.len() - ipv4_count;
+    for (family, count) in [("IPv4", ipv4_count), ("IPv6", ipv6_count)] {
+        if count > 1 {
             return Err(Error::invalid_config(format!(
                 "CNI version 0.2.0 and before does not support more than 1 address per family: remove all but one {family} address, or set \"cniVersion\" to 0.3.0 or later"
             )));

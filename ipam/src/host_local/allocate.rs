@@ -2,8 +2,7 @@
 
 use std::net::IpAddr;
 
-use cni::{Attachment, Code, Error, Result};
-use ipnetwork::IpNetwork;
+use cni::{Attachment, Code, Error, IpConfig, Result};
 
 use super::conf::Conf;
 use super::range::RangeSet;
@@ -17,11 +16,7 @@ const MAX_PROBES: usize = 16;
 /// # Errors
 /// Code 11 if a set has no free address, code 7 if a requested address is not available, code 4 if the attachment already has
 /// a lease.
-pub fn allocate(
-    store: &mut Store,
-    conf: &Conf,
-    attachment: &Attachment,
-) -> Result<Vec<(IpNetwork, IpAddr)>> {
+pub fn allocate(store: &mut Store, conf: &Conf, attachment: &Attachment) -> Result<Vec<IpConfig>> {
     let mut leased = Vec::new();
     match allocate_sets(store, conf, attachment, &mut leased) {
         Ok(addresses) => {
@@ -35,18 +30,19 @@ pub fn allocate(
     }
 }
 
-/// Adds each leased address to `leased`, also if a later one fails.
+/// Leases one address of each set. Adds each one to `leased` at once, so that the caller can revert it if a later one
+/// fails.
 fn allocate_sets(
     store: &mut Store,
     conf: &Conf,
     attachment: &Attachment,
     leased: &mut Vec<IpAddr>,
-) -> Result<Vec<(IpNetwork, IpAddr)>> {
+) -> Result<Vec<IpConfig>> {
     let mut existing = store.addresses_of(attachment)?;
-    let mut previous = Vec::new();
+    let mut from_earlier_boot = Vec::new();
     if !existing.is_empty() {
         // After a reboot, a runtime may restart a container under the same id without DEL. The container keeps its address.
-        previous = store.release_from_earlier_boot(attachment)?;
+        from_earlier_boot = store.release_from_earlier_boot(attachment)?;
         existing = store.addresses_of(attachment)?;
     }
     let mut requested = conf.requested.clone();
@@ -65,27 +61,23 @@ fn allocate_sets(
                 ),
             )));
         }
-        let request = requested
-            .iter()
-            .position(|address| set.contains(*address))
-            .map(|position| requested.remove(position))
-            .or_else(|| {
-                let is_available = |address: &&IpAddr| {
-                    set.range_of(**address)
-                        .is_some_and(|range| range.gateway != **address)
-                };
-                previous.iter().find(is_available).copied()
-            });
-        let address = match request {
+        let request = match requested.iter().position(|address| set.contains(*address)) {
+            Some(position) => Some(requested.remove(position)),
+            None => first_assignable(set, &from_earlier_boot),
+        };
+        let allocated = match request {
             Some(address) => allocate_requested(store, set, address, attachment),
             None => allocate_next(store, &conf.unreserved[index], index, attachment),
-        }
-        .map_err(in_set)?;
+        };
+        let address = allocated.map_err(in_set)?;
         leased.push(address);
-        addresses.extend(
-            set.range_of(address)
-                .map(|range| (range.with_prefix(address), range.gateway)),
-        );
+        if let Some(range) = set.range_of(address) {
+            addresses.push(IpConfig {
+                interface: None,
+                address: range.with_prefix(address),
+                gateway: Some(range.gateway),
+            });
+        }
     }
     if !requested.is_empty() {
         let remaining: Vec<String> = requested.iter().map(IpAddr::to_string).collect();
@@ -97,7 +89,17 @@ fn allocate_sets(
     Ok(addresses)
 }
 
-/// The position of the round robin stays, so that the neighbours of a requested address remain free for further requests.
+/// The first of `addresses` that is in the set and is not its gateway.
+fn first_assignable(set: &RangeSet, addresses: &[IpAddr]) -> Option<IpAddr> {
+    let is_assignable = |address: &IpAddr| {
+        let range = set.range_of(*address);
+        range.is_some_and(|range| range.gateway != *address)
+    };
+    addresses.iter().copied().find(is_assignable)
+}
+
+/// Leases a certain address, also if a pod of an earlier boot has it. The position of the round robin stays, so that
+/// the neighbours of a requested address remain free for further requests.
 fn allocate_requested(
     store: &mut Store,
     set: &RangeSet,
@@ -113,13 +115,15 @@ fn allocate_requested(
         )));
     }
     let pending = store.prepare_lease(attachment)?;
-    if store.lease(&pending, address)? {
+    let was_free = store.lease(&pending, address)?;
+    if was_free {
         return Ok(address);
     }
     let reclaimable = store.reclaimable(set)?;
     if reclaimable.iter().any(|lease| lease.address == address) {
         store.reclaim(set)?;
-        if store.lease(&pending, address)? {
+        let was_freed = store.lease(&pending, address)?;
+        if was_freed {
             return Ok(address);
         }
     }
@@ -133,6 +137,8 @@ fn allocate_requested(
     )))
 }
 
+/// Leases the next free address of the set with this index. If there is none, the leases of pods that no longer exist
+/// are removed first.
 fn allocate_next(
     store: &mut Store,
     set: &RangeSet,
@@ -142,12 +148,12 @@ fn allocate_next(
     if let Some(address) = lease_next(store, set, index, attachment)? {
         return Ok(address);
     }
-    if store.reclaim(set)? > 0
-        && let Some(address) = lease_next(store, set, index, attachment)?
-    {
-        return Ok(address);
+    let reclaimed = store.reclaim(set)?;
+    if reclaimed == 0 {
+        return Err(exhausted(set));
     }
-    Err(exhausted(set))
+    let address = lease_next(store, set, index, attachment)?;
+    address.ok_or_else(|| exhausted(set))
 }
 
 /// Leases the first free address after the last leased one; `None` if there is none.
@@ -159,15 +165,20 @@ fn lease_next(
 ) -> Result<Option<IpAddr>> {
     let pending = store.prepare_lease(attachment)?;
     let last = store.last_reserved(index);
+    // The first addresses are simply tried. After `MAX_PROBES` failures, one listing of the directory is cheaper.
     let mut leased = None;
-    for (probes, (address, _)) in set.after(last).enumerate() {
+    for (probes, address) in set.after(last).enumerate() {
         if probes == MAX_PROBES {
             leased = Some(store.leased_addresses()?);
         }
         let is_leased = leased
             .as_ref()
             .is_some_and(|leased| leased.contains(&address));
-        if !is_leased && store.lease_as_last(&pending, address, index)? {
+        if is_leased {
+            continue;
+        }
+        let was_free = store.lease_as_last(&pending, address, index)?;
+        if was_free {
             return Ok(Some(address));
         }
     }

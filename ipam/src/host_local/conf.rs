@@ -23,7 +23,7 @@ const PRIVATE_DIRECTORY: &str = ".heddle";
 pub struct DataDir {
     path: PathBuf,
     network: String,
-    /// `storeNames`.
+    /// The key `storeNames`: whether the names and networks of leases are stored.
     pub stores_names: bool,
 }
 
@@ -33,7 +33,7 @@ pub struct Conf {
     pub data_dir: DataDir,
     /// The attachment receives one address of each set.
     pub sets: Vec<RangeSet>,
-    /// The same sets without the addresses that are only assigned on request.
+    /// `sets` without the addresses that are only assigned on request (`reservedAddresses`).
     pub unreserved: Vec<RangeSet>,
     /// Addresses that the user or the runtime requests.
     pub requested: Vec<IpAddr>,
@@ -93,11 +93,17 @@ impl DataDir {
         if self.path == Path::new(DEFAULT_DATA_DIR) {
             return Ok(());
         }
-        [self.leases(), self.index()]
-            .into_iter()
-            .chain(self.stores_names.then(|| names_directory(&self.leases())))
-            .try_for_each(|path| files::reject_foreign_links(&path))
-            .map_err(|error| Error::invalid_config(format!("\"dataDir\": {error}")))
+        let reject = |path: &Path| {
+            files::reject_foreign_links(path)
+                .map_err(|error| Error::invalid_config(format!("\"dataDir\": {error}")))
+        };
+        let leases = self.leases();
+        reject(&leases)?;
+        reject(&index_directory(&leases))?;
+        if self.stores_names {
+            reject(&names_directory(&leases))?;
+        }
+        Ok(())
     }
 
     /// Fails with code 50 if ADD could not write leases. If the directory does not exist, its nearest existing parent must be
@@ -190,17 +196,9 @@ fn range_sets(
         .chain(&ipam.ranges);
     let mut sets: Vec<RangeSet> = Vec::new();
     for (index, raw) in all.enumerate() {
-        let ranges: Result<Vec<_>> = raw.iter().map(Range::new).collect();
-        let set = ranges
-            .and_then(RangeSet::new)
-            .and_then(|set| {
-                sets.iter()
-                    .try_for_each(|other| other.require_disjoint(&set))?;
-                Ok(set)
-            })
-            .map_err(|error| {
-                Error::invalid_config(format!("invalid range set {index}: {error}"))
-            })?;
+        let set = range_set(raw, &sets).map_err(|error| {
+            Error::invalid_config(format!("invalid range set {index}: {error}"))
+        })?;
         sets.push(set);
     }
     if sets.is_empty() {
@@ -219,6 +217,17 @@ fn range_sets(
     Ok(sets)
 }
 
+/// Validates one range set, which must not overlap with the `earlier` ones.
+fn range_set(raw: &[RawRange], earlier: &[RangeSet]) -> Result<RangeSet> {
+    let ranges = raw.iter().map(Range::new).collect::<Result<_>>()?;
+    let set = RangeSet::new(ranges)?;
+    for other in earlier {
+        other.require_disjoint(&set)?;
+    }
+    Ok(set)
+}
+
+/// The set without its first `reserved` addresses; code 7 if that number is negative or leaves no address.
 fn unreserved(set: &RangeSet, reserved: i64) -> Result<RangeSet> {
     let rest = u128::try_from(reserved)
         .ok()
@@ -261,6 +270,7 @@ fn requested_addresses(call: &Call, requests: &Requests) -> Result<Vec<IpAddr>> 
     Ok(addresses)
 }
 
+/// Parses an address, and ignores a prefix length after it.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let address = text.split_once('/').map_or(text, |(address, _)| address);
     address.parse().ok()

@@ -5,17 +5,18 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::index::Entry;
+use super::index::IndexEntry;
 use super::lease::Owner;
 use super::name_sources::normalise;
-use super::names::Record;
+use super::names::NameRecord;
 use super::resolv_conf;
 
 /// Parses the bytes as a lease, as an entry of the index, as names and as resolv.conf(5).
 pub fn file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
+    // Of these two parsers, only a panic is of interest.
     let _ = resolv_conf::parse(&text);
-    let _ = Record::parse(&text);
+    let _ = NameRecord::parse(&text);
     let names = normalise(text.split(','));
     assert_eq!(normalise(names.join(" ").split(' ')), names, "{text:?}");
     if let Some(owner) = Owner::parse(&text) {
@@ -27,10 +28,10 @@ pub fn file(bytes: &[u8]) {
             "{text:?}"
         );
     }
-    if let Some(entry) = Entry::parse(Path::new(OsStr::from_bytes(bytes))) {
+    if let Some(entry) = IndexEntry::parse(Path::new(OsStr::from_bytes(bytes))) {
         let serialized = entry.to_string();
         assert_eq!(
-            Entry::parse(Path::new(&serialized)),
+            IndexEntry::parse(Path::new(&serialized)),
             Some(entry),
             "{text:?}"
         );

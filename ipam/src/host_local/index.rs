@@ -26,6 +26,9 @@ use super::lease::{self, Lease, Owner, remove_if_exists};
 /// The boot id of the kernel. It is the same in all namespaces and does not depend on the clock.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The length of the digest of an owner, which is the name of its link.
+const LINK_NAME_DIGITS: usize = 32;
+
 /// The index of one network.
 #[derive(Debug)]
 pub struct Index {
@@ -39,7 +42,7 @@ pub struct Index {
 
 /// The leases of one owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct IndexEntry {
     /// The boot in which the addresses were leased, or in which the index first contained them.
     pub boot_id: String,
     pub addresses: Vec<IpAddr>,
@@ -86,14 +89,16 @@ impl Index {
     /// rebuilds the index.
     pub fn mark_valid(&self, leases: &File) -> io::Result<()> {
         let modified = leases.metadata()?.modified()?;
+        // A time before 1970 becomes 0, which is as good: both directories get the same time.
         let modified = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = UNIX_EPOCH + Duration::new(modified.as_secs(), self.valid_nanos);
         leases.set_modified(time)?;
         self.directory.set_modified(time)
     }
 
-    pub fn get(&self, owner: &Owner) -> io::Result<Option<Entry>> {
-        Entry::read(&self.link(owner))
+    /// The entry of `owner`; `None` if it has no leases.
+    pub fn get(&self, owner: &Owner) -> io::Result<Option<IndexEntry>> {
+        IndexEntry::read(&self.link(owner))
     }
 
     /// Replaces the addresses of `owner`, with the id of the current boot.
@@ -101,7 +106,7 @@ impl Index {
         addresses.sort();
         self.write(
             owner,
-            &Entry {
+            &IndexEntry {
                 boot_id: self.boot_id.clone(),
                 addresses,
             },
@@ -144,7 +149,7 @@ impl Index {
                 .as_ref()
                 .map_or(&self.boot_id, |entry| &entry.boot_id)
                 .clone();
-            let entry = Entry { boot_id, addresses };
+            let entry = IndexEntry { boot_id, addresses };
             if existing.as_ref() != Some(&entry) {
                 self.write(owner, &entry)?;
             }
@@ -156,7 +161,8 @@ impl Index {
         link_in(&self.path, owner)
     }
 
-    fn write(&self, owner: &Owner, entry: &Entry) -> io::Result<()> {
+    /// Creates or replaces the link of `owner`.
+    fn write(&self, owner: &Owner, entry: &IndexEntry) -> io::Result<()> {
         let link = self.link(owner);
         match symlink(entry.to_string(), &link) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -179,7 +185,7 @@ pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
     let mut current = Vec::new();
     for lease in lease::read_all(leases)? {
         let Some(owner) = &lease.owner else { continue };
-        let entry = Entry::read(&link_in(&index, owner))?;
+        let entry = IndexEntry::read(&link_in(&index, owner))?;
         if entry.is_none_or(|entry| entry.boot_id == boot_id) {
             current.push(lease);
         }
@@ -187,9 +193,10 @@ pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
     Ok(current)
 }
 
+/// The path of an owner's link in the directory `index`.
 fn link_in(index: &Path, Owner(attachment): &Owner) -> PathBuf {
     let key = format!("{}\n{}", attachment.container_id, attachment.ifname);
-    index.join(identity::digest(&key, 32))
+    index.join(identity::digest(&key, LINK_NAME_DIGITS))
 }
 
 /// Reads the boot id with one system call; `fs::read_to_string` needs three.
@@ -201,11 +208,13 @@ pub fn read_boot_id() -> io::Result<String> {
 
 /// Derives nanoseconds from a boot id. The last digit is 9, which coarse clocks do not produce.
 fn nanos_of_boot(boot_id: &str) -> u32 {
+    // Seven hexadecimal digits always parse, and are less than one second in nanoseconds.
     let digest = u32::from_str_radix(&identity::digest(boot_id, 7), 16).unwrap_or_default();
     digest / 10 * 10 + 9
 }
 
-impl Entry {
+impl IndexEntry {
+    /// `None` if the link does not exist. A target in another format counts as missing: no release writes one.
     fn read(link: &Path) -> io::Result<Option<Self>> {
         match fs::read_link(link) {
             Ok(target) => Ok(Self::parse(&target)),
@@ -214,6 +223,7 @@ impl Entry {
         }
     }
 
+    /// Parses the target of a link: `BOOT_ID ADDRESS,ADDRESS`.
     pub(super) fn parse(target: &Path) -> Option<Self> {
         let (boot_id, addresses) = target.to_str()?.split_once(' ')?;
         let addresses = addresses
@@ -228,7 +238,7 @@ impl Entry {
     }
 }
 
-impl std::fmt::Display for Entry {
+impl std::fmt::Display for IndexEntry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
         write!(f, "{} {}", self.boot_id, addresses.join(","))

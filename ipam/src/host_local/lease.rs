@@ -54,10 +54,12 @@ impl Owner {
         })
     }
 
+    /// The content of a lease file, in the format of the reference plugin.
     pub(super) fn content(&self) -> Vec<u8> {
         format!("{}\r\n{}", self.0.container_id, self.0.ifname).into_bytes()
     }
 
+    /// The inverse of [`Owner::content`]; `None` for an empty file.
     pub(super) fn parse(content: &str) -> Option<Self> {
         let content = content.trim();
         let (container_id, ifname) = content.split_once('\n').unwrap_or((content, ""));
@@ -74,7 +76,7 @@ pub fn path(leases: &Path, address: IpAddr) -> PathBuf {
     leases.join(address.to_canonical().to_string())
 }
 
-/// The leased addresses in the directory `leases`.
+/// The leased addresses in the directory `leases`. Files with other names, such as the lock, are skipped.
 pub fn read_addresses(leases: &Path) -> io::Result<Vec<IpAddr>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(leases)? {
@@ -133,6 +135,7 @@ pub fn remove_if_exists(path: &Path) -> io::Result<()> {
 }
 
 impl PendingLease {
+    /// Writes the owner to an unnamed file in the directory `leases`, if the file system supports that.
     pub fn new(leases: &Path, owner: &Owner) -> io::Result<Self> {
         let unnamed = OpenOptions::new()
             .write(true)
@@ -162,20 +165,7 @@ impl PendingLease {
     pub fn publish(&self, leases: &Path, address: IpAddr) -> io::Result<bool> {
         let path = path(leases, address);
         let created = match self {
-            Self::Unnamed(file) => {
-                // AT_EMPTY_PATH requires CAP_DAC_READ_SEARCH; without it, the kernel returns ENOENT.
-                let linked = match linkat(file, "", AT_FDCWD, &path, AtFlags::AT_EMPTY_PATH) {
-                    Err(Errno::ENOENT) => linkat(
-                        AT_FDCWD,
-                        format!("/proc/self/fd/{}", file.as_raw_fd()).as_str(),
-                        AT_FDCWD,
-                        &path,
-                        AtFlags::AT_SYMLINK_FOLLOW,
-                    ),
-                    linked => linked,
-                };
-                linked.map_err(io::Error::from)
-            }
+            Self::Unnamed(file) => link_unnamed(file, &path),
             Self::Content(content) => create(&path, content),
         };
         match created {
@@ -185,14 +175,37 @@ impl PendingLease {
     }
 }
 
+/// Gives a file that was opened with `O_TMPFILE` a name. Fails if `path` exists.
+fn link_unnamed(file: &File, path: &Path) -> io::Result<()> {
+    let linked = match linkat(file, "", AT_FDCWD, path, AtFlags::AT_EMPTY_PATH) {
+        // AT_EMPTY_PATH requires CAP_DAC_READ_SEARCH; without it, the kernel returns ENOENT.
+        Err(Errno::ENOENT) => {
+            let descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
+            linkat(
+                AT_FDCWD,
+                descriptor.as_str(),
+                AT_FDCWD,
+                path,
+                AtFlags::AT_SYMLINK_FOLLOW,
+            )
+        }
+        linked => linked,
+    };
+    linked.map_err(io::Error::from)
+}
+
+/// Creates a file with this content. Fails if `path` exists.
 fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(MODE)
         .open(path)?;
-    file.write_all(content).inspect_err(|_| {
-        // DEL cannot find a lease without owner.
+    let written = file.write_all(content);
+    if written.is_err() {
+        // DEL cannot find a lease without owner. If the removal fails too, the empty file is reclaimed when the range
+        // is full.
         let _ = fs::remove_file(path);
-    })
+    }
+    written
 }

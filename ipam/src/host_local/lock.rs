@@ -51,7 +51,8 @@ pub fn acquire(directory: &Path) -> Result<File> {
     }
 }
 
-/// Whether other calls make progress. Each of them adds or removes a file.
+/// Whether other calls make progress: each of them adds or removes a file in the directory. False if the time of the
+/// last change is unknown or in the future, so that the timeout applies.
 fn is_in_use(directory: &Path) -> bool {
     let modified = fs::metadata(directory).and_then(|metadata| metadata.modified());
     modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < LEASE_LOCK_TIMEOUT))
@@ -69,7 +70,8 @@ fn timeout_error(file: &File, path: &Path) -> Error {
     )
 }
 
-/// The process that holds the lock, from `/proc/locks`: `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`.
+/// The process that holds the lock, from `/proc/locks`: `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`. `None`
+/// after any error, because the result only improves a message.
 fn holder(file: &File) -> Option<u32> {
     let inode = format!(":{}", file.metadata().ok()?.ino());
     let locks = fs::read_to_string("/proc/locks").ok()?;

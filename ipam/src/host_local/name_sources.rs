@@ -5,17 +5,20 @@ use serde_json::Value;
 
 /// The maximum number of names of an address. Further ones are ignored.
 const MAX_NAMES: usize = 16;
-/// The maximum length of a name. It leaves room for the domain within the 253 bytes of RFC 1035.
+/// The maximum length of a name. The limit leaves room for the domain within the 253 bytes of RFC 1035.
 const MAX_LENGTH: usize = 128;
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// The names of the container of `call`, the main one first. They are not yet [normalised](normalise).
+/// The names of the container of `call`, the main one first. The names are not yet [normalised](normalise).
 pub fn of_call(call: &Call) -> Vec<String> {
     let arg = |key| call.args.value(key).filter(|value| !value.is_empty());
     let mut names = Vec::new();
+    // Adds a name, and then the name within the namespace that the argument `namespace_key` contains.
     let mut add = |name: &str, namespace_key| {
         names.push(name.to_owned());
-        names.extend(arg(namespace_key).map(|namespace| format!("{name}.{namespace}")));
+        if let Some(namespace) = arg(namespace_key) {
+            names.push(format!("{name}.{namespace}"));
+        }
     };
     // podman and CRI runtimes.
     if let Some(pod) = arg("K8S_POD_NAME") {

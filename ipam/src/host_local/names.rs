@@ -1,8 +1,8 @@
 //! The DNS names and the networks of leases, for `storeNames`: one file for each address, in a directory that the reference plugin does not read.
 //!
-//! A file contains the boot id, the names and the owner of the lease. It is valid only while boot and owner match, so names
-//! do not outlive a lease that another program removes, and do not pass to the next owner of the address. The networks and the
-//! container are words among the names that begin with a dot, which 0.1.0 ignores.
+//! A file contains the boot id, the names and the owner of the lease. A file is valid only while boot and owner match,
+//! so names do not outlive a lease that another program removes, and do not pass to the next owner of the address. The
+//! networks and the container are words among the names that begin with a dot, which 0.1.0 ignores.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -35,9 +35,9 @@ pub struct NameStore {
 /// What is stored about a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseDetails {
-    /// The main one first.
+    /// The DNS names, the main one first.
     pub names: Vec<String>,
-    /// Those of this attachment. The container may have further ones.
+    /// The networks of this attachment. The container may have further ones.
     pub networks: Networks,
     /// One word that all attachments of the container have. Only with Docker, it is not the owner's container id.
     pub container: String,
@@ -47,7 +47,7 @@ pub struct LeaseDetails {
 
 /// The content of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct NameRecord {
     boot_id: String,
     details: LeaseDetails,
 }
@@ -83,10 +83,8 @@ impl NameStore {
     /// # Errors
     /// If a file cannot be read.
     pub fn read(&self, address: IpAddr) -> io::Result<Vec<String>> {
-        Ok(self
-            .details(address)?
-            .map(|details| details.names)
-            .unwrap_or_default())
+        let details = self.details(address)?;
+        Ok(details.map_or_else(Vec::new, |details| details.names))
     }
 
     /// What is stored about one lease; `None` without a valid file.
@@ -98,7 +96,8 @@ impl NameStore {
             Err(error) if files::is_missing(&error) => return Ok(None),
             read => read?,
         };
-        let Some(Record { boot_id, details }) = Record::parse(&String::from_utf8_lossy(&bytes))
+        let Some(NameRecord { boot_id, details }) =
+            NameRecord::parse(&String::from_utf8_lossy(&bytes))
         else {
             return Ok(None);
         };
@@ -115,14 +114,13 @@ impl NameStore {
         let mut all = BTreeMap::new();
         for address in self.addresses()? {
             match self.details(address) {
-                Ok(details) => all.extend(details.map(|details| (address, details))),
-                Err(error)
-                    if error
-                        .raw_os_error()
-                        .is_some_and(|code| EXHAUSTED.contains(&code)) =>
-                {
-                    return Err(error);
+                Ok(Some(details)) => {
+                    all.insert(address, details);
                 }
+                Ok(None) => {}
+                Err(error) if is_exhaustion(&error) => return Err(error),
+                // The address counts as one without details: one bad file must not take the names of all other
+                // containers.
                 Err(_) => {}
             }
         }
@@ -137,7 +135,7 @@ impl NameStore {
         self.change(lease, |details| details.names = names.to_vec())
     }
 
-    /// The same for any of the details.
+    /// Applies `change` to the details of `lease`. Nothing changes if the lease is gone or has another owner.
     ///
     /// # Errors
     /// As for [`NameStore::set`].
@@ -154,14 +152,15 @@ impl NameStore {
         self.write(lease.address, details)
     }
 
-    /// For a caller that holds the lock and knows the owner.
+    /// Replaces the file of an address. The caller holds the lock, and knows that `details` has the owner of the lease.
     pub(super) fn write(&self, address: IpAddr, mut details: LeaseDetails) -> io::Result<()> {
         details.names = normalise(details.names.iter().map(String::as_str));
-        let record = Record {
+        let record = NameRecord {
             boot_id: read_boot_id()?,
             details,
         };
-        let (path, content) = (self.path(address), record.content());
+        let path = self.path(address);
+        let content = record.content();
         let replace = || files::replace(&path, &content, 0o600, Durability::None);
         match replace() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -192,6 +191,7 @@ impl NameStore {
         Ok(lease::read(&self.leases, address)?.and_then(|lease| lease.owner))
     }
 
+    /// The addresses that have a file, valid or not.
     fn addresses(&self) -> io::Result<Vec<IpAddr>> {
         match lease::read_addresses(&self.directory) {
             Err(error) if files::is_missing(&error) => Ok(Vec::new()),
@@ -204,7 +204,15 @@ impl NameStore {
     }
 }
 
-impl Record {
+/// Whether the error is one of [`EXHAUSTED`].
+fn is_exhaustion(error: &io::Error) -> bool {
+    error
+        .raw_os_error()
+        .is_some_and(|code| EXHAUSTED.contains(&code))
+}
+
+impl NameRecord {
+    /// The inverse of [`NameRecord::content`]; `None` for a damaged file.
     pub(super) fn parse(content: &str) -> Option<Self> {
         let (boot_id, rest) = content.split_once('\n')?;
         let (words, owner) = rest.split_once('\n')?;
@@ -223,6 +231,7 @@ impl Record {
         })
     }
 
+    /// The file format: one line with the boot id, one with the words, and then the owner as in a lease.
     fn content(&self) -> Vec<u8> {
         let LeaseDetails {
             names,
@@ -231,10 +240,12 @@ impl Record {
             owner,
         } = &self.details;
         let mut words = names.clone();
-        words.extend((!networks.are_default()).then(|| format!("{NETWORKS}{networks}")));
-        words.extend(
-            (*container != owner.0.container_id).then(|| format!("{CONTAINER}{container}")),
-        );
+        if !networks.are_default() {
+            words.push(format!("{NETWORKS}{networks}"));
+        }
+        if *container != owner.0.container_id {
+            words.push(format!("{CONTAINER}{container}"));
+        }
         let lines = format!("{}\n{}\n", self.boot_id, words.join(" "));
         [lines.into_bytes(), owner.content()].concat()
     }

@@ -24,28 +24,8 @@ pub struct RangeSet(Vec<Range>);
 impl Range {
     /// Validates a range of the configuration and sets the default values of absent keys; code 7 if it is invalid.
     pub fn new(raw: &RawRange) -> Result<Self> {
-        let subnet = parse_cidr(&raw.subnet).map_err(|_| {
-            Error::invalid_value(
-                "subnet",
-                &raw.subnet,
-                "expected a subnet such as 10.1.0.0/16",
-            )
-        })?;
+        let subnet = parse_subnet(&raw.subnet)?;
         let host_bits = number_of_bits(subnet) - subnet.prefix();
-        if host_bits < 2 {
-            return Err(Error::invalid_config(format!(
-                "Network {subnet} too small to allocate from: use a prefix length of at most {}",
-                number_of_bits(subnet) - 2
-            )));
-        }
-        if subnet.ip() != subnet.network() {
-            return Err(Error::invalid_config(format!(
-                "Network has host bits set. For a subnet mask of length {} the network address is {}, but \"subnet\" is {:?}",
-                subnet.prefix(),
-                subnet.network(),
-                raw.subnet
-            )));
-        }
         let first = number(subnet.network());
         let last = first | mask(host_bits);
         // IPv4: exclude the broadcast address.
@@ -63,16 +43,18 @@ impl Range {
             }
             Ok(Some(address))
         };
+        let start = address_in_subnet("rangeStart", &raw.range_start)?;
+        let end = address_in_subnet("rangeEnd", &raw.range_end)?;
+        let first_host = address_at(subnet, first + 1);
+        let gateway = match parse_optional("gateway", &raw.gateway)? {
+            Some(gateway) => check_gateway(subnet, gateway)?,
+            None => first_host,
+        };
         let range = Self {
             subnet,
-            start: address_in_subnet("rangeStart", &raw.range_start)?
-                .unwrap_or_else(|| address_at(subnet, first + 1)),
-            end: address_in_subnet("rangeEnd", &raw.range_end)?
-                .unwrap_or_else(|| address_at(subnet, default_end)),
-            gateway: match parse_optional("gateway", &raw.gateway)? {
-                Some(gateway) => check_gateway(subnet, gateway)?,
-                None => address_at(subnet, first + 1),
-            },
+            start: start.unwrap_or(first_host),
+            end: end.unwrap_or_else(|| address_at(subnet, default_end)),
+            gateway,
         };
         if number(range.start) > number(range.end) {
             return Err(Error::invalid_config(format!(
@@ -83,7 +65,7 @@ impl Range {
         Ok(range)
     }
 
-    /// Whether `address` is in the range. This includes the gateway.
+    /// Whether `address` is in the range, even if it is the gateway.
     pub fn contains(&self, address: IpAddr) -> bool {
         address.is_ipv4() == self.start.is_ipv4()
             && (number(self.start)..=number(self.end)).contains(&number(address))
@@ -91,7 +73,7 @@ impl Range {
 
     /// `address` with the prefix length of the subnet.
     pub fn with_prefix(&self, address: IpAddr) -> IpNetwork {
-        // This cannot fail: the prefix length is valid for the subnet.
+        // `new` cannot fail: the prefix length is valid for the subnet.
         IpNetwork::new(address, self.subnet.prefix()).unwrap_or(self.subnet)
     }
 
@@ -167,7 +149,8 @@ impl RangeSet {
     pub fn without_first(&self, mut count: u128) -> Option<Self> {
         let mut ranges = self.0.clone();
         while count >= ranges.first()?.size() {
-            count -= ranges.remove(0).size();
+            let skipped = ranges.remove(0);
+            count -= skipped.size();
         }
         let first = &mut ranges[0];
         let start = number(first.start) + count;
@@ -178,25 +161,28 @@ impl RangeSet {
 
     /// All addresses that can be leased, in round-robin order: from the one after `last` to `last` itself. If `last` is not in
     /// the set, the order begins with the first range.
-    pub fn after(&self, last: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Range)> {
-        let at = last.and_then(|last| {
-            self.0
-                .iter()
-                .position(|range| range.contains(last))
-                .map(|index| (index, number(last)))
+    pub fn after(&self, last: Option<IpAddr>) -> impl Iterator<Item = IpAddr> {
+        let position_of_last = last.and_then(|last| {
+            let index = self.0.iter().position(|range| range.contains(last))?;
+            Some((index, number(last)))
         });
-        let (index, last) = at.unwrap_or((0, number(self.0[0].start).wrapping_sub(1)));
+        let before_first = number(self.0[0].start).wrapping_sub(1);
+        let (index, last) = position_of_last.unwrap_or((0, before_first));
         let current = &self.0[index];
-        let rest = last.wrapping_add(1)..=number(current.end);
-        let others = self.0[index + 1..].iter().chain(&self.0[..index]);
-        let head = at.map(|_| number(current.start)..=last);
-        std::iter::once((current, rest))
-            .chain(others.map(|range| (range, number(range.start)..=number(range.end))))
-            .chain(head.map(|head| (current, head)))
+        // The round has three parts: the current range after `last`, the other ranges, and the current range up to
+        // `last`.
+        let after_last = (current, last.wrapping_add(1)..=number(current.end));
+        let other_ranges = self.0[index + 1..].iter().chain(&self.0[..index]);
+        let other_ranges =
+            other_ranges.map(|range| (range, number(range.start)..=number(range.end)));
+        let up_to_last = position_of_last.map(|_| (current, number(current.start)..=last));
+        std::iter::once(after_last)
+            .chain(other_ranges)
+            .chain(up_to_last)
             .flat_map(|(range, numbers)| {
-                numbers.map(move |number| (address_at(range.subnet, number), range))
+                let addresses = numbers.map(move |number| address_at(range.subnet, number));
+                addresses.filter(move |address| *address != range.gateway)
             })
-            .filter(|(address, range)| *address != range.gateway)
     }
 }
 
@@ -211,6 +197,27 @@ impl fmt::Display for RangeSet {
     }
 }
 
+/// Parses the key `subnet`; code 7 if it has host bits, or no room for a gateway and a pod.
+fn parse_subnet(text: &str) -> Result<IpNetwork> {
+    let subnet = parse_cidr(text).map_err(|_| {
+        Error::invalid_value("subnet", text, "expected a subnet such as 10.1.0.0/16")
+    })?;
+    let max_prefix = number_of_bits(subnet) - 2;
+    if subnet.prefix() > max_prefix {
+        return Err(Error::invalid_config(format!(
+            "Network {subnet} too small to allocate from: use a prefix length of at most {max_prefix}"
+        )));
+    }
+    if subnet.ip() != subnet.network() {
+        return Err(Error::invalid_config(format!(
+            "Network has host bits set. For a subnet mask of length {} the network address is {}, but \"subnet\" is {text:?}",
+            subnet.prefix(),
+            subnet.network()
+        )));
+    }
+    Ok(subnet)
+}
+
 /// A gateway must be in the subnet, unless it is a link-local address, which every link has.
 fn check_gateway(subnet: IpNetwork, gateway: IpAddr) -> Result<IpAddr> {
     let is_link_local = match gateway {
@@ -218,12 +225,12 @@ fn check_gateway(subnet: IpNetwork, gateway: IpAddr) -> Result<IpAddr> {
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
     };
     let is_same_family = gateway.is_ipv4() == subnet.is_ipv4();
-    match subnet.contains(gateway) || is_same_family && is_link_local {
-        true => Ok(gateway),
-        false => Err(Error::invalid_config(format!(
-            "\"gateway\" {gateway} is not in network {subnet}: use an address of the network"
-        ))),
+    if subnet.contains(gateway) || (is_same_family && is_link_local) {
+        return Ok(gateway);
     }
+    Err(Error::invalid_config(format!(
+        "\"gateway\" {gateway} is not in network {subnet}: use an address of the network"
+    )))
 }
 
 fn overlap_error(a: &Range, b: &Range) -> Error {
@@ -233,6 +240,7 @@ fn overlap_error(a: &Range, b: &Range) -> Error {
     ))
 }
 
+/// Parses the address of a key; `None` if the key is absent, which is the empty text.
 fn parse_optional(key: &str, text: &str) -> Result<Option<IpAddr>> {
     match text {
         "" => Ok(None),
@@ -247,10 +255,12 @@ fn number_of_bits(subnet: IpNetwork) -> u8 {
     if subnet.is_ipv4() { 32 } else { 128 }
 }
 
+/// The number whose lowest `bits` bits are set.
 fn mask(bits: u8) -> u128 {
     u128::MAX.checked_shr(128 - u32::from(bits)).unwrap_or(0)
 }
 
+/// An address as an integer, for arithmetic.
 fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u32::from(v4).into(),
@@ -261,7 +271,7 @@ fn number(address: IpAddr) -> u128 {
 /// The inverse of [`number`], for the address family of `subnet`.
 fn address_at(subnet: IpNetwork, number: u128) -> IpAddr {
     match subnet {
-        // This cannot fail: numbers of IPv4 addresses are less than 2^32.
+        // The conversion cannot fail: numbers of IPv4 addresses are less than 2^32.
         IpNetwork::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
         IpNetwork::V6(_) => Ipv6Addr::from(number).into(),
     }

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use cni::{Dns, Error, Result, files};
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
 /// Reads the DNS settings in `path`; code 7 if the file cannot be read.
 pub fn read(path: &Path) -> Result<Dns> {
     let bytes = files::read(path).map_err(|error| {
@@ -15,16 +17,13 @@ pub fn read(path: &Path) -> Result<Dns> {
     Ok(parse(&String::from_utf8_lossy(&bytes)))
 }
 
-/// The last `domain` line applies; values of several `search` and `options` lines are combined. Lines that begin with `#` or
-/// `;` are comments.
+/// Parses the file. The last `domain` line applies; values of several `search` and `options` lines are combined. Lines
+/// that begin with `#` or `;` are comments.
 pub(super) fn parse(text: &str) -> Dns {
     let mut dns = Dns::default();
-    for line in text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']))
-    {
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    let lines = text.lines().map(str::trim);
+    for line in lines.filter(|line| !line.starts_with(['#', ';'])) {
         let mut fields = line.split_whitespace().map(str::to_owned);
         match fields.next().as_deref() {
             Some("nameserver") => dns.nameservers.extend(fields.next()),

@@ -19,8 +19,8 @@ use super::range::RangeSet;
 /// Mode of the lease directory, as in the reference plugin.
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// The open lease directory. It is locked until the value is dropped. All methods fail with code 5 if a file cannot be read or
-/// written.
+/// The open lease directory. The directory is locked until the value is dropped. All methods fail with code 5 if a file
+/// cannot be read or written.
 #[derive(Debug)]
 pub struct Store {
     path: PathBuf,
@@ -51,15 +51,15 @@ impl Store {
 
     /// Opens the store; `None` if it does not exist, code 11 after a timeout for the lock.
     pub fn open(data_dir: &DataDir) -> Result<Option<Self>> {
-        match data_dir.leases().is_dir() {
-            true => {
-                data_dir.reject_foreign_links()?;
-                Self::lock(data_dir).map(Some)
-            }
-            false => Ok(None),
+        // A path that cannot be examined counts as missing: ADD could not have stored a lease there.
+        if !data_dir.leases().is_dir() {
+            return Ok(None);
         }
+        data_dir.reject_foreign_links()?;
+        Self::lock(data_dir).map(Some)
     }
 
+    /// Locks the existing directory, and rebuilds the index if it is outdated.
     fn lock(data_dir: &DataDir) -> Result<Self> {
         let path = data_dir.leases();
         let lock = lock::acquire(&path)?;
@@ -87,6 +87,7 @@ impl Store {
         self.find(attachment).map(|(_, addresses)| addresses)
     }
 
+    /// [`Store::addresses_of`], with the owner that the leases contain.
     fn find(&self, attachment: &Attachment) -> Result<(Owner, Vec<IpAddr>)> {
         let owner = Owner(attachment.clone());
         for owner in [owner.clone(), Owner::without_interface(attachment)] {
@@ -114,7 +115,8 @@ impl Store {
             .map_err(self.error("write a lease to"))
     }
 
-    /// The same, and records the address as the last one of the range set with index `set`.
+    /// Leases `address`, and records it as the last one of the range set with index `set`; `false` if it is already
+    /// leased.
     pub fn lease_as_last(
         &mut self,
         pending: &PendingLease,
@@ -147,24 +149,26 @@ impl Store {
     }
 
     /// Stores the names and the networks of an attachment's addresses. A container works without names, but not without its networks.
-    pub fn describe(
+    pub fn write_details(
         &self,
         mut addresses: impl Iterator<Item = IpAddr>,
         details: &LeaseDetails,
     ) -> Result<()> {
-        if let Some(store) = &self.names
-            && let Err(error) =
-                addresses.try_for_each(|address| store.write(address, details.clone()))
-        {
-            let cause = format!("cannot write to {}: {error}", store.directory().display());
-            if !details.networks.are_default() {
-                return Err(Error::new(
-                    Code::Io,
-                    format!("cannot store the container's networks: {cause}"),
-                ));
-            }
-            cni::warn(format!("the container has no DNS name: {cause}"));
+        let Some(store) = &self.names else {
+            return Ok(());
+        };
+        let written = addresses.try_for_each(|address| store.write(address, details.clone()));
+        let Err(error) = written else {
+            return Ok(());
+        };
+        let cause = format!("cannot write to {}: {error}", store.directory().display());
+        if !details.networks.are_default() {
+            return Err(Error::new(
+                Code::Io,
+                format!("cannot store the container's networks: {cause}"),
+            ));
         }
+        cni::warn(format!("the container has no DNS name: {cause}"));
         Ok(())
     }
 
@@ -180,27 +184,30 @@ impl Store {
     /// Removes the leases of the attachment, if there are any.
     pub fn release(&mut self, attachment: &Attachment) -> Result<()> {
         let (owner, addresses) = self.find(attachment)?;
-        match addresses.is_empty() {
-            true => Ok(()),
-            false => self.release_all(addresses.into_iter().map(|address| Lease {
-                address,
-                owner: Some(owner.clone()),
-            })),
+        if addresses.is_empty() {
+            return Ok(());
         }
+        self.release_all(addresses.into_iter().map(|address| Lease {
+            address,
+            owner: Some(owner.clone()),
+        }))
     }
 
     /// Removes the leases of the attachment if they are from before the current boot, and returns their addresses.
     pub fn release_from_earlier_boot(&mut self, attachment: &Attachment) -> Result<Vec<IpAddr>> {
         let (owner, addresses) = self.find(attachment)?;
-        let is_from_earlier_boot = !addresses.is_empty()
-            && self
-                .index
-                .is_from_earlier_boot(&owner)
-                .map_err(self.error("read the index of"))?;
-        match is_from_earlier_boot {
-            true => self.release(attachment).map(|()| addresses),
-            false => Ok(Vec::new()),
+        if addresses.is_empty() {
+            return Ok(Vec::new());
         }
+        let is_from_earlier_boot = self
+            .index
+            .is_from_earlier_boot(&owner)
+            .map_err(self.error("read the index of"))?;
+        if !is_from_earlier_boot {
+            return Ok(Vec::new());
+        }
+        self.release(attachment)?;
+        Ok(addresses)
     }
 
     /// Removes the leases that do not belong to a valid attachment.
@@ -213,7 +220,8 @@ impl Store {
                 .is_none_or(|owner| !owner.is_among(valid))
         });
         self.release_all(stale)?;
-        // These remain after DEL by a plugin without `storeNames`. Readers ignore them, so a failure does no harm.
+        // Files of names remain after DEL by a plugin without `storeNames`. Readers ignore them, so a failure does no
+        // harm.
         if let Some(names) = &self.names {
             let _ = names.remove_invalid();
         }
@@ -275,15 +283,15 @@ impl Store {
         Ok(addresses.into_iter().collect())
     }
 
-    /// The last address that was leased from the range set with index `set`. As in the reference plugin, an invalid file counts
-    /// as missing.
+    /// The last address that was leased from the range set with index `set`. As in the reference plugin, an unreadable
+    /// or invalid file counts as missing: the round robin then only begins again.
     pub fn last_reserved(&self, set: usize) -> Option<IpAddr> {
         let bytes = files::read_own(&self.last_reserved_path(set)).ok()?;
         str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
-    /// Overwrites the file in place. After `O_TRUNC`, ext4 flushes a file when it is closed (`auto_da_alloc`), and the next call would
-    /// wait for the disk.
+    /// Records the last leased address of a set, by overwriting the file in place. After `O_TRUNC`, ext4 flushes a file
+    /// when it is closed (`auto_da_alloc`), and the next call would wait for the disk.
     fn write_last_reserved(&self, set: usize, address: IpAddr) -> io::Result<()> {
         let path = self.last_reserved_path(set);
         let mut file = in_place::open_or_replace(&path, File::options().write(true), 0o600)?;
@@ -296,10 +304,12 @@ impl Store {
         self.path.join(format!("last_reserved_ip.{set}"))
     }
 
+    /// Removes the leases, their names, and the index entries of their owners.
     fn release_all(&mut self, mut leases: impl Iterator<Item = Lease>) -> Result<()> {
         let release = |lease: Lease| -> io::Result<()> {
             // Only remove the file if it still has the expected owner.
-            if lease::read(&self.path, lease.address)?.is_some_and(|found| found == lease) {
+            let current = lease::read(&self.path, lease.address)?;
+            if current.as_ref() == Some(&lease) {
                 lease::remove(&self.path, lease.address)?;
                 // Names are invalid without their lease, so a failure does no harm.
                 if let Some(names) = &self.names {
@@ -317,8 +327,9 @@ impl Store {
             .map_err(self.error("remove leases from"))
     }
 
-    fn error(&self, action: &str) -> impl FnOnce(io::Error) -> Error + use<> {
-        io_error(format!("{action} {}", self.path.display()))
+    /// Converts an error to code 5: `cannot ACTION DIRECTORY: ERROR`.
+    fn error(&self, action: &'static str) -> impl FnOnce(io::Error) -> Error {
+        move |error| io_error(format!("{action} {}", self.path.display()))(error)
     }
 }
 
