@@ -36,11 +36,13 @@ impl Plugin for Bandwidth {
         }
         let netns = pod_netns::open(call)?;
         let ifb = undo::on_failure(|undo| add(call, &conf, &netns, undo))?;
-        result.interfaces.extend(ifb.map(|ifb| Interface {
-            name: ifb.name,
-            mac: ifb.mac.map(|mac| mac.to_string()),
-            ..Interface::default()
-        }));
+        if let Some(ifb) = ifb {
+            result.interfaces.push(Interface {
+                name: ifb.name,
+                mac: ifb.mac.map(|mac| mac.to_string()),
+                ..Interface::default()
+            });
+        }
         Ok(result)
     }
 
@@ -92,6 +94,7 @@ impl Plugin for Bandwidth {
     }
 }
 
+/// Sets the limits. Returns the `ifb` device if packets from the pod are limited.
 fn add<'a>(
     call: &'a Call,
     conf: &BandwidthConf,

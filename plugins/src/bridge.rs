@@ -14,27 +14,28 @@ mod node_status;
 mod port;
 mod vlan_gateway;
 
-use cni::{AddResult, Call, Interface, Plugin, Result};
+use cni::{AddResult, Call, Plugin, Result};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 
 use self::announcement::Announcement;
 use self::conf::BridgeConf;
 pub use self::description::describe;
+use self::device::BridgeDevice;
 use crate::error::{Failures, kernel};
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
 use crate::lock::Lock;
-use crate::records::{self, Kind};
+use crate::records::{self, RulePlugin};
 use crate::reuse::connections;
 use crate::rules::LazyHandle;
-use crate::source_check::Sources;
+use crate::source_check::PodSources;
 use crate::undo::{self, Undo};
 use crate::{
     features, links, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth,
 };
 
-/// The plugin. Its keys are in `bridge/conf.rs`.
+/// The plugin; its keys are in `bridge/conf.rs`.
 #[derive(Debug)]
 pub struct Bridge;
 
@@ -58,7 +59,7 @@ impl Plugin for Bridge {
     /// namespace nor `prevResult` need exist.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::remove(call, Kind::Bridge));
+        failures.record(records::remove(call, RulePlugin::Bridge));
         failures.record(veth::delete(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -80,7 +81,7 @@ impl Plugin for Bridge {
 
     fn gc(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::gc(call, Kind::Bridge));
+        failures.record(records::gc(call, RulePlugin::Bridge));
         failures.record(veth::gc(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -96,7 +97,7 @@ impl Plugin for Bridge {
 
     fn status(&self, call: &Call) -> Result<()> {
         let conf = BridgeConf::from_call(call)?;
-        // First, because a missing feature is also the reason why the daemon is not ready.
+        // The features come first, because a missing one is also the reason why the daemon is not ready.
         features::require(&conf.required_features())?;
         if let Some(file) = &conf.status_file {
             node_status::status(file)?;
@@ -106,6 +107,8 @@ impl Plugin for Bridge {
     }
 }
 
+/// The steps of ADD: bridge, veth pair, addresses, the rules that guard the port, the container interface,
+/// masquerading, and last the gateway addresses and the policies. The pod can send nothing before its guards exist.
 fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<AddResult> {
     let requested = networks::requested(call, conf)?;
     let netns = pod_netns::open(call)?;
@@ -128,51 +131,30 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
     let ips: Vec<_> = addresses.iter().map(IpNetwork::ip).collect();
-    let announcement = Announcement::plan(&mut host, call, conf, bridge.index, &ips);
+    let announcement = Announcement::prepare(&mut host, call, conf, bridge.index, &ips);
     let container_mac = announcement.derived_mac.unwrap_or(veth.container_mac);
 
     result.interfaces = vec![
-        Interface {
-            name: bridge.name.clone(),
-            mac: Some(bridge.mac.to_string()),
-            mtu: Some(bridge.mtu),
-            ..Interface::default()
-        },
-        Interface {
-            name: veth.host_name.clone(),
-            mac: Some(veth.host_mac.to_string()),
-            mtu: Some(mtu),
-            ..Interface::default()
-        },
+        bridge.result_entry(),
+        veth.host_entry(mtu),
         interface::result_entry(call, Some(container_mac), Some(mtu))?,
     ];
     if conf.mac_spoof_check || conf.source_check.is_some() || conf.ip_masq {
-        records::save(call, Kind::Bridge, &result, undo);
+        records::save(call, RulePlugin::Bridge, &result, undo);
     }
 
     let mut nft = LazyHandle::default();
     if let Some(ipam) = &ipam {
         connections::delete_previous(call, ipam, &addresses, &mut nft);
     }
-    if conf.mac_spoof_check {
-        undo.push("the MAC spoof check", || {
-            mac_spoof::remove(&mut rules::open()?, call)
-        });
-        mac_spoof::add(nft.open()?, call, container_mac)?;
-    }
-    if let Some(enforcement) = conf.source_check {
-        undo.push("the source check", || {
-            source_check::remove(&mut rules::open()?, call)
-        });
-        let sources = Sources {
-            mac: container_mac,
-            addresses: &ips,
-            exemption: &conf.exemption,
-        };
-        let options = port::options(conf, bridge.multicast_snooping, &result.routes);
-        source_check::add(nft.open()?, call, &sources, options, enforcement)?;
-    }
+    let sources = PodSources {
+        mac: container_mac,
+        addresses: &ips,
+        exemption: &conf.exemption,
+    };
+    guard_port(&mut nft, call, conf, &bridge, &sources, &result, undo)?;
 
+    // The handle in the pod and the index of the container interface, once the interface is up.
     let mut pod = None;
     if conf.disable_container_interface {
         port::set_up(&mut host, &veth.host_name)?;
@@ -184,7 +166,8 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
             duplicate_address_detection: conf.duplicate_address_detection,
             subnet_via_gateway: conf.subnet_via_gateway,
             ignore_router_advertisements: conf.source_check.is_some(),
-            // The bridge would drop it: it does not know yet that the port has a carrier (net/core/link_watch.c).
+            // The bridge would drop an announcement: it does not know yet that the port has a carrier
+            // (net/core/link_watch.c).
             announce: false,
             mac: announcement.derived_mac,
         };
@@ -210,7 +193,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     // The gateway addresses come last, because they are not undone: other pods may use them immediately.
     let vlan_gateway = gateways.apply(&mut host, conf, &bridge)?;
     if let Some(socket) = &conf.policy_socket {
-        new_pod::announce(socket, call, &addresses)?;
+        new_pod::await_policies(socket, call, &addresses)?;
     }
 
     result.interfaces.extend(vlan_gateway);
@@ -218,4 +201,30 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         result.dns = dns.clone();
     }
     Ok(result)
+}
+
+/// Adds the configured checks that drop frames of the pod with other sources than `sources`.
+fn guard_port<'a>(
+    nft: &mut LazyHandle,
+    call: &'a Call,
+    conf: &BridgeConf,
+    bridge: &BridgeDevice,
+    sources: &PodSources,
+    result: &AddResult,
+    undo: &mut Undo<'a>,
+) -> Result<()> {
+    if conf.mac_spoof_check {
+        undo.push("the MAC spoof check", || {
+            mac_spoof::remove(&mut rules::open()?, call)
+        });
+        mac_spoof::add(nft.open()?, call, sources.mac)?;
+    }
+    if let Some(enforcement) = conf.source_check {
+        undo.push("the source check", || {
+            source_check::remove(&mut rules::open()?, call)
+        });
+        let options = port::options(conf, bridge.multicast_snooping, &result.routes);
+        source_check::add(nft.open()?, call, sources, options, enforcement)?;
+    }
+    Ok(())
 }

@@ -17,7 +17,8 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// `None` if the daemon does not collect metrics, or for commands that are not measured (VERSION).
+    /// Starts the measurement. `None` if the daemon does not collect metrics, or without a measured command: VERSION is
+    /// not measured, and the plugin itself reports a missing or invalid one.
     pub fn start() -> Option<Self> {
         let command = env::var("CNI_COMMAND").ok()?;
         let is_measured = ["ADD", "DEL", "CHECK", "GC", "STATUS"].contains(&command.as_str());

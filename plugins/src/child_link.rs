@@ -63,9 +63,10 @@ impl ChildLinkConf {
         Ok(Self {
             parent: Some(raw.master).filter(|name| !name.is_empty()),
             mtu: keys::mtu(raw.mtu, "that of the parent link")?,
-            parent_netns: match raw.link_in_container {
-                true => LinkNetns::Pod,
-                false => LinkNetns::Host,
+            parent_netns: if raw.link_in_container {
+                LinkNetns::Pod
+            } else {
+                LinkNetns::Host
             },
             dns: raw.dns.and_then(RawDns::replacement),
         })

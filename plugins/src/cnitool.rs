@@ -4,7 +4,7 @@
 //! cache and environment variables, which are `NETCONFPATH` (default `/etc/cni/net.d`), `CNI_PATH`, `CAP_ARGS` (a JSON
 //! object), `CNI_ARGS` and `CNI_IFNAME` (default `eth0`).
 //!
-//! There is one difference: `gc` keeps the attachments of pods that still exist. That of the reference removes all.
+//! There is one difference: `gc` keeps the attachments of pods that still exist. `gc` of the reference removes all.
 
 use std::env;
 use std::fmt::Write as _;
@@ -21,6 +21,8 @@ use sha2::{Digest, Sha512};
 use crate::error::kernel;
 
 const CONF_DIR: &str = "/etc/cni/net.d";
+/// How many bytes of a digest the reference puts into a container id.
+const CONTAINER_ID_BYTES: usize = 10;
 
 const USAGE: &str =
     "cnitool: Add, check, remove, gc or status network interfaces from a network namespace
@@ -33,24 +35,27 @@ const USAGE: &str =
 
 /// Runs the command; `args` are the command line arguments after `cnitool`.
 pub fn run(args: &[String]) -> ExitCode {
-    let result = match args {
-        [command, network, netns, ..] => {
-            execute(command, network, netns).map_err(|e| format!("{e}\n"))
-        }
-        _ => Err(USAGE.to_owned()),
+    let [command, network, netns, ..] = args else {
+        return fail(USAGE);
     };
-    let written = match &result {
-        Ok(stdout) => io::stdout().write_all(stdout),
-        Err(text) => io::stderr().write_all(text.as_bytes()),
+    let output = match execute(command, network, netns) {
+        Ok(output) => output,
+        Err(error) => return fail(&format!("{error}\n")),
     };
-    if result.is_ok() && written.is_ok() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    match io::stdout().write_all(&output) {
+        Ok(()) => ExitCode::SUCCESS,
+        // Usually the reader of a pipe has gone. The exit code tells of the failure.
+        Err(_) => ExitCode::FAILURE,
     }
 }
 
-/// Returns the output for stdout.
+fn fail(message: &str) -> ExitCode {
+    // Without stderr, the exit code is the only report.
+    let _ = io::stderr().write_all(message.as_bytes());
+    ExitCode::FAILURE
+}
+
+/// Runs a command for the network with this name. Returns the output for stdout.
 fn execute(command: &str, network: &str, netns: &str) -> Result<Vec<u8>> {
     let conf_dir = env::var_os("NETCONFPATH").filter(|dir| !dir.is_empty());
     let list = Conflist::load_dir(
@@ -96,10 +101,9 @@ fn execute(command: &str, network: &str, netns: &str) -> Result<Vec<u8>> {
 /// with the namespace. Caches of libcni before 1.2 do not contain the path of the namespace: these attachments are kept.
 fn existing_attachments(runtime: &Runtime, network: &str) -> Result<Vec<Attachment>> {
     let cached = runtime.attachments(network).into_iter();
-    let cached = cached.filter(|rt| {
-        let netns = rt.netns.as_ref();
-        netns.is_none_or(|path| !Netns::open(path).is_err_and(|error| error.is_not_netns()))
-    });
+    // A namespace that cannot be opened for another reason may exist, so its attachment is kept.
+    let is_gone = |path: &PathBuf| Netns::open(path).is_err_and(|error| error.is_not_netns());
+    let cached = cached.filter(|rt| !rt.netns.as_ref().is_some_and(is_gone));
     let links = Handle::new().and_then(|mut handle| handle.links());
     let linked = links.map_err(kernel)?.into_iter().filter_map(|link| {
         let (found, attachment) = identity::parse_label(link.alias.as_deref()?)?;
@@ -109,16 +113,15 @@ fn existing_attachments(runtime: &Runtime, network: &str) -> Result<Vec<Attachme
     Ok(cached.map(|rt| rt.attachment).chain(linked).collect())
 }
 
-/// Derived from the path of the namespace, so that `del` uses the same id as `add`.
+/// The container id, which is derived from the path of the namespace, so that `del` uses the same id as `add`.
 fn container_id(netns: &Path) -> String {
     let digest = Sha512::digest(netns.as_os_str().as_encoded_bytes());
-    digest
-        .iter()
-        .take(10)
-        .fold("cnitool-".to_owned(), |mut id, byte| {
-            let _ = write!(id, "{byte:02x}");
-            id
-        })
+    let mut id = "cnitool-".to_owned();
+    for byte in digest.iter().take(CONTAINER_ID_BYTES) {
+        // Writing to a string cannot fail.
+        let _ = write!(id, "{byte:02x}");
+    }
+    id
 }
 
 /// The absolute path without `.` and `..`. Symbolic links are not resolved, as in Go's `filepath.Abs`.
@@ -129,23 +132,23 @@ fn normalized_path(path: &str) -> Result<PathBuf> {
             format!("cannot make {path:?} an absolute path: {e}"),
         )
     })?;
-    Ok(path
-        .components()
-        .fold(PathBuf::new(), |mut normalized, component| {
-            match component {
-                Component::ParentDir => {
-                    normalized.pop();
-                }
-                other => normalized.push(other),
-            }
-            normalized
-        }))
+    let mut normalized = PathBuf::new();
+    for component in path.components() {
+        if component == Component::ParentDir {
+            normalized.pop();
+        } else {
+            normalized.push(component);
+        }
+    }
+    Ok(normalized)
 }
 
 /// Parses `K=V;K=V`. Unlike plugins, cnitool rejects empty keys and values.
 fn cni_args(raw: &str) -> Result<Vec<(String, String)>> {
+    if raw.is_empty() {
+        return Ok(Vec::new());
+    }
     raw.split(';')
-        .filter(|_| !raw.is_empty())
         .map(|pair| match pair.split_once('=') {
             Some((key, value)) if !key.is_empty() && !value.is_empty() && !value.contains('=') => {
                 Ok((key.to_owned(), value.to_owned()))

@@ -1,7 +1,8 @@
 //! The content that one table of the plugins should have, and the transaction that restores it.
 //!
-//! Each feature describes its attachments to a [`Contents`], with the functions that its ADD uses. The table can also have elements of
-//! attachments without a description, whose plugin was of an earlier release. These stay while their attachment exists.
+//! Each feature describes its attachments to a [`Contents`], with the functions that its ADD uses. The table can also
+//! have elements of attachments without a description, whose plugin was of an earlier release. Such elements stay while
+//! their attachment exists.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,6 +10,14 @@ use netlink::nft::{Element, Expr, Fingerprint, Handle, Key, Table, Transaction};
 
 /// The set and the key of an element.
 type Place = (String, Key);
+
+/// An element that the table should have.
+#[derive(Debug)]
+struct WantedElement {
+    element: Element,
+    /// Data that is stored with the element.
+    note: Option<Vec<u8>>,
+}
 
 /// The wanted and the existing content of a table.
 #[derive(Debug)]
@@ -18,8 +27,8 @@ pub struct Contents {
     definitions: Transaction,
     /// The names for which [`Self::define`] has been called.
     defined: HashSet<String>,
-    /// The wanted elements, each with its note.
-    wanted: HashMap<Place, (Element, Option<Vec<u8>>)>,
+    wanted: HashMap<Place, WantedElement>,
+    /// The sets, chains and rules that the table has.
     existing: Fingerprint,
     /// The existing elements whose attachment exists, or that belong to none.
     valid: HashMap<Place, Element>,
@@ -71,7 +80,8 @@ impl Contents {
 
     /// Adds the objects that `create` creates, unless they have been added under this name.
     pub fn define(&mut self, name: &str, create: impl FnOnce(&mut Transaction)) {
-        if self.defined.insert(name.to_owned()) {
+        let is_new = self.defined.insert(name.to_owned());
+        if is_new {
             create(&mut self.definitions);
         }
     }
@@ -89,37 +99,50 @@ impl Contents {
     /// Adds an element, unless its key is wanted already.
     pub fn want(&mut self, set: &str, element: Element, note: Option<&[u8]>) {
         let place = (set.to_owned(), element.key.clone());
-        self.wanted
-            .entry(place)
-            .or_insert((element, note.map(<[u8]>::to_vec)));
+        self.wanted.entry(place).or_insert(WantedElement {
+            element,
+            note: note.map(<[u8]>::to_vec),
+        });
     }
 
     /// The label of the attachment that has a key, or will get it.
     pub fn holder(&self, set: &str, key: &Key) -> Option<&str> {
         let place = (set.to_owned(), key.clone());
-        let wanted = self.wanted.get(&place).map(|(element, _)| element);
+        let wanted = self.wanted.get(&place).map(|wanted| &wanted.element);
         wanted
             .or_else(|| self.valid.get(&place))?
             .comment
             .as_deref()
     }
 
-    /// Fills the transaction that makes the table correct. It stays empty if the table is.
-    pub fn restore(mut self, transaction: &mut Transaction) {
-        let is_undescribed = |(place, element): (&Place, &Element)| {
-            element.comment.is_some() && !self.wanted.contains_key(place)
-        };
-        let has_undescribed = self.valid.iter().any(is_undescribed);
-        let is_wanted = !self.definitions.is_empty();
-        let has_definitions = if is_wanted {
+    /// Whether the table has an element of an existing attachment that no feature has described.
+    fn has_undescribed_elements(&self) -> bool {
+        self.valid
+            .iter()
+            .any(|(place, element)| element.comment.is_some() && !self.wanted.contains_key(place))
+    }
+
+    /// Whether the table has the wanted definitions and elements, and no stale element.
+    fn is_correct(&self, has_undescribed: bool) -> bool {
+        let has_definitions = if self.definitions.is_empty() {
+            // Nothing is wanted, so the table should be missing, unless undescribed attachments use it.
+            has_undescribed || self.existing == Fingerprint::default()
+        } else {
             self.existing
                 .has_definitions_of(&self.definitions.fingerprint())
-        } else {
-            has_undescribed || self.existing == Fingerprint::default()
         };
-        let is_present =
-            |(place, (element, _)): (&Place, &(Element, _))| self.valid.get(place) == Some(element);
-        if has_definitions && self.stale.is_empty() && self.wanted.iter().all(is_present) {
+        let is_present = |(place, wanted): (&Place, &WantedElement)| {
+            self.valid.get(place) == Some(&wanted.element)
+        };
+        has_definitions && self.stale.is_empty() && self.wanted.iter().all(is_present)
+    }
+
+    /// Fills the transaction that makes the table correct. The transaction stays empty if the table is correct.
+    ///
+    /// The table is replaced, unless that would lose undescribed elements: then it is changed in place.
+    pub fn restore(mut self, transaction: &mut Transaction) {
+        let has_undescribed = self.has_undescribed_elements();
+        if self.is_correct(has_undescribed) {
             return;
         }
         if !has_undescribed {
@@ -134,7 +157,7 @@ impl Contents {
         for (set, key) in self.stale {
             transaction.delete_elements(&set, &[key.into()]);
         }
-        for (place, (element, note)) in self.wanted {
+        for (place, WantedElement { element, note }) in self.wanted {
             let (set, key) = &place;
             match self.valid.get(&place) {
                 Some(existing) if *existing == element => continue,

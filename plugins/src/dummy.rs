@@ -9,7 +9,7 @@ use crate::ipam;
 use crate::pod_link::{self, LinkNetns, PodLinkBuilder};
 use crate::undo::{self, Undo};
 
-/// The plugin. Its only key is `ipam`.
+/// The plugin, whose only key is `ipam`.
 #[derive(Debug)]
 pub struct Dummy;
 

@@ -25,20 +25,22 @@ pub fn unsupported_kind(kind: &str, code: Code) -> Error {
 
 /// Converts the error of a request that creates a link of this kind.
 pub fn new_link(kind: &str, error: netlink::Error) -> Error {
-    match error.is_unknown_link_kind() {
-        true => unsupported_kind(kind, Code::Internal),
-        false => kernel(error),
+    if error.is_unknown_link_kind() {
+        unsupported_kind(kind, Code::Internal)
+    } else {
+        kernel(error)
     }
 }
 
 /// Converts the error of a sysctl that every kernel with IPv6 has.
 pub fn ipv6_sysctl(error: netlink::Error) -> Error {
-    match error.is_not_found() {
-        true => Error::new(
+    if error.is_not_found() {
+        Error::new(
             Code::InvalidConfig,
             "this kernel has no IPv6: remove the IPv6 addresses from \"ipam\", or boot without ipv6.disable=1",
-        ),
-        false => kernel(error),
+        )
+    } else {
+        kernel(error)
     }
 }
 
@@ -53,6 +55,17 @@ pub fn ignore_missing(result: netlink::Result<()>) -> Result<()> {
     }
 }
 
+/// Treats "already exists" as success, for the creation of an object that may be there already.
+///
+/// # Errors
+/// Any other kernel error.
+pub fn ignore_existing(result: netlink::Result<()>) -> Result<()> {
+    match result {
+        Err(error) if !error.is_already_exists() => Err(kernel(error)),
+        _ => Ok(()),
+    }
+}
+
 /// The errors of a DEL or GC, which continue with the next step when one fails.
 #[derive(Debug, Default)]
 pub struct Failures(Vec<Error>);
@@ -60,7 +73,9 @@ pub struct Failures(Vec<Error>);
 impl Failures {
     /// Adds the error of a step, if it failed.
     pub fn record(&mut self, step: Result<()>) {
-        self.0.extend(step.err());
+        if let Err(error) = step {
+            self.0.push(error);
+        }
     }
 
     /// Combines all errors into one.

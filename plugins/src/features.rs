@@ -14,11 +14,12 @@ use crate::lock;
 /// The names of the features that are present, one in each line.
 const FILE: &str = "features";
 
-/// Succeeds also if the features cannot be probed.
+/// Checks that the kernel has the `needed` features. Succeeds also if they cannot be probed.
 ///
 /// # Errors
 /// Code 50 for the first feature that the kernel does not have.
 pub fn require(needed: &[Feature]) -> Result<()> {
+    // The file is only a cache: the features that cannot be read from it are probed.
     let mut file = lock::open_file(FILE).ok();
     let mut bytes = Vec::new();
     if let Some(file) = &mut file {

@@ -20,7 +20,7 @@ use crate::contents::Contents;
 use crate::error::Failures;
 use crate::interface::check::attachment_ips;
 use crate::masquerade;
-use crate::records::{self, Kind};
+use crate::records::{self, RulePlugin};
 use crate::rules;
 use crate::undo::{self, Undo};
 
@@ -43,7 +43,7 @@ impl Plugin for Firewall {
     /// Identifies the rules by the attachment, not by addresses: another pod may already have them.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::remove(call, Kind::Firewall));
+        failures.record(records::remove(call, RulePlugin::Firewall));
         let mut nft = rules::open()?;
         failures.record(forward::remove(&mut nft, call));
         failures.record(legacy::remove(call));
@@ -74,7 +74,7 @@ impl Plugin for Firewall {
             return Ok(());
         }
         let mut failures = Failures::default();
-        failures.record(records::gc(call, Kind::Firewall));
+        failures.record(records::gc(call, RulePlugin::Firewall));
         let mut nft = rules::open()?;
         failures.record(forward::gc(&mut nft, call));
         failures.record(legacy::gc(call));
@@ -97,7 +97,7 @@ fn add<'a>(
 ) -> Result<()> {
     let addresses = addresses(call, previous);
     let mut nft = rules::open()?;
-    records::save(call, Kind::Firewall, previous, undo);
+    records::save(call, RulePlugin::Firewall, previous, undo);
     if let Some(policy) = conf.policy {
         let bridge = ingress_policy::bridge(previous)?;
         undo.push("the ingress policy", || {
@@ -147,6 +147,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
 pub fn restore(nft: &mut nft::Handle, call: &Call) -> Result<bool> {
     let conf = FirewallConf::of(call)?;
     let addresses = addresses(call, call.require_prev_result()?);
+    // Any error of CHECK counts as missing rules: adding them again is harmless, and reports an error that persists.
     let lacks_rules = forward::check(nft, call, &conf, &addresses).is_err();
     if lacks_rules {
         forward::add(nft, call, &conf, &addresses)?;

@@ -1,5 +1,5 @@
-//! IP forwarding on the host. Plugins never disable it again, because other software may depend on it. They record that they enabled
-//! it, so that `heddle install --uninstall` can restore the node.
+//! IP forwarding on the host. Plugins never disable it again, because other software may depend on it. A plugin records
+//! that it has enabled forwarding, so that `heddle install --uninstall` can restore the node.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -21,19 +21,20 @@ const RECORD: &str = "/run/heddle-cni/forwarding";
 /// If a sysctl cannot be written.
 pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
     for family in IpFamily::ALL {
-        if addresses
+        let is_used = addresses
             .iter()
-            .any(|address| IpFamily::of(address.ip()) == family)
-        {
-            let key = key(family);
-            let convert = match family {
-                IpFamily::Ipv4 => kernel,
-                IpFamily::Ipv6 => ipv6_sysctl,
-            };
-            if sysctl::ensure(key, "1").map_err(convert)? {
-                // Without the record, forwarding only stays enabled when the plugins are removed.
-                let _ = record(key);
-            }
+            .any(|address| IpFamily::of(address.ip()) == family);
+        if !is_used {
+            continue;
+        }
+        let key = key(family);
+        let was_disabled = sysctl::ensure(key, "1").map_err(|error| match family {
+            IpFamily::Ipv4 => kernel(error),
+            IpFamily::Ipv6 => ipv6_sysctl(error),
+        })?;
+        if was_disabled {
+            // Without the record, forwarding only stays enabled when the plugins are removed.
+            let _ = record(key);
         }
     }
     Ok(())
@@ -48,6 +49,7 @@ pub fn enable_from(interface: &str) -> Result<()> {
     sysctl::ensure(&key, "1").map(drop).map_err(kernel)
 }
 
+/// Appends a sysctl to [`RECORD`].
 fn record(key: &str) -> io::Result<()> {
     lock::create_directory()?;
     let mut file =

@@ -8,13 +8,13 @@ use cni::{AddResult, Call, Plugin, Result};
 use netlink::Handle;
 
 use self::conf::HostDeviceConf;
-use crate::error::{Failures, kernel};
+use crate::error::{Failures, ignore_existing, kernel};
 use crate::interface::check::{Expected, check_failed, compare, previous};
 use crate::pod_link::PodLinkBuilder;
 use crate::undo::{self, Undo};
 use crate::{interface, ipam, pod_netns};
 
-/// The plugin. Its keys are in `host_device/conf.rs`.
+/// The plugin; its keys are in `host_device/conf.rs`.
 #[derive(Debug)]
 pub struct HostDevice;
 
@@ -79,24 +79,24 @@ fn add<'a>(call: &'a Call, conf: &HostDeviceConf, undo: &mut Undo<'a>) -> Result
     let mut builder = PodLinkBuilder::open(call)?;
     let mut host = Handle::new().map_err(kernel)?;
     let device = transfer::find_device(&mut host, &conf.device)?;
-    // Before the device is moved: the move deletes its addresses and routes, so it should not be in vain.
+    // The addresses are allocated first: the move deletes the device's addresses and routes, so it should not be in
+    // vain.
     let mut result = builder.allocate(undo)?;
     if let Some(device) = device {
-        let rules = match conf.use_interface_network {
-            true => host_network::read(&mut host, &device, &mut result)?,
-            false => Vec::new(),
+        let rules = if conf.use_interface_network {
+            host_network::add_to_result(&mut host, &device, &mut result)?
+        } else {
+            Vec::new()
         };
         transfer::move_to_pod(&mut builder, device, undo)?;
         let result = builder.configure(result, conf.dns.as_ref())?;
         for rule in &rules {
-            match builder.pod.execute(vec![rule.create()]) {
-                // DEL leaves the rules in the pod, as the reference does.
-                Err(error) if !error.is_already_exists() => return Err(kernel(error)),
-                _ => {}
-            }
+            // The rule may exist: DEL leaves the rules in the pod, as the reference does.
+            ignore_existing(builder.pod.execute(vec![rule.create()]))?;
         }
         return Ok(result);
     }
+    // A device with a userspace driver has no link to move or to configure.
     result.interfaces = vec![interface::result_entry(call, None, None)?];
     if let Some(dns) = &conf.dns {
         result.dns = dns.clone();

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use cni::{AddResult, Call, Code, Error, Interface, Result};
 use ipnetwork::IpNetwork;
 use netlink::netns::Netns;
-use netlink::{Handle, Link, Mac, address, link, route, sysctl};
+use netlink::{Handle, Link, Mac, Request, address, link, route, sysctl};
 
 use crate::error::{ignore_missing, ipv6_sysctl, kernel};
 use crate::subnet::{self, same_family};
@@ -82,6 +82,20 @@ impl ContainerInterface<'_> {
             };
             self.netns.run(set_sysctls).map_err(kernel)??;
         }
+        let batch = self.requests(index, result)?;
+        pod.execute(batch).map_err(configuration_error)?;
+        connect()?;
+        if has_ipv6 {
+            let addresses = result.ips.iter().map(|ip| ip.address.ip());
+            let wait = || links::wait_for_addresses(pod, index, addresses);
+            self.netns.run(wait).map_err(kernel)??;
+        }
+        Ok(index)
+    }
+
+    /// The requests that configure the interface with this index. Routes come last, because they need the interface to
+    /// be up.
+    fn requests(&self, index: u32, result: &AddResult) -> Result<Vec<Request>> {
         let flags = address::Flags {
             nodad: !self.duplicate_address_detection,
             optimistic: self.duplicate_address_detection,
@@ -92,13 +106,12 @@ impl ContainerInterface<'_> {
         if self.announce {
             batch.push(link::enable_arp_notify(index));
         }
-        batch.extend(self.mac.map(|mac| link::set_mac(index, mac)));
-        batch.extend(
-            result
-                .ips
-                .iter()
-                .map(|ip| address::add(index, ip.address, flags)),
-        );
+        if let Some(mac) = self.mac {
+            batch.push(link::set_mac(index, mac));
+        }
+        for ip in &result.ips {
+            batch.push(address::add(index, ip.address, flags));
+        }
         batch.push(link::set_up(index));
         if self.subnet_via_gateway {
             let routes = gateway_routes(index, result);
@@ -107,20 +120,7 @@ impl ContainerInterface<'_> {
         let routes = routes(index, result);
         reject_duplicates(&routes)?;
         batch.extend(routes.iter().map(route::Route::add_path));
-        pod.execute(batch).map_err(|error| match error.is_mac_in_use() {
-            true => Error::new(
-                Code::InvalidConfig,
-                format!("{error}: the parent link, or another link on it, has the same MAC address: change \"mac\""),
-            ),
-            false => kernel(error),
-        })?;
-        connect()?;
-        let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
-        if has_ipv6 {
-            let wait = || links::wait_for_addresses(pod, index, addresses);
-            self.netns.run(wait).map_err(kernel)??;
-        }
-        Ok(index)
+        Ok(batch)
     }
 
     /// Sets the IPv6 options that have no netlink attribute.
@@ -146,6 +146,19 @@ impl ContainerInterface<'_> {
         }
         Ok(())
     }
+}
+
+/// Converts the error of [`ContainerInterface::requests`].
+fn configuration_error(error: netlink::Error) -> Error {
+    if !error.is_mac_in_use() {
+        return kernel(error);
+    }
+    Error::new(
+        Code::InvalidConfig,
+        format!(
+            "{error}: the parent link, or another link on it, has the same MAC address: change \"mac\""
+        ),
+    )
 }
 
 fn reject_duplicates(routes: &[route::Route]) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Calls the network's IPAM plugin: in this process if it is one of Heddle's, as a separate program otherwise.
 //!
-//! [`check`], [`del`], [`gc`] and [`status`] do nothing for a network without `ipam`. They read only `ipam.type`, so
-//! that DEL and GC work with a configuration that ADD would reject.
+//! [`check`], [`del`], [`gc`] and [`status`] do nothing for a network without `ipam`. These functions read only
+//! `ipam.type`, so that DEL and GC work with a configuration that ADD would reject.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use cni::{AddResult, Call, Code, Error, Plugin, Result, delegate};
 
 use crate::undo::Undo;
 
-/// Types of plugins that are not IPAM plugins. They would delegate to each other without end.
+/// Types of plugins that are not IPAM plugins. As `ipam`, they would delegate to each other without end.
 pub const INTERFACE_PLUGINS: &[&str] = &[
     "bandwidth",
     "bridge",
@@ -57,13 +57,14 @@ impl Ipam {
                 "this is not an IPAM plugin: use \"host-local\", \"static\" or \"dhcp\"",
             ));
         }
-        match (delegate::find(call, &name), bundled(&name)) {
-            (Ok(path), Some(plugin)) if is_this_executable(&path) => Ok(Self::Bundled(plugin)),
-            (Ok(_), _) => Ok(Self::Executable(name)),
-            (Err(_), Some(plugin)) => Ok(Self::Bundled(plugin)),
-            (Err(error), None) => Err(error),
-        }
-        .map(Some)
+        let ipam = match (delegate::find(call, &name), bundled(&name)) {
+            (Ok(path), Some(plugin)) if is_this_executable(&path) => Self::Bundled(plugin),
+            (Ok(_), _) => Self::Executable(name),
+            // A bundled plugin needs no file in `CNI_PATH`.
+            (Err(_), Some(plugin)) => Self::Bundled(plugin),
+            (Err(error), None) => return Err(error),
+        };
+        Ok(Some(ipam))
     }
 
     /// The plugin that `ipam.type` names.
@@ -79,8 +80,8 @@ impl Ipam {
         matches!(self, Self::Bundled(plugin) if plugin.about() == ::ipam::HostLocal.about())
     }
 
-    /// Allocates the attachment's addresses and assigns them to the entry `interface` of the result. They are released
-    /// if the ADD fails later.
+    /// Allocates the attachment's addresses and assigns them to the entry `interface` of the result. The addresses are
+    /// released if the ADD fails later.
     ///
     /// # Errors
     /// The plugin's error; code 7 if it returns no address.
@@ -134,10 +135,10 @@ pub fn is_configured(call: &Call) -> Result<bool> {
 /// # Errors
 /// Code 7 if it has none.
 pub fn require(call: &Call) -> Result<()> {
-    match is_configured(call)? {
-        true => Ok(()),
-        false => Err(missing()),
+    if is_configured(call)? {
+        return Ok(());
     }
+    Err(missing())
 }
 
 /// CHECK of the IPAM plugin.
@@ -222,6 +223,8 @@ fn bundled(name: &str) -> Option<&'static dyn Plugin> {
     }
 }
 
+/// Whether `path` is this program, or a link or launcher to it. False if that cannot be determined: the file is then
+/// executed, which is only slower.
 fn is_this_executable(path: &Path) -> bool {
     let program = cni::launcher::program(path);
     let path = program.as_deref().unwrap_or(path);

@@ -30,7 +30,9 @@ impl Plugin for Ipvlan {
         let (_, mode) = parse_mode(call)?;
         let mut conf = ChildLinkConf::from_call(call)?;
         let previous = call.conf.prev_result.as_ref();
-        if let (None, Some(previous)) = (&conf.parent, previous) {
+        if conf.parent.is_none()
+            && let Some(previous) = previous
+        {
             conf.parent = Some(only_interface(previous)?);
         }
         // In a chain, the addresses of the previous plugin are used if there is no `ipam`.
@@ -54,13 +56,13 @@ impl Plugin for Ipvlan {
     fn check(&self, call: &Call) -> Result<()> {
         let (name, mode) = parse_mode(call)?;
         let eth = ChildLinkConf::from_call(call)?.check(call, KIND)?;
-        match eth.ipvlan == Some(mode) {
-            true => Ok(()),
-            false => Err(check_failed(format!(
-                "{0} is not in mode {name}: run `ip link set {0} type ipvlan mode {name}` in the pod",
-                eth.name
-            ))),
+        if eth.ipvlan == Some(mode) {
+            return Ok(());
         }
+        Err(check_failed(format!(
+            "{0} is not in mode {name}: run `ip link set {0} type ipvlan mode {name}` in the pod",
+            eth.name
+        )))
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -73,6 +75,7 @@ impl Plugin for Ipvlan {
     }
 }
 
+/// The name and the value of the key `mode`.
 fn parse_mode(call: &Call) -> Result<(&'static str, IpvlanMode)> {
     let mode: String = call.conf.parse_key(&["mode"])?;
     MODES

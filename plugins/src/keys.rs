@@ -46,13 +46,15 @@ pub struct RawMac {
     pub mac: Option<String>,
 }
 
-/// Validates `mtu`, in bytes. Returns `None` for 0, which means `automatic` (used in the error message).
+/// Validates `mtu`, in bytes. Returns `None` for 0, which selects a default; `automatic` describes that default in the
+/// error message.
 ///
 /// # Errors
 /// Code 7 if the value is out of range.
 pub fn mtu(value: i64, automatic: &str) -> Result<Option<u32>> {
     match value {
         0 => Ok(None),
+        // The conversion cannot fail in this range.
         MIN_MTU..=MAX_MTU => Ok(u32::try_from(value).ok()),
         _ => Err(invalid(format!(
             "\"mtu\": {value} is not an MTU: write {MIN_MTU} to {MAX_MTU}, or 0 for {automatic}"

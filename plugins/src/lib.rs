@@ -1,5 +1,5 @@
-//! `heddle-cni`: all CNI plugins in one executable. Its file name, or its first argument, selects the plugin. With the name `heddle`,
-//! it is the network driver for podman 5 ([`cni::netavark`]).
+//! `heddle-cni`: all CNI plugins in one executable. The file name, or the first argument, selects the plugin. With the
+//! name `heddle`, the program is the network driver for podman 5 ([`cni::netavark`]).
 //!
 //! # Layout
 //!
@@ -105,37 +105,40 @@ const EX_USAGE: u8 = 64;
 pub fn run() -> ExitCode {
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let mut name = plugin_name(&args.next().unwrap_or_default());
-    if !["cnitool", netavark::DRIVER].contains(&name.as_str()) && find_plugin(&name).is_none() {
+    let is_named_by_file =
+        ["cnitool", netavark::DRIVER].contains(&name.as_str()) || find_plugin(&name).is_some();
+    if !is_named_by_file {
         name = plugin_name(&args.next().unwrap_or_default());
     }
     if let Some(plugin) = find_plugin(&name) {
-        let timer = call_metrics::Timer::start();
-        let code = cni::run(plugin);
-        if records::has_saved_first_of_boot() {
-            remove_rules_of_earlier_boots();
-        }
-        if let Some(timer) = timer {
-            timer.stop(&name, code == ExitCode::SUCCESS);
-        }
-        return code;
+        return run_plugin(&name, plugin);
     }
     match name.as_str() {
         "cnitool" => cnitool::run(&args.collect::<Vec<_>>()),
         netavark::DRIVER => netavark::run(&args.collect::<Vec<_>>()),
         link_removal::COMMAND => link_removal::run(args.next()),
         "repair" => repair_rules(),
-        "--version" => print(
-            &mut io::stdout(),
-            concat!("heddle-cni ", env!("CARGO_PKG_VERSION")),
-            0,
-        ),
-        "--list" => print(&mut io::stdout(), &plugin_names("\n"), 0),
-        "--help" => print(&mut io::stdout(), &usage(), 0),
-        _ => print(&mut io::stderr(), &usage(), EX_USAGE),
+        "--version" => print(concat!("heddle-cni ", env!("CARGO_PKG_VERSION"))),
+        "--list" => print(&plugin_names("\n")),
+        "--help" => print(&usage()),
+        _ => print_error(&usage(), ExitCode::from(EX_USAGE)),
     }
 }
 
-/// A firewall that was saved with our rules restores them at each boot.
+/// Serves one CNI call, and measures it for the daemon's metrics.
+fn run_plugin(name: &str, plugin: &'static dyn Plugin) -> ExitCode {
+    let timer = call_metrics::Timer::start();
+    let code = cni::run(plugin);
+    if records::has_saved_first_of_boot() {
+        remove_rules_of_earlier_boots();
+    }
+    if let Some(timer) = timer {
+        timer.stop(name, code == ExitCode::SUCCESS);
+    }
+    code
+}
+
+/// Removes the rules of pods that no longer exist. A firewall that was saved with our rules restores them at each boot.
 fn remove_rules_of_earlier_boots() {
     if let Err(error) = repair::tables() {
         cni::warn(format_args!(
@@ -151,20 +154,11 @@ fn repair_rules() -> ExitCode {
         outcome.into_result()
     });
     match repaired {
-        Ok(restored) if restored.is_empty() => print(
-            &mut io::stdout(),
-            "the rules of all containers are in place",
-            0,
-        ),
-        Ok(restored) => print(
-            &mut io::stdout(),
-            &format!("restored: {}", restored.join(", ")),
-            0,
-        ),
-        Err(error) => print(
-            &mut io::stderr(),
+        Ok(restored) if restored.is_empty() => print("the rules of all containers are in place"),
+        Ok(restored) => print(&format!("restored: {}", restored.join(", "))),
+        Err(error) => print_error(
             &format!("cannot repair the rules: {error}"),
-            1,
+            ExitCode::FAILURE,
         ),
     }
 }
@@ -203,9 +197,18 @@ fn plugin_names(separator: &str) -> String {
     names.join(separator)
 }
 
-fn print(to: &mut dyn Write, text: &str, code: u8) -> ExitCode {
-    match writeln!(to, "{text}") {
-        Ok(()) => ExitCode::from(code),
+/// Writes a line to stdout. The exit code tells whether that has succeeded.
+fn print(text: &str) -> ExitCode {
+    match writeln!(io::stdout(), "{text}") {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
+}
+
+/// Writes a line to stderr, and returns `code`. If the write fails, only the exit code 1 can tell of it.
+fn print_error(text: &str, code: ExitCode) -> ExitCode {
+    match writeln!(io::stderr(), "{text}") {
+        Ok(()) => code,
         Err(_) => ExitCode::FAILURE,
     }
 }

@@ -1,8 +1,9 @@
 //! Deletes a link without waiting until the kernel has freed its memory.
 //!
-//! The kernel removes the link, its addresses and routes within a millisecond. It then blocks the sender of the request for several RCU
-//! grace periods, 10 ms or more, until the memory can be freed (`netdev_run_todo`, net/core/dev.c). A second process sends the request,
-//! so that the plugin does not wait, unless that process could stay a zombie. See docs/develop/decisions/0027-delete-links-in-a-second-process.md.
+//! The kernel removes the link, its addresses and routes within a millisecond. The kernel then blocks the sender of the
+//! request for several RCU grace periods, 10 ms or more, until the memory can be freed (`netdev_run_todo`,
+//! net/core/dev.c). A second process sends the request, so that the plugin does not wait, unless that process could
+//! stay a zombie. See docs/develop/decisions/0027-delete-links-in-a-second-process.md.
 
 mod orphans;
 
@@ -27,11 +28,13 @@ pub fn delete(host: &mut Handle, index: u32) -> Result<()> {
         // If this fails, or if the second process was killed, the next request deletes the link.
         let _ = delete_in_second_process(index);
     }
-    // After the second process it finds no link, but only after the kernel has released the lock under which it removes addresses and routes.
+    // After the second process, this request finds no link. But it returns only when the kernel has released the lock
+    // under which it removes addresses and routes.
     ignore_missing(host.execute(vec![link::delete(index)]))
 }
 
-/// Returns when the kernel has removed the link, or when the second process has ended.
+/// Starts the second process, and returns when the kernel has removed the link or the process has ended. `None` after
+/// any failure, whose cause does not matter: the caller then deletes the link itself.
 fn delete_in_second_process(index: u32) -> Option<()> {
     let slot = lock::deletion_slot(index)?;
     let mut events = Monitor::links().ok()?;
@@ -53,11 +56,13 @@ fn delete_in_second_process(index: u32) -> Option<()> {
 
 /// The second process: deletes the link with this index and waits until its memory is free.
 pub fn run(index: Option<String>) -> ExitCode {
-    let deleted = index
-        .and_then(|index| index.parse().ok())
-        .map(|index| Handle::new().and_then(|mut host| host.execute(vec![link::delete(index)])));
+    let Some(index) = index.and_then(|index| index.parse().ok()) else {
+        return ExitCode::FAILURE;
+    };
+    let deleted = Handle::new().and_then(|mut host| host.execute(vec![link::delete(index)]));
     match deleted {
-        Some(Ok(())) => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
+        Ok(()) => ExitCode::SUCCESS,
+        // This process has no stderr. The plugin repeats the request, and reports its error.
+        Err(_) => ExitCode::FAILURE,
     }
 }

@@ -10,7 +10,8 @@ use netlink::{Handle, Link, sysctl};
 use crate::error::{Failures, ignore_missing, kernel};
 use crate::link_removal;
 
-/// Time until a worker of the kernel must have completed a new address or link. It takes microseconds, or seconds if many pods start at once.
+/// Time until a worker of the kernel must have completed a new address or link. A worker takes microseconds, or seconds
+/// if many pods start at once.
 pub const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a link that an earlier step of the same call created.
@@ -80,7 +81,8 @@ pub fn wait_until_operational(handle: &mut Handle, netns: &Netns, name: &str) ->
         return Ok(());
     }
     let waited = netns.run(|| handle.wait_operational(name, WORKER_TIMEOUT));
-    if waited.and_then(|waited| waited).map_err(kernel)? {
+    let is_operational = waited.map_err(kernel)?.map_err(kernel)?;
+    if is_operational {
         return Ok(());
     }
     Err(Error::new(

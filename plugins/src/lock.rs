@@ -80,6 +80,7 @@ impl Lock {
         Self::acquire(&file, File::try_lock)
     }
 
+    /// Opens a file of the directory, and repeats `try_lock` with growing delays until [`LOCK_TIMEOUT`].
     fn acquire(
         file: &str,
         try_lock: impl Fn(&File) -> std::result::Result<(), TryLockError>,
@@ -113,7 +114,8 @@ impl Lock {
 }
 
 /// Takes one of a limited number of locks, which is released when the file and its duplicates in other processes are closed. `None` if all
-/// are taken. `first` is the number of the one to try first.
+/// are taken. `first` is the number of the one to try first. A lock that cannot be opened counts as taken: the caller
+/// works without one.
 pub fn deletion_slot(first: u32) -> Option<File> {
     (0..DELETION_SLOTS).find_map(|offset| {
         let number = first.wrapping_add(offset) % DELETION_SLOTS;
@@ -138,7 +140,7 @@ pub fn remove_file(name: &str) -> io::Result<()> {
     files::remove(&Path::new(DIRECTORY).join(name))
 }
 
-/// Creates the directory only if it is missing, which is the case once after each boot.
+/// Opens a lock file. Creates the directory only if it is missing, which is the case once after each boot.
 fn open(path: &Path) -> io::Result<File> {
     match files::open_lock(path, FILE_MODE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -8,7 +8,7 @@ use crate::error::kernel;
 use crate::interface::check::check_failed;
 use crate::{interface, pod_netns};
 
-/// The plugin. It has no configuration keys.
+/// The plugin, which has no configuration keys.
 #[derive(Debug)]
 pub struct Loopback;
 
@@ -39,26 +39,25 @@ impl Plugin for Loopback {
             return Ok(previous.clone());
         }
         // One address per family, IPv4 first, as in the result of the reference plugin.
-        let first = |family: IpFamily| {
-            addresses
+        let mut ips = Vec::new();
+        for family in IpFamily::ALL {
+            let first = addresses
                 .iter()
-                .find(move |address| IpFamily::of(address.network.ip()) == family)
-        };
+                .find(|address| IpFamily::of(address.network.ip()) == family);
+            if let Some(address) = first {
+                ips.push(IpConfig {
+                    interface: Some(0),
+                    address: address.network,
+                    gateway: None,
+                });
+            }
+        }
         Ok(AddResult {
             interfaces: vec![Interface {
                 name: lo.name,
                 ..interface::result_entry(call, Some(Mac::default()), Some(lo.mtu))?
             }],
-            ips: IpFamily::ALL
-                .map(first)
-                .into_iter()
-                .flatten()
-                .map(|address| IpConfig {
-                    interface: Some(0),
-                    address: address.network,
-                    gateway: None,
-                })
-                .collect(),
+            ips,
             ..AddResult::default()
         })
     }
@@ -74,12 +73,13 @@ impl Plugin for Loopback {
 
     fn check(&self, call: &Call) -> Result<()> {
         let mut pod = Handle::in_netns(&pod_netns::open(call)?).map_err(kernel)?;
-        match find_lo(&mut pod)?.up {
-            true => Ok(()),
-            false => Err(check_failed(
-                "lo is down: run `ip link set lo up` in the pod",
-            )),
+        let lo = find_lo(&mut pod)?;
+        if lo.up {
+            return Ok(());
         }
+        Err(check_failed(
+            "lo is down: run `ip link set lo up` in the pod",
+        ))
     }
 
     fn gc(&self, _call: &Call) -> Result<()> {

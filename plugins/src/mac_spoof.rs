@@ -9,7 +9,7 @@ use netlink::nft::{Expr, Handle, Hook, Key, Type};
 
 use crate::contents::Contents;
 use crate::interface::check::check_failed;
-use crate::rules::{self, Entry, Map, VerdictMaps};
+use crate::rules::{self, JumpEntry, Map, VerdictMaps};
 use crate::shared_table::{BRIDGE_TABLE, NAME};
 
 const PORTS: &str = "ports";
@@ -42,9 +42,9 @@ pub fn describe(contents: &mut Contents, call: &Call, mac: Mac) {
     MAPS.describe(contents, call, &[entry(call, mac)]);
 }
 
-fn entry(call: &Call, mac: Mac) -> Entry {
+fn entry(call: &Call, mac: Mac) -> JumpEntry {
     let port = identity::host_link_name(&call.attachment);
-    Entry {
+    JumpEntry {
         map: PORTS,
         key: Key::interface(&port),
         rules: vec![
@@ -78,10 +78,11 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
 /// Code 999 if they do not.
 pub fn check(call: &Call) -> Result<()> {
     let port = identity::host_link_name(&call.attachment);
-    match MAPS.contains(&mut rules::open()?, call, PORTS, &Key::interface(&port))? {
-        true => Ok(()),
-        false => Err(check_failed(format!(
-            "the source MAC of frames from {port} is not checked any more: the port is missing in `nft list map bridge {NAME} {PORTS}`"
-        ))),
+    let is_checked = MAPS.contains(&mut rules::open()?, call, PORTS, &Key::interface(&port))?;
+    if is_checked {
+        return Ok(());
     }
+    Err(check_failed(format!(
+        "the source MAC of frames from {port} is not checked any more: the port is missing in `nft list map bridge {NAME} {PORTS}`"
+    )))
 }

@@ -26,6 +26,7 @@ const MODES: [(&str, MacvlanMode); 4] = [
 
 /// The keys that only this plugin has, validated.
 struct MacvlanConf {
+    /// The name and the value of the key `mode`.
     mode: (&'static str, MacvlanMode),
     mac: Option<Mac>,
     /// Length of the broadcast queue, in packets; `None` for the kernel's default.
@@ -100,13 +101,13 @@ impl Plugin for Macvlan {
         let conf = ChildLinkConf::from_call(call)?;
         let (name, mode) = MacvlanConf::from_call(call)?.mode;
         let eth = conf.check(call, KIND)?;
-        match eth.macvlan == Some(mode) {
-            true => Ok(()),
-            false => Err(check_failed(format!(
-                "{0} is not in mode {name}: run `ip link set {0} type macvlan mode {name}` in the pod",
-                eth.name
-            ))),
+        if eth.macvlan == Some(mode) {
+            return Ok(());
         }
+        Err(check_failed(format!(
+            "{0} is not in mode {name}: run `ip link set {0} type macvlan mode {name}` in the pod",
+            eth.name
+        )))
     }
 
     fn gc(&self, call: &Call) -> Result<()> {

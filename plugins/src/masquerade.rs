@@ -13,7 +13,7 @@ use netlink::nft::{Expr, Handle, Hook, IpFamily, Key, Op, Type};
 use crate::contents::Contents;
 use crate::error::Failures;
 use crate::interface::check::check_failed;
-use crate::rules::{self, Entry, Map, VerdictMaps};
+use crate::rules::{self, JumpEntry, Map, VerdictMaps};
 use crate::shared_table::{NAME, TABLE};
 use crate::subnet;
 
@@ -55,7 +55,7 @@ pub fn describe(contents: &mut Contents, call: &Call, addresses: &[IpNetwork]) {
     MAPS.describe(contents, call, &entries(call, addresses));
 }
 
-fn entries(call: &Call, addresses: &[IpNetwork]) -> Vec<Entry> {
+fn entries(call: &Call, addresses: &[IpNetwork]) -> Vec<JumpEntry> {
     addresses
         .iter()
         .map(|address| entry(&call.conf.name, *address))
@@ -124,22 +124,22 @@ pub fn status() -> Result<()> {
         })
 }
 
+/// The map and the key for an address of the pod.
 fn key(address: IpNetwork) -> (&'static str, Key) {
     let map = if address.is_ipv4() { IPV4 } else { IPV6 };
     (map, Key::from(address.ip()))
 }
 
-fn entry(network: &str, address: IpNetwork) -> Entry {
+/// The element for one address of a pod, with the chain that all pods of its network and subnet share.
+fn entry(network: &str, address: IpNetwork) -> JumpEntry {
     let subnet = subnet::of(address);
     let (map, key) = key(address);
-    // With `br_netfilter`, packets to these pass the chain on their way to other pods of the bridge.
-    let (multicast, on_link) = if address.is_ipv4() {
-        (subnet::MULTICAST_V4, subnet::BROADCAST_V4)
-    } else {
-        (subnet::MULTICAST_V6, subnet::LINK_LOCAL_V6)
-    };
+    // With `br_netfilter`, packets to these destinations pass the chain on their way to other pods of the bridge.
+    let family = IpFamily::of(address.ip());
+    let multicast = family.choose(subnet::MULTICAST_V4, subnet::MULTICAST_V6);
+    let on_link = family.choose(subnet::BROADCAST_V4, subnet::LINK_LOCAL_V6);
     let digest = identity::digest(&format!("{network}\n{subnet}"), 16);
-    Entry {
+    JumpEntry {
         map,
         key,
         chain: format!("{}{digest}", MAPS.chain_prefix),

@@ -28,9 +28,9 @@ pub struct PodLinkBuilder<'a> {
 /// The network namespace in which a link is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkNetns {
-    /// That of the host, because the parent link is there. The link is moved to the pod.
+    /// The host's namespace, because the parent link is there. The link is moved to the pod.
     Host,
-    /// That of the pod.
+    /// The pod's namespace.
     Pod,
 }
 
@@ -99,7 +99,7 @@ impl<'a> PodLinkBuilder<'a> {
         match result {
             Err(error) if error.is_already_exists() => {
                 self.require_unused_name()?;
-                // net/8021q/vlan.c, `vlan_check_real_dev`
+                // The name is free, so the conflict is one of VLANs (`vlan_check_real_dev`, net/8021q/vlan.c).
                 return Err(Error::new(
                     Code::InvalidConfig,
                     format!(
@@ -239,10 +239,10 @@ fn delete(call: &Call, kind: &str) -> Result<()> {
 /// Code 50 if it does not.
 pub fn status(kind: &'static str) -> Result<()> {
     let is_supported = Handle::new().and_then(|mut host| host.supports_link_kind(kind));
-    match is_supported.map_err(kernel)? {
-        true => Ok(()),
-        false => Err(unsupported_kind(kind, Code::NotAvailable)),
+    if is_supported.map_err(kernel)? {
+        return Ok(());
     }
+    Err(unsupported_kind(kind, Code::NotAvailable))
 }
 
 /// The error for an interface name that the pod already uses.

@@ -21,7 +21,7 @@ use self::plan::Plan;
 use crate::error::Failures;
 use crate::features;
 use crate::lock::Lock;
-use crate::records::{self, Kind};
+use crate::records::{self, RulePlugin};
 use crate::rules;
 use crate::undo::{self, Undo};
 
@@ -38,7 +38,7 @@ impl Plugin for Portmap {
         let previous = call.require_prev_result()?;
         if let Some(plan) = Plan::of(call, previous)? {
             undo::on_failure(|undo| {
-                records::save(call, Kind::Portmap, previous, undo);
+                records::save(call, RulePlugin::Portmap, previous, undo);
                 add(call, &plan, undo)
             })?;
         }
@@ -48,7 +48,7 @@ impl Plugin for Portmap {
     /// Identifies the mappings by the attachment: runtimes omit `portMappings` on DEL, or pass other ones than on ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::remove(call, Kind::Portmap));
+        failures.record(records::remove(call, RulePlugin::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::remove(&mut nft, call);
         failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
@@ -68,7 +68,7 @@ impl Plugin for Portmap {
             return Ok(());
         }
         let mut failures = Failures::default();
-        failures.record(records::gc(call, Kind::Portmap));
+        failures.record(records::gc(call, RulePlugin::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::gc(&mut nft, call);
         failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
@@ -87,7 +87,8 @@ fn add<'a>(call: &'a Call, plan: &Plan, undo: &mut Undo<'a>) -> Result<()> {
     let lock = Lock::host_shared()?;
     let added = add::add(call, plan);
     // Code 7 means that nothing was added. After other errors the mappings can exist: the kernel's reply may be lost.
-    if !matches!(&added, Err(error) if error.code == Code::InvalidConfig) {
+    let is_refused = matches!(&added, Err(error) if error.code == Code::InvalidConfig);
+    if !is_refused {
         undo.push("the port mappings", || {
             remove::remove(&mut rules::open()?, call).map(drop)
         });

@@ -4,7 +4,7 @@ mod conf;
 mod host;
 mod source_check;
 
-use cni::{AddResult, Call, Interface, Plugin, Result};
+use cni::{AddResult, Call, Plugin, Result};
 use ipnetwork::IpNetwork;
 use netlink::features::{FIB, MASQUERADE, VETH};
 use netlink::{Handle, link};
@@ -17,13 +17,13 @@ use crate::interface::check::{
 };
 use crate::interface::{self, ContainerInterface};
 use crate::ipam::{self, Ipam};
-use crate::records::{self, Kind};
+use crate::records::{self, RulePlugin};
 use crate::reuse::connections;
 use crate::rules::LazyHandle;
 use crate::undo::{self, Undo};
 use crate::{features, forwarding, masquerade, pod_netns, rules, uplink, veth};
 
-/// The plugin. Its keys are in `ptp/conf.rs`.
+/// The plugin; its keys are in `ptp/conf.rs`.
 #[derive(Debug)]
 pub struct Ptp;
 
@@ -43,7 +43,7 @@ impl Plugin for Ptp {
     /// Identifies everything by the attachment, because the configuration may have changed since ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::remove(call, Kind::Ptp));
+        failures.record(records::remove(call, RulePlugin::Ptp));
         failures.record(veth::delete(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -89,7 +89,7 @@ impl Plugin for Ptp {
 
     fn gc(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
-        failures.record(records::gc(call, Kind::Ptp));
+        failures.record(records::gc(call, RulePlugin::Ptp));
         failures.record(veth::gc(call));
         match rules::open() {
             Ok(mut nft) => {
@@ -105,13 +105,18 @@ impl Plugin for Ptp {
     fn status(&self, call: &Call) -> Result<()> {
         let conf = PtpConf::from_call(call)?;
         let mut needed = vec![VETH];
-        needed.extend(conf.ip_masq.then_some(MASQUERADE));
-        needed.extend(conf.source_check.then_some(FIB));
+        if conf.ip_masq {
+            needed.push(MASQUERADE);
+        }
+        if conf.source_check {
+            needed.push(FIB);
+        }
         features::require(&needed)?;
         ipam::status(call)
     }
 }
 
+/// The steps of ADD: veth pair, addresses, the host end, the source check, the container interface, masquerading.
 fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddResult> {
     let netns = pod_netns::open(call)?;
     let ipam = Ipam::required(call)?;
@@ -131,7 +136,8 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
     let pair = veth::create(&mut host, call, settings, &netns, set_alias, undo)?;
     let mut result = ipam.allocate(call, CONTAINER_INDEX, undo)?;
     host::choose_gateways(&mut result)?;
-    forwarding::enable(&addresses(&result))?;
+    let addresses = addresses(&result);
+    forwarding::enable(&addresses)?;
     host::configure(&mut host, &pair.host_name, &result)?;
 
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
@@ -145,19 +151,14 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         mac: None,
     };
     result.interfaces = vec![
-        Interface {
-            name: pair.host_name,
-            mac: Some(pair.host_mac.to_string()),
-            mtu: Some(mtu),
-            ..Interface::default()
-        },
+        pair.host_entry(mtu),
         interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
     ];
     if conf.source_check || conf.ip_masq {
-        records::save(call, Kind::Ptp, &result, undo);
+        records::save(call, RulePlugin::Ptp, &result, undo);
     }
     let mut nft = LazyHandle::default();
-    connections::delete_previous(call, &ipam, &addresses(&result), &mut nft);
+    connections::delete_previous(call, &ipam, &addresses, &mut nft);
     if conf.source_check {
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
@@ -169,7 +170,7 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         undo.push("the masquerade rules", || {
             masquerade::remove(&mut rules::open()?, call)
         });
-        masquerade::add(nft.open()?, call, &addresses(&result))?;
+        masquerade::add(nft.open()?, call, &addresses)?;
     }
 
     if let Some(dns) = &conf.dns {

@@ -3,8 +3,9 @@
 //!
 //! ADD saves the record before it writes the rules, and DEL removes it first. A rule of a running plugin therefore always has a record.
 //!
-//! The file name is the attachment's label with `:` for `/`, a dot, and the [`Kind`]. The content is a JSON object with `containerId`,
-//! `ifname`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in version 1.1.0 of CNI).
+//! The file name is the attachment's label with `:` for `/`, a dot, and the [`RulePlugin`]. The content is a JSON
+//! object with `containerId`, `ifname`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in
+//! version 1.1.0 of CNI).
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Write};
@@ -30,14 +31,14 @@ static IS_FIRST_OF_BOOT: AtomicBool = AtomicBool::new(false);
 
 /// The plugins that write rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RulePlugin {
     Bridge,
     Ptp,
     Portmap,
     Firewall,
 }
 
-impl Kind {
+impl RulePlugin {
     pub const ALL: [Self; 4] = [Self::Bridge, Self::Ptp, Self::Portmap, Self::Firewall];
 
     /// The standard name of the plugin.
@@ -53,13 +54,13 @@ impl Kind {
 
 /// A stored record.
 #[derive(Debug)]
-pub struct Record {
+pub struct AddRecord {
     /// The label of the attachment.
     pub owner: String,
-    pub kind: Kind,
+    pub kind: RulePlugin,
 }
 
-/// The file of a record. It borrows the values, because each ADD writes it.
+/// The file of a record. The struct borrows the values, because each ADD writes it.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Content<'a> {
@@ -71,7 +72,7 @@ struct Content<'a> {
 }
 
 /// Saves the record of an ADD with this result. The pod works without it, so a failure is only a warning.
-pub fn save<'a>(call: &'a Call, kind: Kind, result: &AddResult, undo: &mut Undo<'a>) {
+pub fn save<'a>(call: &'a Call, kind: RulePlugin, result: &AddResult, undo: &mut Undo<'a>) {
     undo.push("the record of the rules", move || remove(call, kind));
     let path = path(&owner_comment(call), kind);
     if let Err(error) = write(&path, call, result) {
@@ -82,6 +83,7 @@ pub fn save<'a>(call: &'a Call, kind: Kind, result: &AddResult, undo: &mut Undo<
     }
 }
 
+/// Writes the record, and creates the directory if it is missing.
 fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
     let result = result.to_json(Version::LATEST).map_err(io::Error::other)?;
     let content = Content {
@@ -114,7 +116,7 @@ pub fn has_saved_first_of_boot() -> bool {
 ///
 /// # Errors
 /// Code 5 if it exists, but cannot be removed.
-pub fn remove(call: &Call, kind: Kind) -> Result<()> {
+pub fn remove(call: &Call, kind: RulePlugin) -> Result<()> {
     remove_file(&path(&owner_comment(call), kind))
 }
 
@@ -122,7 +124,7 @@ pub fn remove(call: &Call, kind: Kind) -> Result<()> {
 ///
 /// # Errors
 /// Code 5 if one cannot be removed.
-pub fn gc(call: &Call, kind: Kind) -> Result<()> {
+pub fn gc(call: &Call, kind: RulePlugin) -> Result<()> {
     let is_stale = stale::mark_filter(call, identity::COMMENT_MAX);
     let records = list()?.into_iter();
     records
@@ -132,7 +134,8 @@ pub fn gc(call: &Call, kind: Kind) -> Result<()> {
 
 fn remove_file(path: &Path) -> Result<()> {
     match files::remove(path) {
-        // A read-only file system returns its error also for a missing file.
+        // A read-only file system returns its error also for a missing file, so an error counts only if the file
+        // remains.
         Err(error) if path.exists() => Err(io_error("remove", path, &error)),
         _ => Ok(()),
     }
@@ -142,7 +145,7 @@ fn remove_file(path: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Code 5 if the directory cannot be read.
-pub fn list() -> Result<Vec<Record>> {
+pub fn list() -> Result<Vec<AddRecord>> {
     let entries = match fs::read_dir(DIRECTORY) {
         Err(error) if files::is_missing(&error) => return Ok(Vec::new()),
         entries => entries.map_err(|error| io_error("read", Path::new(DIRECTORY), &error))?,
@@ -150,17 +153,19 @@ pub fn list() -> Result<Vec<Record>> {
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let (owner, kind) = name.to_str()?.rsplit_once('.')?;
-        Some(Record {
+        Some(AddRecord {
             owner: owner.replace(':', "/"),
-            kind: Kind::ALL.into_iter().find(|known| known.name() == kind)?,
+            kind: RulePlugin::ALL
+                .into_iter()
+                .find(|known| known.name() == kind)?,
         })
     };
-    let mut records: Vec<Record> = entries.flatten().filter_map(parse).collect();
+    let mut records: Vec<AddRecord> = entries.flatten().filter_map(parse).collect();
     records.sort_by(|one, other| one.owner.cmp(&other.owner));
     Ok(records)
 }
 
-impl Record {
+impl AddRecord {
     /// The recorded call. `None` while ADD writes the file, and after DEL.
     ///
     /// # Errors
@@ -197,7 +202,10 @@ impl Record {
 /// # Errors
 /// The kernel's error.
 pub fn is_known(label: &str) -> Result<bool> {
-    if Kind::ALL.into_iter().any(|kind| path(label, kind).exists()) {
+    if RulePlugin::ALL
+        .into_iter()
+        .any(|kind| path(label, kind).exists())
+    {
         return Ok(true);
     }
     let links = host_links()?;
@@ -226,8 +234,8 @@ pub fn has_link(label: &str, links: &[Link]) -> bool {
     aliases.any(|alias| identity::same_attachment(alias, label))
 }
 
-/// Whether the links on the host that the result of a recorded call names exist. They are gone if the pod has ended without DEL, and in another
-/// network namespace that shares the directory.
+/// Whether the links on the host that the result of a recorded call names exist. The links are gone if the pod has
+/// ended without DEL, and in another network namespace that shares the directory.
 pub fn has_host_links(call: &Call, links: &[Link]) -> bool {
     let interfaces = call
         .conf
@@ -239,7 +247,7 @@ pub fn has_host_links(call: &Call, links: &[Link]) -> bool {
         .all(|interface| links.iter().any(|link| link.name == interface.name))
 }
 
-/// No part of a label contains a colon.
-fn path(owner: &str, kind: Kind) -> PathBuf {
+/// The file of a record. The name can be converted back, because no part of a label contains a colon.
+fn path(owner: &str, kind: RulePlugin) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{}.{}", owner.replace('/', ":"), kind.name()))
 }

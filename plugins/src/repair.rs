@@ -1,5 +1,6 @@
-//! Restores the rules of all running pods after another program has removed or changed them, as a reload of the firewall does. It also removes
-//! those of pods that no longer exist, which a saved ruleset brings back. The daemon calls it, and so does `heddle-cni repair`.
+//! Restores the rules of all running pods after another program has removed or changed them, as a reload of the
+//! firewall does. The repair also removes the rules of pods that no longer exist, which a saved ruleset brings back.
+//! The daemon calls it, and so does `heddle-cni repair`.
 //!
 //! ```text
 //!  records of ADD ──────────────────────┬─► each plugin describes its rules ─► comparison ─► one transaction for each table
@@ -16,7 +17,7 @@ use netlink::nft::{Handle, Table, Transaction};
 
 use crate::contents::Contents;
 use crate::error::{Failures, kernel};
-use crate::records::{self, Kind, Record, has_link};
+use crate::records::{self, AddRecord, RulePlugin, has_link};
 use crate::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
 use crate::{bridge, firewall, portmap, ptp, rules, source_check};
 
@@ -51,7 +52,8 @@ impl Outcome {
         failures.into_result().map(|()| self.restored)
     }
 
-    fn fail(&mut self, owner: &str, error: &Error) {
+    /// Records the failure of one attachment, unless another table or an earlier attempt has recorded it.
+    fn record_failure(&mut self, owner: &str, error: &Error) {
         let failure = Error::new(error.code, format!("{owner}: {error}"));
         if !self.failures.contains(&failure) {
             self.failures.push(failure);
@@ -59,7 +61,7 @@ impl Outcome {
     }
 }
 
-/// Repairs the [`TABLES`]. It writes nothing if they are correct.
+/// Repairs the [`TABLES`]. Nothing is written if they are correct.
 ///
 /// # Errors
 /// If a table or the directory of the records cannot be read, or a table cannot be written.
@@ -68,18 +70,9 @@ pub fn tables() -> Result<Outcome> {
     let mut outcome = Outcome::default();
     source_check::upgrade(&mut nft).map_err(kernel)?;
     for (table, family) in TABLES.into_iter().zip(["bridge", "inet"]) {
-        let filled = nft.commit_with_retry(table, |nft, transaction| {
-            // A concurrent ADD or DEL makes the commit fail, and the records are read again.
-            let generation = nft.generation()?;
-            let attachments = match Attachments::read() {
-                Ok(attachments) => attachments,
-                Err(error) => return Ok(Err(error)),
-            };
-            attachments.restore(nft, table, transaction, &mut outcome)?;
-            transaction.require_generation(generation);
-            Ok(Ok(!transaction.is_empty()))
-        });
-        // ADD has not written the optional source check either.
+        let filled = repair_table(&mut nft, table, &mut outcome);
+        // A failure is expected on a kernel without nftables for bridges: ADD has not written the optional source check
+        // either.
         if table == BRIDGE_TABLE && filled.is_err() && source_check::is_unavailable() {
             continue;
         }
@@ -93,6 +86,27 @@ pub fn tables() -> Result<Outcome> {
     Ok(outcome)
 }
 
+/// Repairs one table, and adds the failures of single pods to `outcome`. Returns whether the table was written.
+///
+/// The outer error is that of nftables; the inner one means that the attachments cannot be read.
+fn repair_table(
+    nft: &mut Handle,
+    table: Table,
+    outcome: &mut Outcome,
+) -> netlink::Result<Result<bool>> {
+    nft.commit_with_retry(table, |nft, transaction| {
+        // A concurrent ADD or DEL makes the commit fail, and the records are read again.
+        let generation = nft.generation()?;
+        let attachments = match Attachments::read() {
+            Ok(attachments) => attachments,
+            Err(error) => return Ok(Err(error)),
+        };
+        attachments.restore(nft, table, transaction, outcome)?;
+        transaction.require_generation(generation);
+        Ok(Ok(!transaction.is_empty()))
+    })
+}
+
 /// Repairs what the plugin `firewall` has added to the chain FORWARD of iptables and to the zones of firewalld.
 pub fn host_firewalls() -> Outcome {
     let mut outcome = Outcome::default();
@@ -104,7 +118,7 @@ pub fn host_firewalls() -> Outcome {
 
 fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
     let mut records = records::list()?;
-    records.retain(|record| record.kind == Kind::Firewall);
+    records.retain(|record| record.kind == RulePlugin::Firewall);
     if records.is_empty() {
         return Ok(());
     }
@@ -122,7 +136,7 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
                 .restored
                 .push(format!("the firewall's rules for {}", record.owner)),
             Ok(false) => {}
-            Err(error) => outcome.fail(&record.owner, &error),
+            Err(error) => outcome.record_failure(&record.owner, &error),
         }
     }
     Ok(())
@@ -131,14 +145,15 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
 /// What is known about the attachments of this host.
 struct Attachments {
     links: Vec<Link>,
-    records: Vec<Record>,
+    records: Vec<AddRecord>,
     /// The calls for the running attachments without records.
-    cached: Vec<(Kind, Call)>,
+    cached: Vec<(RulePlugin, Call)>,
     /// The labels of the attachments that have a record or are running.
     labels: HashSet<String>,
 }
 
 impl Attachments {
+    /// Reads the host's links, the records, and the runtime's cache.
     fn read() -> Result<Self> {
         let links = records::host_links()?;
         let records = records::list()?;
@@ -151,9 +166,11 @@ impl Attachments {
             }
             let owner = owner_comment(&call);
             // With a record of the plugin that has created the link, all other plugins have saved theirs.
-            let is_recorded = |kind: &Kind| {
+            let is_recorded = |kind: &RulePlugin| {
                 let mut own = records.iter().filter(|record| record.owner == owner);
-                own.any(|record| [*kind, Kind::Bridge, Kind::Ptp].contains(&record.kind))
+                own.any(|record| {
+                    [*kind, RulePlugin::Bridge, RulePlugin::Ptp].contains(&record.kind)
+                })
             };
             if let Some(kind) = own_plugin(&call, &links).filter(|kind| !is_recorded(kind)) {
                 cached.push((kind, call));
@@ -189,35 +206,36 @@ impl Attachments {
                 _ => Ok(()),
             });
             if let Err(error) = described {
-                outcome.fail(&record.owner, &error);
+                outcome.record_failure(&record.owner, &error);
             }
         }
         for (kind, call) in &self.cached {
             if let Err(error) = self.describe(*kind, call, &mut contents) {
-                outcome.fail(&owner_comment(call), &error);
+                outcome.record_failure(&owner_comment(call), &error);
             }
         }
         contents.restore(transaction);
         Ok(())
     }
 
-    fn describe(&self, kind: Kind, call: &Call, contents: &mut Contents) -> Result<()> {
+    /// Lets the plugin of a call describe its rules. Only `bridge` has rules in the table for bridges.
+    fn describe(&self, kind: RulePlugin, call: &Call, contents: &mut Contents) -> Result<()> {
         match kind {
-            Kind::Bridge => bridge::describe(call, &self.links, contents),
+            RulePlugin::Bridge => bridge::describe(call, &self.links, contents),
             _ if contents.table() != TABLE => Ok(()),
-            Kind::Ptp => ptp::describe(call, contents),
-            Kind::Portmap => portmap::describe(call, contents),
-            Kind::Firewall => firewall::describe(call, contents),
+            RulePlugin::Ptp => ptp::describe(call, contents),
+            RulePlugin::Portmap => portmap::describe(call, contents),
+            RulePlugin::Firewall => firewall::describe(call, contents),
         }
     }
 }
 
 /// The plugin of a cached call, if it is one of ours. A standard name counts if the attachment has a link of ours.
-fn own_plugin(call: &Call, links: &[Link]) -> Option<Kind> {
+fn own_plugin(call: &Call, links: &[Link]) -> Option<RulePlugin> {
     let name = match call.conf.plugin_type.strip_prefix("heddle-") {
         Some(name) => name,
         None if has_link(&owner_comment(call), links) => &call.conf.plugin_type,
         None => return None,
     };
-    Kind::ALL.into_iter().find(|kind| kind.name() == name)
+    RulePlugin::ALL.into_iter().find(|kind| kind.name() == name)
 }

@@ -21,7 +21,7 @@ const MAX_REPLACEMENTS: usize = 20;
 /// A base chain with its verdict maps, and the chains to which their elements jump.
 #[derive(Debug)]
 pub struct VerdictMaps {
-    /// The table that contains all of them.
+    /// The table that contains the chains and maps.
     pub table: Table,
     /// Name of the base chain.
     pub base_chain: &'static str,
@@ -62,7 +62,7 @@ pub struct Map {
 
 /// An element to add, with the chain to which it jumps.
 #[derive(Debug)]
-pub struct Entry {
+pub struct JumpEntry {
     /// Name of the map.
     pub map: &'static str,
     /// Key in the map.
@@ -99,12 +99,14 @@ impl LazyHandle {
 /// # Errors
 /// If the kernel does not support netfilter netlink.
 pub fn open() -> Result<Handle> {
-    Handle::of_plugin().map_err(|error| match error.is_unsupported() {
-        true => Error::new(
+    Handle::of_plugin().map_err(|error| {
+        if !error.is_unsupported() {
+            return kernel(error);
+        }
+        Error::new(
             Code::Internal,
             "the kernel does not support nftables: load the module with `modprobe nf_tables`, or use a kernel with this feature",
-        ),
-        false => kernel(error),
+        )
     })
 }
 
@@ -114,7 +116,7 @@ impl VerdictMaps {
     ///
     /// # Errors
     /// Code 4 if another existing attachment has one of the keys.
-    pub fn add(&self, nft: &mut Handle, call: &Call, entries: &[Entry]) -> Result<()> {
+    pub fn add(&self, nft: &mut Handle, call: &Call, entries: &[JumpEntry]) -> Result<()> {
         let owner = owner_comment(call);
         let mut replacements = 0;
         loop {
@@ -134,7 +136,7 @@ impl VerdictMaps {
     }
 
     /// Describes what [`Self::add`] adds.
-    pub fn describe(&self, contents: &mut Contents, call: &Call, entries: &[Entry]) {
+    pub fn describe(&self, contents: &mut Contents, call: &Call, entries: &[JumpEntry]) {
         if contents.table() != self.table {
             return;
         }
@@ -198,11 +200,13 @@ impl VerdictMaps {
         Ok(found.is_some_and(|element| element.comment == Some(owner)))
     }
 
+    /// Adds the chains of `entries` that do not exist to the transaction, and the base chain with its maps if that is
+    /// missing too.
     fn create_missing_chains(
         &self,
         nft: &mut Handle,
         transaction: &mut Transaction,
-        entries: &[Entry],
+        entries: &[JumpEntry],
     ) -> netlink::Result<()> {
         if missing_chains(nft, self.table, entries)?.is_empty() {
             return Ok(());
@@ -213,7 +217,7 @@ impl VerdictMaps {
         if nft.chain(self.table, self.base_chain)?.is_none() {
             self.create(transaction);
         }
-        for Entry { chain, rules, .. } in missing {
+        for JumpEntry { chain, rules, .. } in missing {
             transaction.add_regular_chain(chain);
             for rule in rules {
                 transaction.add_rule(chain, rule.clone(), None);
@@ -239,7 +243,7 @@ impl VerdictMaps {
     }
 
     /// Removes elements with the keys of `entries` that belong to `owner` or to attachments that no longer exist.
-    fn remove_unowned(&self, nft: &mut Handle, entries: &[Entry], owner: &str) -> Result<()> {
+    fn remove_unowned(&self, nft: &mut Handle, entries: &[JumpEntry], owner: &str) -> Result<()> {
         let keys: Vec<_> = entries
             .iter()
             .map(|entry| (entry.map, entry.key.clone()))
@@ -263,6 +267,7 @@ impl VerdictMaps {
         })
     }
 
+    /// The existing elements with these maps and keys.
     fn find(
         &self,
         nft: &mut Handle,
@@ -276,6 +281,7 @@ impl VerdictMaps {
         Ok(found)
     }
 
+    /// All elements of all maps.
     fn elements(&self, nft: &mut Handle) -> netlink::Result<Vec<MapElement>> {
         let mut all = Vec::new();
         for map in self.maps {
@@ -290,9 +296,9 @@ impl VerdictMaps {
 fn missing_chains<'a>(
     nft: &mut Handle,
     table: Table,
-    entries: &'a [Entry],
-) -> netlink::Result<Vec<&'a Entry>> {
-    let mut missing: Vec<&Entry> = Vec::new();
+    entries: &'a [JumpEntry],
+) -> netlink::Result<Vec<&'a JumpEntry>> {
+    let mut missing: Vec<&JumpEntry> = Vec::new();
     for entry in entries {
         if !missing.iter().any(|other| other.chain == entry.chain)
             && nft.chain(table, &entry.chain)?.is_none()
@@ -303,13 +309,13 @@ fn missing_chains<'a>(
     Ok(missing)
 }
 
-fn add_elements(transaction: &mut Transaction, entries: &[Entry], owner: &str) {
+fn add_elements(transaction: &mut Transaction, entries: &[JumpEntry], owner: &str) {
     for entry in entries {
         transaction.add_elements(entry.map, &[entry.element(owner)]);
     }
 }
 
-impl Entry {
+impl JumpEntry {
     fn element(&self, owner: &str) -> Element {
         Element {
             key: self.key.clone(),

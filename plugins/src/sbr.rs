@@ -15,12 +15,15 @@ use netlink::{Handle, Link, Request, Route, RouteFilter, Rule};
 
 use self::conf::SbrConf;
 use self::plan::{PROTOCOL, Plan, PodState};
-use crate::error::{ignore_missing, kernel};
+use crate::error::{ignore_existing, ignore_missing, kernel};
 use crate::interface;
 use crate::interface::check::{attachment_ips, check_failed, require_link};
 use crate::lock::Lock;
 use crate::undo::{self, Undo};
 use crate::{pod_netns, subnet};
+
+/// `RTPROT_UNSPEC`, which the rules of the reference plugin have.
+const UNSPECIFIED_PROTOCOL: u8 = 0;
 
 /// The plugin; its keys are in [`conf`].
 #[derive(Debug)]
@@ -155,6 +158,7 @@ fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<()> {
         .chain(tables.iter().copied())
         .collect();
     // sbr does not change the routes of a configured table.
+    // ADD rejects an invalid key, and DEL must succeed with one, so it counts as absent.
     let configured: Option<i64> = call.conf.parse_key(&["table"]).unwrap_or_default();
     tables.retain(|table| *table != MAIN_TABLE && configured != Some((*table).into()));
     restore_routes(&mut pod, routes, &tables)
@@ -181,7 +185,7 @@ fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result
     let mut rules = pod.rules().map_err(kernel)?;
     rules.retain(|rule| {
         subnet::is_host(rule.source)
-            && matches!(rule.protocol, Some(PROTOCOL | 0) | None)
+            && matches!(rule.protocol, Some(PROTOCOL | UNSPECIFIED_PROTOCOL) | None)
             && is_own(rule)
     });
     Ok(rules)
@@ -208,10 +212,7 @@ fn restore_routes(pod: &mut Handle, routes: Vec<Route>, tables: &[u32]) -> Resul
             table: Some(MAIN_TABLE),
             ..route.clone()
         };
-        match pod.execute(vec![in_main.add_path()]) {
-            Err(error) if !error.is_already_exists() => return Err(kernel(error)),
-            _ => {}
-        }
+        ignore_existing(pod.execute(vec![in_main.add_path()]))?;
     }
     for route in moved.iter().rev() {
         ignore_missing(pod.execute(vec![route.delete()]))?;
@@ -236,21 +237,26 @@ fn check_address(
             "packets from {source} are not routed by source: `ip rule show from {source}` in the pod is empty"
         )));
     };
-    let Some(gateway) = conf.gateway_for(ip).filter(|_| conf.table.is_none()) else {
+    // sbr adds no route to a configured table.
+    if conf.table.is_some() {
+        return Ok(());
+    }
+    let Some(gateway) = conf.gateway_for(ip) else {
         return Ok(());
     };
     let has_default_route = routes.iter().any(|route| {
         route.dst.prefix() == 0 && route.gw == Some(gateway) && route.table == Some(rule.table)
     });
-    match has_default_route {
-        true => Ok(()),
-        false => Err(check_failed(format!(
-            "packets from {source} have no default route: run `ip route add default via {gateway} dev {} table {}` in the pod",
-            eth.name, rule.table
-        ))),
+    if has_default_route {
+        return Ok(());
     }
+    Err(check_failed(format!(
+        "packets from {source} have no default route: run `ip route add default via {gateway} dev {} table {}` in the pod",
+        eth.name, rule.table
+    )))
 }
 
+/// Selects the routes through an interface, in all tables.
 fn through(eth: &Link) -> RouteFilter {
     RouteFilter {
         dev: Some(eth.index),

@@ -5,7 +5,7 @@
 //! sources: see [`Exemption`].
 //!
 //! A new interface sends about five IPv6 frames for duplicate address detection and MLD snooping, and the bridge copies each of them to
-//! all ports. They are dropped for quiet ports.
+//! all ports. These frames are dropped for quiet ports.
 
 mod exemption;
 mod note;
@@ -43,12 +43,12 @@ pub enum Enforcement {
 
 /// The sources of a pod.
 #[derive(Debug)]
-pub struct Sources<'a> {
+pub struct PodSources<'a> {
     /// The MAC of the container interface.
     pub mac: Mac,
     /// The addresses from the IPAM plugin.
     pub addresses: &'a [IpAddr],
-    /// What the pod may use besides them.
+    /// What the pod may use besides its MAC and these addresses.
     pub exemption: &'a Exemption,
 }
 
@@ -68,20 +68,20 @@ pub struct PortOptions {
 pub fn add(
     nft: &mut Handle,
     call: &Call,
-    sources: &Sources,
+    sources: &PodSources,
     options: PortOptions,
     enforcement: Enforcement,
 ) -> Result<()> {
     if sources.exemption.is_unchecked {
-        // Elements of an attachment of the same name that was not deleted.
+        // An attachment of the same name that was not deleted may have left elements.
         return remove(nft, call);
     }
     let objects = PortObjects::new(call, sources, options);
-    let commit = |nft: &mut Handle| objects.commit(nft);
-    match commit(nft) {
+    match objects.commit(nft) {
+        // The elements are those of an attachment of the same name that was not deleted.
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
-            commit(nft).map_err(kernel)
+            objects.commit(nft).map_err(kernel)
         }
         Err(error) if (error.is_unsupported() || error.is_not_found()) && is_unavailable() => {
             without_kernel_support(enforcement)
@@ -91,7 +91,7 @@ pub fn add(
 }
 
 /// Describes what [`add`] adds.
-pub fn describe(contents: &mut Contents, call: &Call, sources: &Sources, options: PortOptions) {
+pub fn describe(contents: &mut Contents, call: &Call, sources: &PodSources, options: PortOptions) {
     if contents.table() != TABLE || sources.exemption.is_unchecked {
         return;
     }
@@ -109,7 +109,7 @@ pub fn describe(contents: &mut Contents, call: &Call, sources: &Sources, options
 
 /// The elements and the chain of one port.
 struct PortObjects<'a> {
-    /// Each with its set.
+    /// Each element with the name of its set.
     elements: Vec<(&'static str, Element)>,
     note: Option<Vec<u8>>,
     ranges: &'a [IpNetwork],
@@ -117,7 +117,7 @@ struct PortObjects<'a> {
 }
 
 impl<'a> PortObjects<'a> {
-    fn new(call: &Call, sources: &Sources<'a>, options: PortOptions) -> Self {
+    fn new(call: &Call, sources: &PodSources<'a>, options: PortOptions) -> Self {
         let port = identity::host_link_name(&call.attachment);
         let owner = rules::owner_comment(call);
         let element = |key: Key, value: Option<Value>| Element {
@@ -143,10 +143,12 @@ impl<'a> PortObjects<'a> {
         }
     }
 
+    /// The note for the port's element in this set. Only the element in [`PORTS`] has one.
     fn note_in(&self, set: &str) -> Option<&[u8]> {
         self.note.as_deref().filter(|_| set == PORTS)
     }
 
+    /// Adds the objects, and the shared rules if they are missing or outdated.
     fn commit(&self, nft: &mut Handle) -> netlink::Result<()> {
         nft.commit_with_retry(TABLE, |nft, transaction| {
             upgrade::create_unless_current(nft, transaction)?;
@@ -161,7 +163,8 @@ impl<'a> PortObjects<'a> {
     }
 }
 
-/// Whether the kernel has no nftables for bridges. The probe waits for an RCU grace period.
+/// Whether the kernel is known to have no nftables for bridges. False if the probe fails, so that the caller reports
+/// its own error. The probe waits for an RCU grace period.
 pub fn is_unavailable() -> bool {
     matches!(features::has_bridge_filter(), Ok(false))
 }
@@ -184,7 +187,8 @@ fn without_kernel_support(enforcement: Enforcement) -> Result<()> {
     }
 }
 
-impl Sources<'_> {
+impl PodSources<'_> {
+    /// All MACs that the pod may use, without duplicates.
     fn macs(&self) -> Vec<Mac> {
         let mut macs = [&[self.mac][..], &self.exemption.macs].concat();
         macs.sort_unstable();
@@ -200,9 +204,12 @@ impl Sources<'_> {
         keys.extend(targets);
         let macs = self.macs().into_iter();
         keys.extend(macs.map(|mac| (MACS, Key::interface_mac(port, mac))));
-        let of_port = |set| (set, Key::interface(port));
-        keys.extend(options.is_quiet.then(|| of_port(QUIET_PORTS)));
-        keys.extend(options.is_strict.then(|| of_port(STRICT_PORTS)));
+        if options.is_quiet {
+            keys.push((QUIET_PORTS, Key::interface(port)));
+        }
+        if options.is_strict {
+            keys.push((STRICT_PORTS, Key::interface(port)));
+        }
         keys
     }
 
@@ -224,6 +231,7 @@ impl Sources<'_> {
 /// The link-local address that the kernel derives from a MAC address (RFC 4291, appendix A).
 fn link_local(mac: Mac) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.bytes();
+    // Modified EUI-64: the universal/local bit is inverted, and ff:fe is inserted in the middle.
     let identifier = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
     Ipv6Addr::from((0xfe80 << 112) | u128::from(identifier))
 }
@@ -234,9 +242,11 @@ fn link_local(mac: Mac) -> Ipv6Addr {
 /// The kernel's error.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let owner = rules::owner_comment(call);
-    if nft.chain(TABLE, BASE_CHAIN).map_err(kernel)?.is_none()
-        || remove_noted(nft, call, &owner).map_err(kernel)?
-    {
+    if nft.chain(TABLE, BASE_CHAIN).map_err(kernel)?.is_none() {
+        return Ok(());
+    }
+    let is_removed = remove_noted(nft, call, &owner).map_err(kernel)?;
+    if is_removed {
         return Ok(());
     }
     remove_owned(nft, |label| label == owner)
@@ -255,7 +265,8 @@ fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<b
     let generation = nft.generation()?;
     let some_ports = Handle::new()?.into_first_elements(TABLE, PORTS)?;
     let mut transaction = Transaction::new(TABLE);
-    if matches!(&some_ports[..], [only] if only.key == port_key) {
+    let is_last_port = matches!(&some_ports[..], [only] if only.key == port_key);
+    if is_last_port {
         transaction.require_generation(generation);
         table::delete(&mut transaction, &nft.chains(TABLE)?);
     } else {
@@ -318,7 +329,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
 ///
 /// # Errors
 /// Code 999 for the first missing element.
-pub fn check(call: &Call, sources: &Sources, enforcement: Enforcement) -> Result<()> {
+pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Result<()> {
     if sources.exemption.is_unchecked {
         return Ok(());
     }

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 
 /// `0.0.0.0/0`, the destination of an IPv4 default route.
@@ -43,7 +44,12 @@ pub fn first_host(address: IpNetwork) -> IpAddr {
 
 /// Whether the prefix covers a single address (`/32` or `/128`).
 pub fn is_host(address: IpNetwork) -> bool {
-    address.prefix() == if address.is_ipv4() { 32 } else { 128 }
+    address.prefix() == IpFamily::of(address.ip()).bits()
+}
+
+/// Whether `address` is an IPv6 link-local address.
+pub fn is_ipv6_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 
 /// Whether both addresses belong to the same address family.

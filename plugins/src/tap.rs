@@ -122,7 +122,8 @@ fn add<'a>(call: &'a Call, conf: &TapConf, undo: &mut Undo<'a>) -> Result<AddRes
         owner: conf.owner,
         group: conf.group,
     };
-    match builder.netns.run(|| device.create()).map_err(kernel)? {
+    let created = builder.netns.run(|| device.create()).map_err(kernel)?;
+    match created {
         Ok(()) => {}
         Err(error) if error.is_already_exists() => return Err(pod_link::name_in_use(call)),
         Err(error) if error.is_not_found() => {
@@ -136,7 +137,9 @@ fn add<'a>(call: &'a Call, conf: &TapConf, undo: &mut Undo<'a>) -> Result<AddRes
         .mac
         .unwrap_or_else(|| Mac::from(identity::mac(&call.attachment, "container")));
     let mut changes = vec![link::set_mac(index, mac)];
-    changes.extend(conf.mtu.map(|mtu| link::set_mtu(index, mtu)));
+    if let Some(mtu) = conf.mtu {
+        changes.push(link::set_mtu(index, mtu));
+    }
     if let Some(name) = &conf.bridge {
         let bridge = builder.pod.link(name).map_err(kernel)?;
         let bridge = bridge.ok_or_else(|| {

@@ -38,12 +38,16 @@ impl Plugin for Tuning {
                 interface.name == call.attachment.ifname && interface.sandbox.is_some();
             let is_host_end =
                 interface.sandbox.is_none() && host_end.as_ref() == Some(&interface.name);
-            if let Some(mac) = conf.link.mac.filter(|_| is_pod_end) {
+            if is_pod_end && let Some(mac) = conf.link.mac {
                 interface.mac = Some(mac.to_string());
             }
-            if let (Some(mtu), true) = (conf.link.mtu, is_pod_end || is_host_end) {
-                // Before version 1.1.0, results have no MTU.
-                interface.mtu = interface.mtu.map(|_| mtu);
+            // Before version 1.1.0, results have no MTU.
+            let has_mtu = interface.mtu.is_some();
+            if has_mtu
+                && (is_pod_end || is_host_end)
+                && let Some(mtu) = conf.link.mtu
+            {
+                interface.mtu = Some(mtu);
             }
         }
         Ok(result)
@@ -52,6 +56,7 @@ impl Plugin for Tuning {
     fn del(&self, call: &Call) -> Result<()> {
         let dir = conf::data_dir(call)?;
         let Some(backup) = Backup::load(&dir, &call.attachment)? else {
+            // An incomplete file may exist.
             return Backup::remove(&dir, &call.attachment);
         };
         // If the namespace exists but cannot be opened, DEL fails before it removes the backup, which a repeated DEL needs.
@@ -117,6 +122,7 @@ fn add<'a>(
     Ok(host_end)
 }
 
+/// Restores the saved settings in the pod: those of the interface, and the sysctls.
 fn restore(backup: &Backup, netns: &Netns, ifname: &str) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(link::restore(netns, ifname, backup));

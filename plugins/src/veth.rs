@@ -1,7 +1,7 @@
 //! veth pairs, for `bridge` and `ptp`. Name and alias of the host end are derived from the attachment, so DEL and GC find
 //! it without stored state.
 
-use cni::{Attachment, Call, Code, Error, Result, identity};
+use cni::{Attachment, Call, Code, Error, Interface, Result, identity};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, Request, link};
 
@@ -33,6 +33,18 @@ pub struct VethPair {
     pub host_mac: Mac,
     /// MAC of the container end.
     pub container_mac: Mac,
+}
+
+impl VethPair {
+    /// The host end as an entry of the result's `interfaces`.
+    pub fn host_entry(&self, mtu: u32) -> Interface {
+        Interface {
+            name: self.host_name.clone(),
+            mac: Some(self.host_mac.to_string()),
+            mtu: Some(mtu),
+            ..Interface::default()
+        }
+    }
 }
 
 /// Creates the pair with the container end in `netns`. `set_alias` makes the request that sets the alias of the host end,
@@ -107,10 +119,10 @@ pub fn host_end(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
 pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<Link>> {
     let is_veth = |link: &Link| link.kind.as_deref() == Some("veth");
     let container_end = pod.link(ifname).map_err(kernel)?.filter(is_veth);
-    let Some((container_end, index)) = container_end
-        .filter(|link| link.peer_netns_id.is_some())
-        .and_then(|link| link.peer_index.map(|index| (link, index)))
-    else {
+    let Some(container_end) = container_end.filter(|link| link.peer_netns_id.is_some()) else {
+        return Ok(None);
+    };
+    let Some(index) = container_end.peer_index else {
         return Ok(None);
     };
     let host_end = host.link_by_index(index).map_err(kernel)?;
@@ -123,7 +135,8 @@ pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<
 /// # Errors
 /// The kernel's error. A missing pair is not an error.
 pub fn delete(call: &Call) -> Result<()> {
-    if delete_by_host_end(call)? {
+    let was_found = delete_by_host_end(call)?;
+    if was_found {
         return Ok(());
     }
     let Some(netns) = pod_netns::open_if_exists(call)? else {
@@ -138,7 +151,7 @@ pub fn delete(call: &Call) -> Result<()> {
     }
 }
 
-/// Returns false if the host end does not exist.
+/// Deletes the pair by its host end. Returns false if the host end does not exist.
 fn delete_by_host_end(call: &Call) -> Result<bool> {
     let mut host = Handle::new().map_err(kernel)?;
     match host_end(&mut host, call)? {

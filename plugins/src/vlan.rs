@@ -58,10 +58,12 @@ impl Plugin for Vlan {
     }
 
     fn status(&self, call: &Call) -> Result<()> {
-        parse(call)?.0.status(call, KIND)
+        let (conf, _) = parse(call)?;
+        conf.status(call, KIND)
     }
 }
 
+/// The common keys, and the VLAN ID.
 fn parse(call: &Call) -> Result<(ChildLinkConf, u16)> {
     let raw: Raw = call.conf.parse()?;
     let conf = ChildLinkConf::from_call(call)?;

@@ -25,7 +25,7 @@ pub struct Vrf;
 
 const KIND: &str = "vrf";
 
-/// Alias of VRFs that this plugin created. Only these are deleted with their last member.
+/// Alias of VRFs that this plugin created. Only such VRFs are deleted with their last member.
 const ALIAS: &str = "heddle";
 
 /// The validated keys.
@@ -33,7 +33,7 @@ const ALIAS: &str = "heddle";
 struct Conf {
     /// Name of the VRF.
     name: String,
-    /// Its routing table; `None` for that of an existing VRF, or an unused one.
+    /// The routing table of the VRF; `None` for that of an existing VRF, or an unused one.
     table: Option<u32>,
 }
 
@@ -90,6 +90,8 @@ impl Plugin for Vrf {
             Member::read(&mut pod, eth, vrf.vrf)?.set_vrf(&mut pod, None)?;
             return remove_if_unused(&mut pod, &vrf.name);
         }
+        // The interface is in no VRF, but an interrupted call may have left an empty one. An invalid key counts as
+        // absent: ADD rejects it, and DEL must succeed.
         let name: String = call.conf.parse_key(&["vrfname"]).unwrap_or_default();
         remove_if_unused(&mut pod, &name)
     }
@@ -117,12 +119,12 @@ impl Plugin for Vrf {
                 "VRF {vrf} is down: run `ip link set {vrf} up` in the pod"
             )));
         }
-        match eth.master == Some(link.index) {
-            true => Ok(()),
-            false => Err(check_failed(format!(
-                "{name} is not in VRF {vrf}: run `ip link set {name} master {vrf}` in the pod"
-            ))),
+        if eth.master == Some(link.index) {
+            return Ok(());
         }
+        Err(check_failed(format!(
+            "{name} is not in VRF {vrf}: run `ip link set {name} master {vrf}` in the pod"
+        )))
     }
 
     /// Does nothing: the kernel deletes the VRF with the pod's namespace.
@@ -164,6 +166,7 @@ fn add<'a>(call: &'a Call, conf: &'a Conf, netns: &'a Netns, undo: &mut Undo<'a>
     member.set_vrf(&mut pod, Some(&vrf))
 }
 
+/// The configured VRF, which is created if the pod has no link of its name.
 fn find_or_create<'a>(
     pod: &mut Handle,
     conf: &'a Conf,
@@ -254,9 +257,11 @@ fn remove_if_unused(pod: &mut Handle, name: &str) -> Result<()> {
         return Ok(());
     }
     let links = pod.links().map_err(kernel)?;
-    match links.iter().any(|link| link.master == Some(vrf.index)) {
-        true => Ok(()),
-        false => ignore_missing(pod.execute(vec![link::delete(vrf.index)])),
+    let has_member = links.iter().any(|link| link.master == Some(vrf.index));
+    if has_member {
+        Ok(())
+    } else {
+        ignore_missing(pod.execute(vec![link::delete(vrf.index)]))
     }
 }
 

@@ -32,6 +32,42 @@ struct Keys {
     latency: Option<u64>,
 }
 
+/// The configured limit of one direction; 0 for an absent key.
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    /// In bits per second.
+    rate: u64,
+    /// In bits.
+    burst: u64,
+}
+
+impl Keys {
+    fn ingress(&self) -> Limit {
+        Limit {
+            rate: self.ingress_rate,
+            burst: self.ingress_burst,
+        }
+    }
+
+    fn egress(&self) -> Limit {
+        Limit {
+            rate: self.egress_rate,
+            burst: self.egress_burst,
+        }
+    }
+}
+
+impl Limit {
+    fn is_absent(self) -> bool {
+        self.rate == 0 && self.burst == 0
+    }
+
+    /// This limit, or `fallback` if it is absent.
+    fn or(self, fallback: Self) -> Self {
+        if self.is_absent() { fallback } else { self }
+    }
+}
+
 impl BandwidthConf {
     /// Reads and validates the limits. For each direction, the plugin's own keys take precedence over those of the runtime.
     ///
@@ -48,18 +84,8 @@ impl BandwidthConf {
                 "expected 1 to 10000 milliseconds",
             ));
         }
-        let select = |own: (u64, u64), runtime: (u64, u64)| match own {
-            (0, 0) => runtime,
-            own => own,
-        };
-        let ingress = select(
-            (own.ingress_rate, own.ingress_burst),
-            (runtime.ingress_rate, runtime.ingress_burst),
-        );
-        let egress = select(
-            (own.egress_rate, own.egress_burst),
-            (runtime.egress_rate, runtime.egress_burst),
-        );
+        let ingress = own.ingress().or(runtime.ingress());
+        let egress = own.egress().or(runtime.egress());
         Ok(Self {
             ingress: bucket("ingress", ingress, latency)?,
             egress: bucket("egress", egress, latency)?,
@@ -72,11 +98,12 @@ impl BandwidthConf {
     }
 }
 
-/// The token bucket for a rate and a burst in bits; `None` if both are 0.
-fn bucket(direction: &str, (rate, burst): (u64, u64), latency: u64) -> Result<Option<TokenBucket>> {
-    if rate == 0 && burst == 0 {
+/// The token bucket, in bytes, for a limit and a latency in milliseconds; `None` if the limit is absent.
+fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBucket>> {
+    if limit.is_absent() {
         return Ok(None);
     }
+    let Limit { rate, burst } = limit;
     if rate < 8 {
         return Err(Error::invalid_config(format!(
             "\"{direction}Burst\" is {burst} and \"{direction}Rate\" is {rate}: set a rate of at least 8 bits per second, or remove both keys"
@@ -128,12 +155,14 @@ mod tests {
 
     #[test]
     fn burst_without_rate_is_rejected() {
-        let message = bucket("egress", (0, 5), 25).err().map(|error| error.msg);
+        let message = bucket("egress", Limit { rate: 0, burst: 5 }, 25)
+            .err()
+            .map(|error| error.msg);
         assert!(message.is_some_and(|message| message.contains("\"egressBurst\" is 5")));
     }
 
     fn limits(rate: u64, burst: u64) -> Option<(u64, u32, u32)> {
-        let bucket = bucket("ingress", (rate, burst), 25).ok()??;
+        let bucket = bucket("ingress", Limit { rate, burst }, 25).ok()??;
         Some((bucket.rate, bucket.burst, bucket.limit))
     }
 }

@@ -1,5 +1,5 @@
-//! Removes the `ifb` devices that the reference plugin created. Their names are derived from network and container id, and
-//! they have no alias.
+//! Removes the `ifb` devices that the reference plugin created. Such a device has no alias, and its name is derived
+//! from network and container id.
 
 use cni::{Attachment, Call, Result};
 use netlink::{Handle, Link};

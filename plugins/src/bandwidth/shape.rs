@@ -45,8 +45,8 @@ pub fn apply(
         link::set_up(ifb.index),
         tc::add_ingress_qdisc(link.index),
     ];
-    // Between the ingress qdisc and its filter: without another change in between, the kernel waits for an RCU grace period
-    // before it adds the filter.
+    // The limit for packets to the pod goes between the ingress qdisc and its filter: without another change in
+    // between, the kernel waits for an RCU grace period before it adds the filter.
     batch.extend(ingress);
     batch.push(tc::redirect_ingress(link.index, ifb.index));
     match host.execute(batch) {
@@ -61,9 +61,12 @@ pub fn apply(
 
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
     let ifb = Ifb { name, mtu };
-    match host.execute(vec![ifb.request(), link::disable_address_generation(name)]) {
-        Err(error) if !error.is_ipv6_disabled() => return Err(new_link("ifb", error)),
-        _ => {}
+    let created = host.execute(vec![ifb.request(), link::disable_address_generation(name)]);
+    // Without IPv6, only the second request fails, and is not needed.
+    if let Err(error) = created
+        && !error.is_ipv6_disabled()
+    {
+        return Err(new_link("ifb", error));
     }
     links::require(host, name)
 }
@@ -114,12 +117,12 @@ fn check_bucket(host: &mut Handle, link: &Link, expected: TokenBucket) -> Result
             "{name} has no token bucket filter: see `tc qdisc show dev {name}`"
         )));
     };
-    // The kernel stores the burst as a duration in ticks, which rounds it.
-    let tick = u32::try_from(expected.rate / 1_000_000)
-        .unwrap_or(u32::MAX)
-        .saturating_add(2);
-    if (found.rate, found.limit) == (expected.rate, expected.limit)
-        && found.burst.abs_diff(expected.burst) <= tick
+    // The kernel stores the burst as a duration in ticks, which rounds it by up to the bytes of one microsecond.
+    let bytes_per_microsecond = u32::try_from(expected.rate / 1_000_000).unwrap_or(u32::MAX);
+    let tolerance = bytes_per_microsecond.saturating_add(2);
+    if found.rate == expected.rate
+        && found.limit == expected.limit
+        && found.burst.abs_diff(expected.burst) <= tolerance
     {
         return Ok(());
     }

@@ -20,31 +20,45 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// For a pod with these addresses on the bridge with this index.
-    pub fn plan(
+    /// Chooses the MAC of a pod with these addresses on the bridge with this index, records it for the next pod with
+    /// one of the addresses, and finds the addresses that need an announcement.
+    pub fn prepare(
         host: &mut Handle,
         call: &Call,
         conf: &BridgeConf,
         bridge: u32,
         addresses: &[IpAddr],
     ) -> Self {
-        // An IPv4 range is small, so that its addresses are the ones that are reused.
-        let ipv4 = addresses.iter().find(|address| address.is_ipv4());
-        let origin = ipv4.or(addresses.first()).copied();
-        let origin = origin.filter(|_| conf.mac_from_address && conf.mac.is_none());
+        // The address from which the MAC is derived. An IPv4 range is small, so its addresses are the ones that are
+        // reused.
+        let origin = if conf.mac_from_address && conf.mac.is_none() {
+            let ipv4 = addresses.iter().find(|address| address.is_ipv4());
+            ipv4.or(addresses.first()).copied()
+        } else {
+            None
+        };
         let derived_mac =
             origin.map(|address| Mac::from(identity::mac_of_address(&call.conf.name, address)));
-        let keeps_mac = !conf.exemption.allows_other_macs();
-        let had_other_mac = neighbours::record(addresses, origin.filter(|_| keeps_mac));
+        // A pod that may change its MAC is recorded as one whose MAC is not derived.
+        let lasting_origin = if conf.exemption.allows_other_macs() {
+            None
+        } else {
+            origin
+        };
+        let had_other_mac = neighbours::record(addresses, lasting_origin);
         let is_stale = |address: &IpAddr| {
             let Some(mac) = derived_mac else {
                 return true;
             };
+            if had_other_mac.contains(address) {
+                return true;
+            }
             // The host also knows pods of other plugins, and those that have changed their MAC.
-            had_other_mac.contains(address)
-                || !host
-                    .neighbour_mac(bridge, *address)
-                    .is_ok_and(|known| known.is_none_or(|known| known == mac))
+            match host.neighbour_mac(bridge, *address) {
+                Ok(known) => known.is_some_and(|known| known != mac),
+                // A needless announcement does no harm.
+                Err(_) => true,
+            }
         };
         Self {
             derived_mac,
@@ -76,7 +90,7 @@ impl Announcement {
         if self.stale.iter().any(IpAddr::is_ipv6) {
             let key = format!("net/ipv6/conf/{name}/ndisc_notify");
             let written = netns.run(|| sysctl::set(&key, "1"));
-            written.and_then(|written| written).map_err(kernel)?;
+            written.map_err(kernel)?.map_err(kernel)?;
         }
         // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c; `ndisc_netdev_event`, net/ipv6/ndisc.c).
         requests.push(link::set_mac(index, mac));

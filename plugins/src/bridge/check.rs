@@ -8,7 +8,7 @@ use crate::error::kernel;
 use crate::interface::check::{
     Expected, attachment_ips, check_failed, compare, is_container_interface, previous, require_link,
 };
-use crate::source_check::Sources;
+use crate::source_check::PodSources;
 use crate::{mac_spoof, masquerade, source_check, veth};
 
 /// Compares the kernel's state with `prevResult` and the configuration.
@@ -20,7 +20,13 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     let mut host = Handle::new().map_err(kernel)?;
     let bridge = check_bridge(&mut host, conf)?;
     let port = check_port(&mut host, call, conf, &bridge)?;
-    let (mac, mut expected_result) = accept_other_macs(call, conf, result);
+    let mut expected_result = result.clone();
+    // A pod with an exemption may change its MAC, but the source check still has the MAC of ADD.
+    let mac_of_add = if conf.exemption.allows_other_macs() {
+        take_container_mac(call, &mut expected_result)
+    } else {
+        None
+    };
     // A later ADD may have changed the MTU of the bridge and of its pods.
     let common_mtu = Some(port.mtu).filter(|mtu| *mtu == bridge.mtu);
     for entry in &mut expected_result.interfaces {
@@ -40,8 +46,8 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         masquerade::check(call, &addresses)?;
     }
     if let Some(enforcement) = conf.source_check {
-        let sources = Sources {
-            mac: mac.or(eth.mac).unwrap_or_default(),
+        let sources = PodSources {
+            mac: mac_of_add.or(eth.mac).unwrap_or_default(),
             addresses: &addresses.iter().map(|own| own.ip()).collect::<Vec<_>>(),
             exemption: &conf.exemption,
         };
@@ -53,18 +59,11 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     Ok(())
 }
 
-/// A pod with an exemption may change its MAC. Returns its MAC of ADD, and the result without it.
-fn accept_other_macs(
-    call: &Call,
-    conf: &BridgeConf,
-    result: &AddResult,
-) -> (Option<Mac>, AddResult) {
-    let mut result = result.clone();
+/// Removes the MAC of the container interface from `result`, so that it is not compared, and returns it if it is valid.
+fn take_container_mac(call: &Call, result: &mut AddResult) -> Option<Mac> {
     let mut interfaces = result.interfaces.iter_mut();
-    let entry = interfaces.find(|entry| is_container_interface(call, entry));
-    let entry = entry.filter(|_| conf.exemption.allows_other_macs());
-    let mac = entry.and_then(|entry| entry.mac.take()?.parse().ok());
-    (mac, result)
+    let entry = interfaces.find(|entry| is_container_interface(call, entry))?;
+    entry.mac.take()?.parse().ok()
 }
 
 fn check_bridge(host: &mut Handle, conf: &BridgeConf) -> Result<Link> {

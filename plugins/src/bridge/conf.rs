@@ -14,7 +14,7 @@ use crate::{ipam, new_pod, subnet};
 
 /// Default of `bridge`, as for the reference plugin.
 const DEFAULT_BRIDGE: &str = "cni0";
-/// The runtime passes it to plugins with the capability `bandwidth`.
+/// The path of the key with the egress limit, which the runtime passes to plugins with the capability `bandwidth`.
 const EGRESS_RATE: [&str; 3] = ["runtimeConfig", "bandwidth", "egressRate"];
 
 /// The validated configuration.
@@ -52,8 +52,8 @@ pub struct BridgeConf {
     pub exemption: Exemption,
     /// Derive the MAC of the container interface from its address, which then needs no announcement to the other pods.
     pub mac_from_address: bool,
-    /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With it, the kernel restarts the timers of all ports for
-    /// each new one (`br_port_state_selection`, net/bridge/br_stp.c).
+    /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With snooping, the kernel restarts the
+    /// timers of all ports for each new one (`br_port_state_selection`, net/bridge/br_stp.c).
     pub multicast_snooping: Option<bool>,
     /// Add the queueing discipline `clsact` to the port. False if the runtime passes an egress limit, which conflicts with it.
     pub clsact: bool,
@@ -140,15 +140,57 @@ struct RawArgs {
     cni: RawMac,
 }
 
+impl Raw {
+    /// Fails with code 7 for keys that exclude each other, or for a key without another one that it needs.
+    fn reject_contradictions(&self, call: &Call) -> Result<()> {
+        if self.hairpin_mode && self.promisc_mode {
+            return Err(invalid(
+                "\"hairpinMode\" and \"promiscMode\" are both true, which would deliver frames twice: remove one of them",
+            ));
+        }
+        if self.disable_container_interface && ipam::is_configured(call)? {
+            return Err(invalid(
+                "\"disableContainerInterface\" is true and \"ipam\" is present, but an interface that is down cannot use an address: remove one of them",
+            ));
+        }
+        if self.source_check && !ipam::is_configured(call)? {
+            return Err(invalid(
+                "\"sourceCheck\" is true, but the pod has no addresses to compare with: add \"ipam\", or use \"macspoofchk\"",
+            ));
+        }
+        let is_gateway = self.is_gateway || self.is_default_gateway;
+        if let Some(key) = self.routing_key()
+            && !is_gateway
+        {
+            return Err(invalid(format!(
+                "\"{key}\" is set, but the bridge is not the gateway through which pods reach each other: add \"isDefaultGateway\": true"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The key that makes the pods of the node reach each other through the gateway, if one is set.
+    fn routing_key(&self) -> Option<&'static str> {
+        if self.policy_socket.is_some() {
+            Some("policySocket")
+        } else if self.subnet_via_gateway {
+            Some("subnetViaGateway")
+        } else {
+            None
+        }
+    }
+}
+
 impl BridgeConf {
     /// Reads and validates the configuration.
     ///
     /// # Errors
     /// Code 7 for an invalid value, code 2 for an unknown masquerade backend, code 4 for an invalid MAC in `CNI_ARGS`.
     pub fn from_call(call: &Call) -> Result<Self> {
-        let raw: Raw = call.conf.parse()?;
+        let mut raw: Raw = call.conf.parse()?;
         let bridge = raw
             .bridge
+            .take()
             .filter(|name| !name.is_empty())
             .unwrap_or_else(|| DEFAULT_BRIDGE.to_owned());
         cni::check_interface_name(&bridge).map_err(|error| {
@@ -156,33 +198,7 @@ impl BridgeConf {
                 "\"bridge\": {bridge:?} is not an interface name: {error}"
             ))
         })?;
-        if raw.hairpin_mode && raw.promisc_mode {
-            return Err(invalid(
-                "\"hairpinMode\" and \"promiscMode\" are both true, which would deliver frames twice: remove one of them",
-            ));
-        }
-        if raw.disable_container_interface && ipam::is_configured(call)? {
-            return Err(invalid(
-                "\"disableContainerInterface\" is true and \"ipam\" is present, but an interface that is down cannot use an address: remove one of them",
-            ));
-        }
-        if raw.source_check && !ipam::is_configured(call)? {
-            return Err(invalid(
-                "\"sourceCheck\" is true, but the pod has no addresses to compare with: add \"ipam\", or use \"macspoofchk\"",
-            ));
-        }
-        let routing_keys = [
-            ("policySocket", raw.policy_socket.is_some()),
-            ("subnetViaGateway", raw.subnet_via_gateway),
-        ];
-        let routing_key = routing_keys
-            .into_iter()
-            .find_map(|(key, is_set)| is_set.then_some(key));
-        if let Some(key) = routing_key.filter(|_| !(raw.is_gateway || raw.is_default_gateway)) {
-            return Err(invalid(format!(
-                "\"{key}\" is set, but the bridge is not the gateway through which pods reach each other: add \"isDefaultGateway\": true"
-            )));
-        }
+        raw.reject_contradictions(call)?;
         keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
         let enforcement = if raw.source_check_optional {
             Enforcement::Optional
@@ -204,8 +220,8 @@ impl BridgeConf {
             hairpin: raw.hairpin_mode,
             promisc: raw.promisc_mode,
             isolated: raw.port_isolation
-                || raw.policy_socket.is_some() && new_pod::needs_isolated_port(),
-            subnet_via_gateway: routing_key.is_some(),
+                || (raw.policy_socket.is_some() && new_pod::needs_isolated_port()),
+            subnet_via_gateway: raw.routing_key().is_some(),
             policy_socket: raw.policy_socket,
             network_socket: raw.network_socket,
             mac_spoof_check: raw.mac_spoof_check,
@@ -241,12 +257,18 @@ impl BridgeConf {
         if self.mac_spoof_check || self.source_check == Some(Enforcement::Required) {
             needed.push(features::BRIDGE_FILTER);
         }
-        needed.extend(self.source_check.map(|_| features::COUNTER));
-        needed.extend(self.ip_masq.then_some(features::MASQUERADE));
+        if self.source_check.is_some() {
+            needed.push(features::COUNTER);
+        }
+        if self.ip_masq {
+            needed.push(features::MASQUERADE);
+        }
         if self.status_file.is_some() {
             needed.extend(features::OVERLAY);
         }
-        needed.extend(self.policy_socket.is_some().then_some(features::REJECT));
+        if self.policy_socket.is_some() {
+            needed.push(features::REJECT);
+        }
         needed
     }
 
@@ -267,20 +289,19 @@ fn access_vlan(value: i64) -> Result<Option<u16>> {
     }
 }
 
+/// The first and the last VLAN of an entry of `vlanTrunk`.
 fn trunk_range(raw: &RawTrunk) -> Result<(u16, u16)> {
     match (raw.min_id, raw.max_id, raw.id) {
         (None, None, Some(id)) => vlan_id("vlanTrunk.id", id).map(|id| (id, id)),
         (Some(min), Some(max), None) => {
-            let range = (
-                vlan_id("vlanTrunk.minID", min)?,
-                vlan_id("vlanTrunk.maxID", max)?,
-            );
-            if range.0 > range.1 {
+            let first = vlan_id("vlanTrunk.minID", min)?;
+            let last = vlan_id("vlanTrunk.maxID", max)?;
+            if first > last {
                 return Err(invalid(format!(
                     "\"vlanTrunk\": minID {min} is greater than maxID {max}: swap them"
                 )));
             }
-            Ok(range)
+            Ok((first, last))
         }
         _ => Err(invalid(
             "\"vlanTrunk\": each entry needs either \"id\", or \"minID\" and \"maxID\"",

@@ -8,7 +8,7 @@ use super::conf::BridgeConf;
 use super::port;
 use crate::contents::Contents;
 use crate::interface::check::{attachment_ips, is_container_interface, previous};
-use crate::source_check::{self, Sources};
+use crate::source_check::{self, PodSources};
 use crate::{mac_spoof, masquerade};
 
 /// Describes the rules of the attachment. `links` are those of the host.
@@ -19,6 +19,7 @@ pub fn describe(call: &Call, links: &[Link], contents: &mut Contents) -> Result<
     let conf = BridgeConf::from_call(call)?;
     let result = previous(call)?;
     let addresses: Vec<IpNetwork> = attachment_ips(call, result).map(|ip| ip.address).collect();
+    // Only the checks of sources need the MAC, so only they fail without a valid one.
     let mac = || -> Result<Mac> {
         let mut interfaces = result.interfaces.iter();
         let interface = interfaces.find(|entry| is_container_interface(call, entry));
@@ -34,7 +35,7 @@ pub fn describe(call: &Call, links: &[Link], contents: &mut Contents) -> Result<
         mac_spoof::describe(contents, call, mac()?);
     }
     if conf.source_check.is_some() {
-        let sources = Sources {
+        let sources = PodSources {
             mac: mac()?,
             addresses: &addresses.iter().map(IpNetwork::ip).collect::<Vec<_>>(),
             exemption: &conf.exemption,

@@ -1,6 +1,6 @@
 //! The bridge device: found, created, or adapted to the configuration if Heddle created it.
 
-use cni::{Call, Code, Error, Result, identity};
+use cni::{Call, Code, Error, Interface, Result, identity};
 use netlink::{Handle, Link, Mac, link};
 
 use super::conf::BridgeConf;
@@ -27,7 +27,20 @@ pub struct BridgeDevice {
     pub multicast_snooping: bool,
 }
 
-/// Finds or creates the bridge. Returns it with a lock that prevents other calls from deleting it.
+impl BridgeDevice {
+    /// The bridge as an entry of the result's `interfaces`.
+    pub fn result_entry(&self) -> Interface {
+        Interface {
+            name: self.name.clone(),
+            mac: Some(self.mac.to_string()),
+            mtu: Some(self.mtu),
+            ..Interface::default()
+        }
+    }
+}
+
+/// Finds or creates the bridge. `lock` is the shared lock of the host. Returns the bridge with a lock that prevents
+/// other calls from deleting it: `lock`, or the exclusive one if the bridge was missing or had no MAC.
 ///
 /// # Errors
 /// Code 7 if a device of another kind has the name; otherwise the kernel's error.
@@ -63,9 +76,10 @@ pub fn status(conf: &BridgeConf) -> Result<()> {
     let link = Handle::new()
         .and_then(|mut host| host.link(&conf.bridge))
         .map_err(kernel)?;
-    link.as_ref()
-        .map_or(Ok(()), require_bridge)
-        .map_err(|error| Error::new(Code::NotAvailable, error.msg))
+    let Some(link) = link else {
+        return Ok(());
+    };
+    require_bridge(&link).map_err(|error| Error::new(Code::NotAvailable, error.msg))
 }
 
 fn require_bridge(link: &Link) -> Result<()> {
@@ -82,7 +96,7 @@ fn require_bridge(link: &Link) -> Result<()> {
     }
 }
 
-/// `None` if it is zero: the kernel sets the MAC of a bridge to zero when its last port is deleted.
+/// The MAC of a bridge; `None` if it is zero. The kernel sets it to zero when the last port is deleted.
 fn assigned_mac(link: &Link) -> Option<Mac> {
     link.mac.filter(|mac| *mac != Mac::default())
 }
@@ -133,12 +147,14 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         mtu: Some(mtu),
         vlan_filtering: conf.vlans.any(),
     };
-    host.execute(vec![new.request()])
-        .map_err(|error| match new.vlan_filtering {
-            // A kernel without VLAN filtering returns the same error as one without bridges.
-            true => kernel(error),
-            false => new_link("bridge", error),
-        })?;
+    host.execute(vec![new.request()]).map_err(|error| {
+        // A kernel without VLAN filtering returns the same error as one without bridges.
+        if new.vlan_filtering {
+            kernel(error)
+        } else {
+            new_link("bridge", error)
+        }
+    })?;
     let link = links::require(host, &conf.bridge)?;
     links::disable_ipv6_autoconfiguration(&conf.bridge)?;
     // Setting the MAC explicitly fixes it. Otherwise the bridge takes the lowest MAC of its ports, which changes with the
@@ -148,10 +164,9 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         link::set_alias(link.index, MARK),
         link::set_mac(link.index, mac),
     ];
-    changes.extend(
-        conf.multicast_snooping
-            .map(|on| link::set_multicast_snooping(link.index, on)),
-    );
+    if let Some(is_on) = conf.multicast_snooping {
+        changes.push(link::set_multicast_snooping(link.index, is_on));
+    }
     if conf.promisc {
         changes.push(link::set_promisc(link.index, true));
     }
@@ -174,10 +189,10 @@ fn delete_if_unused(name: &str) -> Result<()> {
         return Ok(());
     };
     let links = host.links().map_err(kernel)?;
-    match links.iter().any(|port| port.master == Some(bridge.index)) {
-        true => Ok(()),
-        false => host
-            .execute(vec![link::delete(bridge.index)])
-            .map_err(kernel),
+    let has_port = links.iter().any(|port| port.master == Some(bridge.index));
+    if has_port {
+        return Ok(());
     }
+    host.execute(vec![link::delete(bridge.index)])
+        .map_err(kernel)
 }

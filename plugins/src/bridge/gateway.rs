@@ -67,20 +67,20 @@ pub fn plan(
     Ok(gateways)
 }
 
-/// The pod reaches the gateway directly only if it is in the pod's subnet, or a link-local IPv6 address.
+/// Fails unless the pod can reach the gateway directly: it must be in the pod's subnet, or a link-local IPv6 address.
 fn require_on_link(address: IpNetwork, gateway: IpAddr) -> Result<()> {
-    let is_link_local = matches!(gateway, IpAddr::V6(v6) if v6.is_unicast_link_local());
-    match address.contains(gateway) || address.is_ipv6() && is_link_local {
-        true => Ok(()),
-        false => Err(Error::new(
-            Code::InvalidConfig,
-            format!(
-                "gateway {gateway} is not in the pod's subnet {}/{}: change \"gateway\" or the prefix length in \"ipam\", or use the plugin ptp",
-                address.network(),
-                address.prefix()
-            ),
-        )),
+    let is_link_local = address.is_ipv6() && subnet::is_ipv6_link_local(gateway);
+    if address.contains(gateway) || is_link_local {
+        return Ok(());
     }
+    Err(Error::new(
+        Code::InvalidConfig,
+        format!(
+            "gateway {gateway} is not in the pod's subnet {}/{}: change \"gateway\" or the prefix length in \"ipam\", or use the plugin ptp",
+            address.network(),
+            address.prefix()
+        ),
+    ))
 }
 
 /// Adds a default route for each address family that has a gateway and no default route yet.
@@ -108,7 +108,7 @@ fn addresses(host: &mut Handle, index: u32) -> Result<Vec<IpNetwork>> {
     Ok(addresses
         .into_iter()
         .map(|address| address.network)
-        .filter(|address| !matches!(address.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local()))
+        .filter(|address| !subnet::is_ipv6_link_local(address.ip()))
         .collect())
 }
 
@@ -141,6 +141,21 @@ impl Gateways {
             }
             None => (bridge.index, None),
         };
+        let name = interface.as_ref().map_or(&bridge.name, |link| &link.name);
+        self.add_addresses(host, conf, index, name)?;
+        links::wait_for_addresses(host, index, self.required.iter().map(IpNetwork::ip))?;
+        Ok(interface)
+    }
+
+    /// Adds the missing addresses to the link with this index and name. With `forceAddress`, deletes the conflicting
+    /// ones first.
+    fn add_addresses(
+        &self,
+        host: &mut Handle,
+        conf: &BridgeConf,
+        index: u32,
+        name: &str,
+    ) -> Result<()> {
         let mut requests = Vec::new();
         if conf.force_address {
             requests.extend(self.conflicts().map(|old| address::delete(index, old)));
@@ -156,8 +171,8 @@ impl Gateways {
             .copied()
             .collect();
         if missing.iter().any(IpNetwork::is_ipv6) {
-            // Otherwise pods would lose their gateway when the bridge is set down and up again. ADD also succeeds without.
-            let name = interface.as_ref().map_or(&bridge.name, |link| &link.name);
+            // Without this setting, pods lose their gateway when the bridge is set down and up again. They work until
+            // then, so a failure does not fail ADD.
             let key = format!("net/ipv6/conf/{name}/keep_addr_on_down");
             let _ = sysctl::ensure(&key, "1");
         }
@@ -166,19 +181,17 @@ impl Gateways {
                 .iter()
                 .map(|required| address::add(index, *required, flags)),
         );
-        // A concurrent ADD may make the same changes.
         for request in requests {
             match host.execute(vec![request]) {
-                Err(error) if !(error.is_already_exists() || error.is_not_found()) => {
-                    return Err(kernel(error));
-                }
-                _ => {}
+                // A concurrent ADD has made the same change.
+                Err(error) if error.is_already_exists() || error.is_not_found() => {}
+                outcome => outcome.map_err(kernel)?,
             }
         }
-        links::wait_for_addresses(host, index, self.required.iter().map(IpNetwork::ip))?;
-        Ok(interface)
+        Ok(())
     }
 
+    /// Fails with code 7 if the bridge has one of the [conflicting addresses](Self::conflicts).
     fn reject_conflicts(&self, bridge: &str) -> Result<()> {
         let Some(old) = self.conflicts().next() else {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::error::{ignore_missing, kernel};
 const MIN_IPV6_MTU: u32 = 1280;
 
 /// Gives `mtu` to the bridge, and to the pods of `network` that have the bridge's. Another MTU is the choice of `tuning`. Returns the
-/// MTU of the bridge, which is not raised while a pod is missing.
+/// MTU of the bridge, which is not raised if the namespace of such a pod was not found.
 ///
 /// # Errors
 /// The kernel's error.
@@ -24,6 +24,7 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
         let follows_bridge = port.master == Some(bridge.index) && port.mtu == bridge.mtu;
         follows_bridge && keeps_ipv6 && identity::belongs_to(alias, network)
     });
+    // Each port is removed from the list when its pod's namespace is found.
     let mut namespaces = netns::all();
     while !ports.is_empty()
         && let Some((_, netns)) = namespaces.next()
@@ -43,7 +44,8 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
     Ok(mtu)
 }
 
-/// The host end is last, so that the next ADD finishes an interrupted change. The pod may be deleted at any time.
+/// Sets the MTU of both ends of a veth pair, unless the pod has been deleted meanwhile. The host end is last, so that
+/// the next ADD finishes an interrupted change.
 fn change_pair(host: &mut Handle, port: &Link, netns: &netns::Netns, mtu: u32) -> Result<()> {
     let mut pod = Handle::in_netns(netns).map_err(kernel)?;
     if let Some(index) = port.peer_index {

@@ -1,5 +1,5 @@
-//! The networks of a new container (configuration key `networkSocket`). One that is only in the default network needs no daemon, unless
-//! the kernel's rules still give other networks to its address.
+//! The networks of a new container (configuration key `networkSocket`). A container that is only in the default network
+//! needs no daemon, unless the kernel's rules still give other networks to its address.
 
 use std::net::IpAddr;
 
@@ -66,19 +66,20 @@ pub fn admit(
         .collect();
     let is_additional = !earlier.is_empty() || networks.are_internal();
     let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
-    if !networks.are_default()
-        || addresses
-            .iter()
-            .chain(&earlier)
-            .any(|address| ruled.contains_key(address))
-    {
-        Admission {
+    let mut all_addresses = addresses.iter().chain(&earlier);
+    let needs_admission =
+        !networks.are_default() || all_addresses.any(|address| ruled.contains_key(address));
+    if needs_admission {
+        let admission = Admission {
             addresses,
             networks,
-        }
-        .request(socket)?;
+        };
+        admission.request(socket)?;
     }
-    Ok(is_additional.then(|| AdditionalInterface {
+    if !is_additional {
+        return Ok(None);
+    }
+    Ok(Some(AdditionalInterface {
         addresses: result
             .ips
             .iter()
@@ -88,7 +89,8 @@ pub fn admit(
     }))
 }
 
-/// As [`ContainerInterface::configure`].
+/// Configures an additional interface, calls `connect`, and waits until the addresses are usable, as
+/// [`ContainerInterface::configure`] does for the first interface. Returns the index of the interface.
 ///
 /// # Errors
 /// The kernel's error.

@@ -1,7 +1,7 @@
 //! Reads the file in which the daemon reports whether the node's network works (configuration key `statusFile`).
 //!
-//! The file is below `/run`. It is missing from boot until the network works for the first time, and remains while the
-//! daemon restarts, which does not interrupt traffic.
+//! The file is below `/run`, so it is missing from boot until the network works for the first time, and remains while
+//! the daemon restarts, which does not interrupt traffic.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -55,6 +55,7 @@ pub fn require_ready(file: &Path) -> Result<()> {
         Err(error) if error.code == Code::NotAvailable => {
             Err(Error::new(Code::TryAgainLater, error.msg))
         }
+        // Code 51 means limited connectivity, with which a pod can still start.
         _ => Ok(()),
     }
 }

@@ -1,7 +1,5 @@
 //! The host end of the veth pair as a port of the bridge: its settings, its VLANs and its forwarding state.
 
-use std::net::IpAddr;
-
 use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
 use netlink::{Handle, link, sysctl, tc};
@@ -11,6 +9,7 @@ use super::device::BridgeDevice;
 use crate::error::{ignore_missing, kernel};
 use crate::links;
 use crate::source_check::PortOptions;
+use crate::subnet;
 use crate::undo::Undo;
 use crate::veth::{self, VethPair};
 
@@ -70,8 +69,9 @@ pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {
 
 /// How the source check treats the IPv6 frames of a pod with these routes. `is_snooping` is the bridge's setting for multicast.
 pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOptions {
-    let is_link_local = |ip| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-    // `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and `IN6_ADDR_GEN_MODE_RANDOM`, include/uapi/linux/if_link.h.
+    // Whether the bridge's link-local address is not derived from its MAC: 2 is `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and
+    // 3 `IN6_ADDR_GEN_MODE_RANDOM` (include/uapi/linux/if_link.h). Without IPv6, the sysctl cannot be read, and the
+    // bridge has no such address.
     let has_opaque_address = || {
         let mode = sysctl::get(&format!("net/ipv6/conf/{}/addr_gen_mode", conf.bridge));
         mode.is_ok_and(|mode| mode == "2" || mode == "3")
@@ -84,7 +84,7 @@ pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOp
             || routes
                 .iter()
                 .filter_map(|route| route.gw)
-                .any(is_link_local)
+                .any(subnet::is_ipv6_link_local)
             || has_opaque_address(),
     }
 }
@@ -104,10 +104,11 @@ fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
         );
     }
     // A trunk without an access VLAN has native VLAN 1, as with the reference plugin.
-    let native = vlans
-        .access
-        .or_else(|| (!vlans.trunk.is_empty()).then_some(1));
-    batch.extend(native.map(|id| link::PortVlan::add_pvid(index, id)));
+    if let Some(id) = vlans.access {
+        batch.push(link::PortVlan::add_pvid(index, id));
+    } else if !vlans.trunk.is_empty() {
+        batch.push(link::PortVlan::add_pvid(index, 1));
+    }
     batch.extend(
         vlans
             .trunk
@@ -122,16 +123,16 @@ fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
 /// # Errors
 /// Code 11 if it is not forwarding within 20 seconds.
 pub fn wait_until_forwarding(host: &mut Handle, port: &str) -> Result<()> {
-    match host
+    let is_forwarding = host
         .wait_forwarding(port, links::WORKER_TIMEOUT)
-        .map_err(kernel)?
-    {
-        true => Ok(()),
-        false => Err(Error::new(
-            Code::TryAgainLater,
-            format!(
-                "bridge port {port} does not forward yet: see its state in `bridge link show dev {port}`, and try again"
-            ),
-        )),
+        .map_err(kernel)?;
+    if is_forwarding {
+        return Ok(());
     }
+    Err(Error::new(
+        Code::TryAgainLater,
+        format!(
+            "bridge port {port} does not forward yet: see its state in `bridge link show dev {port}`, and try again"
+        ),
+    ))
 }

@@ -6,7 +6,7 @@ use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, link};
 
 use super::device::{BridgeDevice, MARK};
-use crate::error::kernel;
+use crate::error::{ignore_existing, kernel};
 use crate::links;
 
 /// Finds or creates the interface. Returns its index and its entry in the result.
@@ -37,8 +37,9 @@ pub fn ensure(host: &mut Handle, bridge: &BridgeDevice, vlan: u16) -> Result<(u3
     Ok((link.index, entry))
 }
 
+/// Creates the veth pair, and makes its other end an access port of the VLAN. Returns the interface `name`.
 fn create(host: &mut Handle, bridge: &BridgeDevice, vlan: u16, name: &str) -> Result<Link> {
-    // Not an attachment of a pod, but port name and MACs are derived in the same way.
+    // The pair belongs to no pod, but its port name and MACs are derived as those of an attachment.
     let attachment = Attachment {
         container_id: bridge.name.clone(),
         ifname: name.to_owned(),
@@ -54,10 +55,8 @@ fn create(host: &mut Handle, bridge: &BridgeDevice, vlan: u16, name: &str) -> Re
         master: Some(bridge.index),
         up: true,
     };
-    match host.execute(vec![veth.request()]) {
-        Err(error) if !error.is_already_exists() => return Err(kernel(error)),
-        _ => {}
-    }
+    // A concurrent ADD may have created the pair.
+    ignore_existing(host.execute(vec![veth.request()]))?;
     let index = links::require(host, &port)?.index;
     let gateway = links::require(host, name)?.index;
     let default_vlans = host.port_vlans(index).map_err(kernel)?;

@@ -28,11 +28,11 @@ pub struct FirewallConf {
 /// Whether firewalld is configured in addition to the kernel's own tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// If it is running.
+    /// If firewalld is running.
     Auto,
     /// Never.
     Nftables,
-    /// Always; it is an error if it is not running.
+    /// Always; it is an error if firewalld is not running.
     Firewalld,
 }
 

@@ -4,6 +4,7 @@
 use std::io;
 use std::net::IpAddr;
 
+use base::IpFamily;
 use cni::{Call, Code, Error, Result, identity};
 use dbus::{Argument, Bus, Method, Reply};
 use netlink::nft::Handle;
@@ -75,6 +76,8 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
+/// Removes the addresses of the attachments for whose label `is_owned` is true from their zone, and then the records of
+/// their owners.
 fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     let addresses = source_owners::addresses(nft, &is_owned)?;
     if addresses.is_empty() {
@@ -126,7 +129,8 @@ pub fn status(conf: &FirewallConf) -> Result<()> {
 }
 
 impl Firewalld {
-    /// `None` if the backend does not include firewalld, or does not require it and it is not running.
+    /// Connects to firewalld. `None` if the backend does not include firewalld, or does not require it and it is not
+    /// running.
     fn for_backend(backend: Backend) -> Result<Option<Self>> {
         match backend {
             Backend::Nftables => Ok(None),
@@ -150,6 +154,7 @@ impl Firewalld {
         Ok(is_running.then_some(Self(bus)))
     }
 
+    /// Calls a method of firewalld's interface for zones. An error of the method is a [`Reply`].
     fn call_zone(&mut self, member: &str, arguments: &[&str]) -> Result<Reply> {
         let method = Method {
             destination: BUS_NAME,
@@ -164,7 +169,7 @@ impl Firewalld {
 
 /// The address in firewalld's notation.
 fn source(address: IpAddr) -> String {
-    let length = if address.is_ipv4() { 32 } else { 128 };
+    let length = IpFamily::of(address).bits();
     format!("{address}/{length}")
 }
 

@@ -30,7 +30,7 @@ const HOST_PORT_CHAIN: &str = "HEDDLE-HOSTPORTS";
 const CHAINS: [&str; 2] = [POD_CHAIN, HOST_PORT_CHAIN];
 /// Comment of the rules in FORWARD that jump to [`CHAINS`].
 const JUMP_COMMENT: &str = "heddle";
-/// The administrator's chain of the reference plugin. It is used if it exists.
+/// The administrator's chain of the reference plugin. The chain is used if it exists.
 const DEFAULT_ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 /// Accepts all packets from the pod, and packets to the pod that belong to a known connection or to a host port.
@@ -57,7 +57,7 @@ pub fn add(
                 transaction.add_base_chain(FORWARD, Hook::FORWARD);
             }
             add_chains(nft, table, transaction)?;
-            let admin = admin_chain(nft, table, conf, transaction)?;
+            let admin = ensure_admin_chain(nft, table, conf, transaction)?;
             for (chain, rule) in ips.iter().flat_map(|ip| pod_rules(*ip, admin.as_deref())) {
                 transaction.add_rule(chain, rule, Some(&owner));
             }
@@ -99,6 +99,7 @@ fn add_chains(
     Ok(())
 }
 
+/// Whether a rule of FORWARD is one of the plugin's jumps to [`CHAINS`].
 fn is_jump(rule: &RuleHandle) -> bool {
     CHAINS.iter().any(|chain| jumps_to(rule, chain))
 }
@@ -107,8 +108,9 @@ fn jumps_to(rule: &RuleHandle, chain: &str) -> bool {
     rule.comment.as_deref() == Some(JUMP_COMMENT) && rule.jump.as_deref() == Some(chain)
 }
 
-/// The administrator's chain. A configured one is created if it does not exist, as by the reference plugin.
-fn admin_chain(
+/// Returns the name of the administrator's chain, if there is one. A configured chain is created if it does not exist,
+/// as by the reference plugin.
+fn ensure_admin_chain(
     nft: &mut Handle,
     table: Table,
     conf: &FirewallConf,
@@ -116,18 +118,19 @@ fn admin_chain(
 ) -> netlink::Result<Option<String>> {
     let name = conf.admin_chain.as_deref().unwrap_or(DEFAULT_ADMIN_CHAIN);
     let exists = nft.chain(table, name)?.is_some();
-    if !exists && conf.admin_chain.is_some() {
+    if !exists {
+        if conf.admin_chain.is_none() {
+            return Ok(None);
+        }
         transaction.add_regular_chain(name);
     }
-    Ok((exists || conf.admin_chain.is_some()).then(|| name.to_owned()))
+    Ok(Some(name.to_owned()))
 }
 
 /// The rules for one address of the pod, with their chains.
 fn pod_rules(ip: IpAddr, admin: Option<&str>) -> Vec<(&'static str, Expr)> {
-    let (to_pod, from_pod) = (
-        || Expr::iptables_destination(ip),
-        || Expr::iptables_source(ip),
-    );
+    let to_pod = || Expr::iptables_destination(ip);
+    let from_pod = || Expr::iptables_source(ip);
     let reply = to_pod().then(Expr::iptables_ctstate_related_established());
     let host_port = to_pod().then(Expr::iptables_ctstate_dnat());
     let mut rules = Vec::new();
@@ -160,6 +163,7 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
+/// Removes the rules of the attachments for whose label `is_owned` is true, and the chains that become empty.
 fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     for table in TABLES {
         loop {
@@ -167,7 +171,8 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
                 fill_removal(nft, table, transaction, &is_owned)
             });
             match removed {
-                // Again, because two concurrent calls each see the rules of the other and keep the chain.
+                // Repeat after a removal, because two concurrent calls each see the rules of the other and keep the
+                // chain.
                 Ok(true) => {}
                 Ok(false) => break,
                 // Other programs change the ruleset all the time.
@@ -190,7 +195,8 @@ fn fill_removal(
     is_owned: &impl Fn(&str) -> bool,
 ) -> netlink::Result<bool> {
     let generation = nft.generation()?;
-    let (mut is_changed, mut remaining) = (false, nft.chains(table)?);
+    let mut remaining = nft.chains(table)?;
+    let mut is_changed = false;
     for chain in CHAINS {
         if !remaining.iter().any(|found| found.name == chain) {
             continue;
@@ -272,12 +278,14 @@ pub fn check(
             continue;
         };
         let forward = nft.rule_handles(table, FORWARD).map_err(kernel)?;
-        // Like a missing chain. Release 41f0dad added no rules without FORWARD, which a later pod may have created.
+        // A FORWARD that accepts all packets is as good as a missing one. Release 41f0dad added no rules without
+        // FORWARD, which a later pod may have created.
         let accepts_all = !base_chain.drops && forward.iter().all(is_jump);
         if ips.is_empty() || accepts_all {
             continue;
         }
-        let mut expected: Vec<_> = ips
+        // One entry for each expected rule: the name of its chain.
+        let mut chains_of_rules: Vec<_> = ips
             .iter()
             .flat_map(|ip| pod_rules(*ip, conf.admin_chain.as_deref()))
             .map(|(chain, _)| chain)
@@ -285,12 +293,15 @@ pub fn check(
         for chain in CHAINS {
             let mut rules = nft.rule_handles(table, chain).map_err(kernel)?;
             rules.retain(|rule| rule.comment.as_ref() == Some(&owner));
-            // That release had two rules for each address, of which one also accepts connections to host ports.
+            // Release 41f0dad had two rules for each address, of which one also accepts connections to host ports.
             if rules.iter().any(|rule| rule.matches_replies_and_dnat) {
-                expected = vec![POD_CHAIN; 2 * ips.len()];
+                chains_of_rules = vec![POD_CHAIN; 2 * ips.len()];
             }
             let count = rules.len();
-            let expected = expected.iter().filter(|of| **of == chain).count();
+            let expected = chains_of_rules
+                .iter()
+                .filter(|name| **name == chain)
+                .count();
             let is_reached = forward.iter().any(|rule| jumps_to(rule, chain));
             if count < expected || (expected > 0 && !is_reached) {
                 return Err(check_failed(format!(
@@ -304,12 +315,13 @@ pub fn check(
 
 /// Each table with the addresses of its family.
 fn by_table(addresses: &[IpNetwork]) -> [(Table, Vec<IpAddr>); 2] {
-    let [ipv4, ipv6] = TABLES;
-    [(ipv4, IpFamily::Ipv4), (ipv6, IpFamily::Ipv6)].map(|(table, family)| {
+    let ips_of = |family: IpFamily| -> Vec<IpAddr> {
         let ips = addresses.iter().map(IpNetwork::ip);
-        (
-            table,
-            ips.filter(|ip| IpFamily::of(*ip) == family).collect(),
-        )
-    })
+        ips.filter(|ip| IpFamily::of(*ip) == family).collect()
+    };
+    let [ipv4_table, ipv6_table] = TABLES;
+    [
+        (ipv4_table, ips_of(IpFamily::Ipv4)),
+        (ipv6_table, ips_of(IpFamily::Ipv6)),
+    ]
 }

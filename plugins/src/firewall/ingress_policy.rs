@@ -15,9 +15,9 @@ use netlink::nft::{self, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 
 use super::conf::{FirewallConf, IngressPolicy};
 use crate::contents::Contents;
-use crate::error::kernel;
+use crate::error::{ignore_existing, kernel};
 use crate::interface::check::check_failed;
-use crate::rules::{Entry, Map, Set, VerdictMaps};
+use crate::rules::{JumpEntry, Map, Set, VerdictMaps};
 use crate::shared_table::{NAME, TABLE};
 
 const IPV4: &str = "firewall4";
@@ -89,10 +89,7 @@ pub fn add(
     MAPS.add(nft, call, &entries(conf, policy, bridge, addresses))?;
     let mut transaction = Transaction::new(TABLE);
     transaction.add_elements(BRIDGES, &[Key::interface(bridge).into()]);
-    match nft.commit(&transaction) {
-        Err(error) if !error.is_already_exists() => Err(kernel(error)),
-        _ => Ok(()),
-    }
+    ignore_existing(nft.commit(&transaction))
 }
 
 /// Describes what [`add`] adds.
@@ -110,15 +107,16 @@ pub fn describe(
     }
 }
 
+/// For each address, the element that jumps to the chain of the policy.
 fn entries(
     conf: &FirewallConf,
     policy: IngressPolicy,
     bridge: &str,
     addresses: &[IpNetwork],
-) -> Vec<Entry> {
+) -> Vec<JumpEntry> {
     let entry = |address: &IpNetwork| {
         let (map, key) = key(*address);
-        Entry {
+        JumpEntry {
             map,
             key,
             chain: chain(conf, policy, bridge),
@@ -222,7 +220,8 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
     }
 }
 
-/// The name of the chain of a policy and a bridge. It depends on the rules, so that a new configuration uses a new chain.
+/// The name of the chain of a policy and a bridge. The name depends on the rules, so that a new configuration uses a
+/// new chain.
 fn chain(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> String {
     let policy = match policy {
         IngressPolicy::SameBridge => "same-bridge",
@@ -252,6 +251,7 @@ fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> 
     rules
 }
 
+/// The map and the key for an address of the pod.
 fn key(address: IpNetwork) -> (&'static str, Key) {
     let map = if address.is_ipv4() { IPV4 } else { IPV6 };
     (map, Key::from(address.ip()))

@@ -1,7 +1,7 @@
 //! Accepts a pod's packets in the FORWARD chain of `iptables-legacy`, which the kernel evaluates in addition to those of nftables.
 //!
 //! The rules are the same as in [`super::forward`], without separate chains. The kernel only replaces whole tables, in a binary format,
-//! so `iptables-legacy` itself is executed. This happens only if its table `filter` exists.
+//! so `iptables-legacy` itself is executed. The program runs only if its table `filter` exists.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -52,6 +52,7 @@ pub fn add(call: &Call, addresses: &[IpAddr]) -> Result<()> {
     Ok(())
 }
 
+/// The input of `iptables-restore` that adds the rules for one address, one in each line.
 fn pod_rules(ip: IpAddr, owner: &str) -> String {
     let comment = format!("-m comment --comment \"{owner}\" -j ACCEPT");
     format!(
@@ -81,15 +82,7 @@ pub fn gc(call: &Call) -> Result<()> {
 fn remove_owned(is_owned: impl Fn(&str) -> bool) -> Result<()> {
     let mut failures = Failures::default();
     for family in FAMILIES.iter().filter(|family| family.has_filter_table()) {
-        let removal = family.rules().and_then(|rules| {
-            let rules = rules.unwrap_or_default();
-            let owned = rules
-                .iter()
-                .filter(|rule| owner(rule).is_some_and(&is_owned));
-            let changes = owned.map(|rule| rule.replacen("-A ", "-D ", 1) + "\n");
-            family.restore(&changes.collect::<String>())
-        });
-        failures.record(removal);
+        failures.record(family.remove_rules(&is_owned));
     }
     failures.into_result()
 }
@@ -132,9 +125,25 @@ fn owner(rule: &str) -> Option<&str> {
 }
 
 impl Legacy {
+    /// Whether the kernel has this family's table `filter`. The list is missing without the module, and a process that
+    /// cannot read the list cannot change the table either.
     fn has_filter_table(&self) -> bool {
         fs::read_to_string(self.tables)
             .is_ok_and(|names| names.lines().any(|name| name == "filter"))
+    }
+
+    /// Deletes the rules of FORWARD for whose comment `is_owned` is true.
+    fn remove_rules(&self, is_owned: impl Fn(&str) -> bool) -> Result<()> {
+        let Some(rules) = self.rules()? else {
+            return Ok(());
+        };
+        let owned = rules
+            .iter()
+            .filter(|rule| owner(rule).is_some_and(&is_owned));
+        let deletions: String = owned
+            .map(|rule| rule.replacen("-A ", "-D ", 1) + "\n")
+            .collect();
+        self.restore(&deletions)
     }
 
     /// The rules of FORWARD; `None` if the program is not installed.
@@ -178,7 +187,7 @@ impl Legacy {
     }
 }
 
-/// The output of a program; `None` if it is not installed.
+/// Runs a program with `input` on its stdin, and returns its output; `None` if it is not installed.
 #[allow(
     clippy::disallowed_methods,
     reason = "only hosts with rules of iptables-legacy get here, which no library can change"
@@ -202,12 +211,12 @@ fn execute(name: &str, arguments: &[&str], input: &str) -> Result<Option<String>
     let output = process
         .wait_with_output()
         .map_err(|error| failed(error.to_string()))?;
-    match output.status.success() {
-        true => Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned())),
-        false => Err(failed(
-            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        )),
+    if output.status.success() {
+        return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
+    Err(failed(
+        String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    ))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Removes the rules that the reference plugin created for a pod in the FORWARD chain of `iptables` (its nftables variant).
-//! They contain only the pod's addresses, so that only a DEL with `prevResult` can remove them. The chain `CNI-FORWARD`
-//! remains, because it jumps to the administrator's chain `CNI-ADMIN`.
+//! Removes the rules that the reference plugin created for a pod in the FORWARD chain of `iptables` (its nftables
+//! variant). The rules contain only the pod's addresses, so that only a DEL with `prevResult` can remove them. The
+//! chain `CNI-FORWARD` remains, because it jumps to the administrator's chain `CNI-ADMIN`.
 
 use cni::{Call, Result};
 use netlink::nft::Handle;

@@ -33,6 +33,7 @@ pub fn record(nft: &mut Handle, owner: &str, addresses: &[IpAddr]) -> Result<()>
     outcome.map_err(kernel)
 }
 
+/// Fills the transaction of [`record`].
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,

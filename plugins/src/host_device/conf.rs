@@ -24,11 +24,11 @@ pub struct HostDeviceConf {
 /// How the configuration identifies the device.
 #[derive(Debug)]
 pub enum DeviceSelector {
-    /// Name of its network interface.
+    /// The name of the device's network interface.
     Name(String),
-    /// MAC of its network interface.
+    /// The MAC of the device's network interface.
     Mac(Mac),
-    /// Its directory in `/sys`, and how the configuration refers to it.
+    /// The device's directory in `/sys`, and how the configuration refers to the device.
     Sysfs(Device, String),
     /// A PCI device with a userspace driver: there is no network interface to move.
     Userspace,
@@ -116,9 +116,10 @@ fn select_device(raw: Raw) -> Result<DeviceSelector> {
     if let Some(device) = auxiliary {
         return Ok(DeviceSelector::Sysfs(device, device_id));
     }
-    let pci_address = match device_id.is_empty() {
-        true => raw.pci_bus_id,
-        false => device_id,
+    let pci_address = if device_id.is_empty() {
+        raw.pci_bus_id
+    } else {
+        device_id
     };
     if pci_address.is_empty() {
         return Err(invalid(

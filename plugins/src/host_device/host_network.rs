@@ -1,13 +1,12 @@
 //! `useInterfaceNetwork`: the addresses, routes and rules that a device has on the host. The kernel deletes them when the device
 //! is moved to the pod.
 
-use std::net::IpAddr;
-
 use cni::{AddResult, IpConfig, Result};
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, Link, RouteFilter, Rule};
 
 use crate::error::kernel;
+use crate::subnet::is_ipv6_link_local;
 
 /// `RTPROT_KERNEL` and `RTPROT_RA`: the kernel adds these routes in the pod as well.
 const AUTOMATIC: [Option<u8>; 2] = [Some(2), Some(9)];
@@ -19,15 +18,21 @@ const LINK_SCOPE: u8 = 253;
 ///
 /// # Errors
 /// The kernel's error.
-pub fn read(host: &mut Handle, device: &Link, result: &mut AddResult) -> Result<Vec<Rule>> {
+pub fn add_to_result(
+    host: &mut Handle,
+    device: &Link,
+    result: &mut AddResult,
+) -> Result<Vec<Rule>> {
     let mut addresses = host.addresses(Some(device.index)).map_err(kernel)?;
-    addresses.retain(|address| address.permanent && !is_link_local(address.network.ip()));
+    addresses.retain(|address| address.permanent && !is_ipv6_link_local(address.network.ip()));
     let filter = RouteFilter {
         dev: Some(device.index),
         ..RouteFilter::default()
     };
     let mut routes = host.routes(filter).map_err(kernel)?;
-    routes.retain(|route| !AUTOMATIC.contains(&route.protocol) && !is_link_local(route.dst.ip()));
+    routes.retain(|route| {
+        !AUTOMATIC.contains(&route.protocol) && !is_ipv6_link_local(route.dst.ip())
+    });
     // The kernel accepts a gateway only if a route to it exists.
     routes.sort_by_key(|route| route.gw.is_some());
     let mut rules = host.rules().map_err(kernel)?;
@@ -53,8 +58,4 @@ pub fn read(host: &mut Handle, device: &Link, result: &mut AddResult) -> Result<
         ..cni::Route::to(route.dst)
     }));
     Ok(rules)
-}
-
-fn is_link_local(ip: IpAddr) -> bool {
-    matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }

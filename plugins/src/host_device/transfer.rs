@@ -32,14 +32,8 @@ pub fn find_device(host: &mut Handle, selector: &DeviceSelector) -> Result<Optio
             (link, mac.to_string())
         }
         DeviceSelector::Sysfs(device, description) => {
-            let mut link = None;
-            for name in device.links().map_err(kernel)? {
-                link = host.link(&name).map_err(kernel)?;
-                if link.is_some() {
-                    break;
-                }
-            }
-            (link, description.clone())
+            let names = device.links().map_err(kernel)?;
+            (first_link(host, &names)?, description.clone())
         }
     };
     link.map(Some).ok_or_else(|| {
@@ -50,6 +44,16 @@ pub fn find_device(host: &mut Handle, selector: &DeviceSelector) -> Result<Optio
             ),
         )
     })
+}
+
+/// The first of the links with these names that exists.
+fn first_link(host: &mut Handle, names: &[String]) -> Result<Option<Link>> {
+    for name in names {
+        if let Some(link) = host.link(name).map_err(kernel)? {
+            return Ok(Some(link));
+        }
+    }
+    Ok(None)
 }
 
 /// Moves the device into the pod and renames it to `CNI_IFNAME`.
@@ -145,6 +149,7 @@ pub fn return_to_host(call: &Call) -> Result<()> {
                 .find(|link| marks(link).any(|mark| mark.ends_with(&attachment)));
             renamed.map_or(Ok(()), |link| restore_name(&mut host, link))
         }
+        // Linux before 5.5 refuses the query. It has no alternative names, so no device has a mark.
         Err(error) if error.errno().is_some() => Ok(()),
         Err(error) => Err(kernel(error)),
     }
@@ -194,7 +199,7 @@ fn restore_name(host: &mut Handle, link: &Link) -> Result<()> {
 
 /// Moves a device from the pod to the host, with this name and alias.
 fn move_to_host(pod: &mut Handle, link: &Link, name: &str, alias: Option<&str>) -> Result<()> {
-    // Checked first, because the kernel reports a name in use only after the move.
+    // The name is checked first, because the kernel reports a name in use only after the move.
     let mut host = Handle::new().map_err(kernel)?;
     if host.link(name).map_err(kernel)?.is_some() {
         return match pod.link_by_index(link.index).map_err(kernel)? {
@@ -223,6 +228,7 @@ fn delete_marks(handle: &mut Handle, link: &Link) -> Result<()> {
     ignore_missing(handle.execute(requests.collect()))
 }
 
+/// The alternative names of a link that identify attachments.
 fn marks(link: &Link) -> impl Iterator<Item = &String> {
     link.alternative_names
         .iter()
@@ -248,15 +254,15 @@ fn network_prefix(network: &str) -> String {
     format!("{MARK_PREFIX}{}-", identity::digest(network, 16))
 }
 
-/// Splits the alias of a device in a pod into its name and its alias on the host.
+/// Splits the alias of a device in a pod into its name and its alias on the host. `None` if the alias does not begin
+/// with an interface name, and so is not from this plugin.
 fn parse_alias(alias: &str) -> Option<(&str, Option<&str>)> {
     let (name, previous) = match alias.split_once(' ') {
         Some((name, previous)) => (name, Some(previous)),
         None => (alias, None),
     };
-    cni::check_interface_name(name)
-        .ok()
-        .map(|()| (name, previous))
+    let is_interface_name = cni::check_interface_name(name).is_ok();
+    is_interface_name.then_some((name, previous))
 }
 
 #[cfg(test)]

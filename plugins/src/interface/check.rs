@@ -43,9 +43,8 @@ pub fn compare(call: &Call, result: &AddResult, expected: Expected<'_>) -> Resul
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
     let name = &call.attachment.ifname;
     let eth = require_link(pod.link(name), &format!("container interface {name}"))?;
-    if let Some(kind) = expected
-        .kind
-        .filter(|kind| eth.kind.as_deref() != Some(kind))
+    if let Some(kind) = expected.kind
+        && eth.kind.as_deref() != Some(kind)
     {
         return Err(check_failed(format!(
             "container interface {name} is not a {kind} any more"
@@ -94,6 +93,7 @@ fn check_addresses(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult
     }
 }
 
+/// Checks the routes to the subnets of the interface's addresses, and the routes of `result`.
 fn check_routes(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult) -> Result<()> {
     let mut expected: Vec<Route> = attachment_ips(call, result)
         .filter(|ip| !subnet::is_host(ip.address))
@@ -139,14 +139,15 @@ pub fn attachment_ips<'a>(
 ) -> impl Iterator<Item = &'a IpConfig> {
     let has_sandboxes = result.interfaces.iter().any(is_in_sandbox);
     result.ips.iter().filter(move |ip| {
-        ip.interface
-            .and_then(|index| result.interfaces.get(index))
-            .is_none_or(|entry| {
-                entry.name == call.attachment.ifname && is_in_sandbox(entry) == has_sandboxes
-            })
+        let Some(entry) = ip.interface.and_then(|index| result.interfaces.get(index)) else {
+            // An address without an interface counts as one of the attachment.
+            return true;
+        };
+        entry.name == call.attachment.ifname && (is_in_sandbox(entry) || !has_sandboxes)
     })
 }
 
+/// Whether an entry of a result's `interfaces` is the attachment's interface in the pod.
 pub fn is_container_interface(call: &Call, entry: &Interface) -> bool {
     entry.name == call.attachment.ifname && is_in_sandbox(entry)
 }

@@ -84,9 +84,12 @@ pub fn are_collected() -> bool {
     own.is_some_and(|own| ancestors_collect(own.parent, |id| Process::read(&id.to_string())))
 }
 
+/// Whether process 1 is an init system, and `parent` and all its other ancestors are known programs. `read` returns the
+/// process with an id.
 fn ancestors_collect(parent: u32, read: impl Fn(u32) -> Option<Process>) -> bool {
     let mut next = parent;
     for _ in 0..MAX_ANCESTORS {
+        // The parent 0 is outside of the PID namespace, whose process 1 then inherits the orphan.
         let Some(ancestor) = read(next.max(1)) else {
             return false;
         };
@@ -103,10 +106,12 @@ fn ancestors_collect(parent: u32, read: impl Fn(u32) -> Option<Process>) -> bool
 }
 
 impl Process {
+    /// `None` if the process cannot be read. Orphans then count as not collected, which is the safe assumption.
     fn read(id: &str) -> Option<Self> {
         Self::parse(&fs::read_to_string(format!("/proc/{id}/stat")).ok()?)
     }
 
+    /// Parses `ID (NAME) STATE PARENT …`.
     fn parse(stat: &str) -> Option<Self> {
         let (id, rest) = stat.split_once(" (")?;
         // The name can contain any character.

@@ -17,6 +17,8 @@ const NFTABLES: Table = Table {
     name: "cni_plugins_masquerade",
 };
 const NFTABLES_CHAIN: &str = "masq_checks";
+/// The length of each of the two hashes with which a comment in that chain begins.
+const COMMENT_DIGITS: usize = 16;
 
 /// Removes the rules of the attachment.
 ///
@@ -50,7 +52,10 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
 /// Any error of the kernel.
 pub fn gc(nft: &mut Handle, network: &str, valid: &[Attachment]) -> Result<()> {
     let mut failures = Failures::default();
-    let valid_chains: Vec<_> = valid.iter().map(|one| chain_name(network, one)).collect();
+    let valid_chains: Vec<_> = valid
+        .iter()
+        .map(|attachment| chain_name(network, attachment))
+        .collect();
     let network_comment = format!("name: \"{network}\" id: \"");
     let is_stale = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();
@@ -69,10 +74,10 @@ pub fn gc(nft: &mut Handle, network: &str, valid: &[Attachment]) -> Result<()> {
             is_stale,
         ));
     }
-    let network_prefix = format!("{}-", reference::sha512_hex(network, 16));
+    let network_prefix = format!("{}-", reference::sha512_hex(network, COMMENT_DIGITS));
     let valid_prefixes: Vec<_> = valid
         .iter()
-        .map(|one| comment_prefix(network, one))
+        .map(|attachment| comment_prefix(network, attachment))
         .collect();
     failures.record(remove_nftables_rules(nft, |comment| {
         comment.starts_with(&network_prefix)
@@ -93,8 +98,11 @@ fn comment_prefix(network: &str, attachment: &Attachment) -> String {
         container_id,
         ifname,
     } = attachment;
-    let instance = reference::sha512_hex(&format!("{ifname}:{container_id}"), 16);
-    format!("{}-{instance}", reference::sha512_hex(network, 16))
+    let instance = reference::sha512_hex(&format!("{ifname}:{container_id}"), COMMENT_DIGITS);
+    format!(
+        "{}-{instance}",
+        reference::sha512_hex(network, COMMENT_DIGITS)
+    )
 }
 
 fn remove_nftables_rules(nft: &mut Handle, is_stale: impl Fn(&str) -> bool) -> Result<()> {

@@ -6,9 +6,9 @@ use cni::{Call, Code, Error, Result, identity};
 use netlink::nft::{Element, Expr, Handle, Key, Transaction, Value};
 
 use super::localhost;
-use super::plan::{Entry, Plan};
+use super::plan::{HostPort, Plan};
 use super::remove::remove_owned;
-use super::table::{self, MASQUERADE, PORT_MAPS, PREROUTING, PortMaps};
+use super::table::{self, Location, MASQUERADE, PORT_MAPS, PREROUTING};
 use crate::error::kernel;
 use crate::shared_table::TABLE;
 use crate::{records, rules};
@@ -29,8 +29,8 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
             fill(nft, transaction, plan, &standby)
         });
         match added {
-            Ok(Outcome::Added) => return Ok(()),
-            Ok(Outcome::Exists) => {}
+            Ok(FillOutcome::Added) => return Ok(()),
+            Ok(FillOutcome::Exists) => {}
             Err(error) if error.is_already_exists() => {
                 remove_unknown_holders(&mut nft, plan)?;
                 standby = standby_entries(&mut nft, plan)?;
@@ -53,12 +53,14 @@ fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut known = HashSet::new();
     for entry in &plan.entries {
         let existing = nft
-            .element(TABLE, entry.maps.targets, &entry.key)
+            .element(TABLE, entry.active.maps.targets, &entry.active.key)
             .map_err(kernel)?;
         let Some(holder) = existing.and_then(|element| element.comment) else {
             continue;
         };
-        if holder == plan.owner || known.contains(&holder) || records::is_known(&holder)? {
+        let may_exist =
+            holder == plan.owner || known.contains(&holder) || records::is_known(&holder)?;
+        if may_exist {
             known.insert(holder);
         } else {
             remove_owned(nft, |label| label == holder)?;
@@ -67,25 +69,27 @@ fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-enum Outcome {
+enum FillOutcome {
     Added,
     /// The chain of an earlier ADD exists; the transaction is empty.
     Exists,
 }
 
+/// Fills the transaction with the plan, and with the shared objects that are missing or outdated. The entries in
+/// `standby` are added on standby.
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
     plan: &Plan,
-    standby: &[&Entry],
-) -> netlink::Result<Outcome> {
+    standby: &[&HostPort],
+) -> netlink::Result<FillOutcome> {
     let generation = nft.generation()?;
     let prerouting = nft.chain(TABLE, PREROUTING)?;
     let is_created = prerouting.is_some();
     if let Some(prerouting) = prerouting {
         for policy in &plan.policies {
             if nft.chain(TABLE, &policy.chain)?.is_some() {
-                return Ok(Outcome::Exists);
+                return Ok(FillOutcome::Exists);
             }
         }
         if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
@@ -109,7 +113,7 @@ fn fill(
     for (set, elements) in elements(plan, &plan.entries.iter().collect::<Vec<_>>(), standby) {
         transaction.add_elements(set, &elements);
     }
-    Ok(Outcome::Added)
+    Ok(FillOutcome::Added)
 }
 
 /// Adds the chain for a mark bit, and the jump to it.
@@ -129,41 +133,43 @@ fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
 /// The elements for these entries of the plan, by set.
 pub fn elements(
     plan: &Plan,
-    entries: &[&Entry],
-    standby: &[&Entry],
+    entries: &[&HostPort],
+    standby: &[&HostPort],
 ) -> Vec<(&'static str, Vec<Element>)> {
-    let mut by_set = Vec::new();
-    let mut entries: Vec<_> = entries
+    let mut located: Vec<_> = entries
         .iter()
         .map(|entry| (location(entry, standby), *entry))
         .collect();
-    // Mappings of one port on several host addresses have the same key on standby.
+    // Mappings of one port on several host addresses have the same key on standby. The first one is kept.
     let mut seen = HashSet::new();
-    entries.retain(|((maps, key), _)| seen.insert((maps.targets, *key)));
+    located.retain(|&(location, _)| seen.insert((location.maps.targets, &location.key)));
+    let element = |key: Key, value: Option<Value>| Element {
+        key,
+        value,
+        comment: Some(plan.owner.clone()),
+    };
+    let mut by_set = Vec::new();
     for maps in &PORT_MAPS {
         let policy = plan.policy(maps);
-        let (mut targets, mut policies, mut hairpins) = (Vec::new(), Vec::new(), Vec::new());
-        for ((_, key), entry) in entries.iter().filter(|((of, _), _)| *of == maps) {
-            let element = |key: Key, value: Option<Value>| Element {
-                key,
-                value,
-                comment: Some(plan.owner.clone()),
-            };
+        let mut targets = Vec::new();
+        let mut policies = Vec::new();
+        let mut hairpins = Vec::new();
+        for (location, entry) in located.iter().filter(|(location, _)| location.maps == maps) {
+            let key = &location.key;
             let (address, port) = entry.target;
             targets.push(element(
-                (*key).clone(),
+                key.clone(),
                 Some(Value::AddressPort(address, port)),
             ));
-            policies
-                .extend(policy.map(|policy| {
-                    element((*key).clone(), Some(Value::Jump(policy.chain.clone())))
-                }));
-            hairpins.extend(
-                entry
-                    .hairpin_link
-                    .as_ref()
-                    .map(|link| element(key.with_interface(link), None)),
-            );
+            if let Some(policy) = policy {
+                policies.push(element(
+                    key.clone(),
+                    Some(Value::Jump(policy.chain.clone())),
+                ));
+            }
+            if let Some(link) = &entry.hairpin_link {
+                hairpins.push(element(key.with_interface(link), None));
+            }
         }
         by_set.extend([
             (maps.targets, targets),
@@ -175,10 +181,12 @@ pub fn elements(
 }
 
 /// Maps and key of an entry, depending on whether it is on standby.
-pub fn location<'a>(entry: &'a Entry, standby: &[&Entry]) -> (&'static PortMaps, &'a Key) {
-    match standby.iter().any(|other| std::ptr::eq(*other, entry)) {
-        true => (entry.standby.0, &entry.standby.1),
-        false => (entry.maps, &entry.key),
+pub fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
+    let is_on_standby = standby.iter().any(|other| std::ptr::eq(*other, entry));
+    if is_on_standby {
+        &entry.standby
+    } else {
+        &entry.active
     }
 }
 
@@ -186,11 +194,11 @@ pub fn location<'a>(entry: &'a Entry, standby: &[&Entry]) -> (&'static PortMaps,
 ///
 /// # Errors
 /// Code 7 if another container has one of the host ports.
-pub fn standby_entries<'a>(nft: &mut Handle, plan: &'a Plan) -> Result<Vec<&'a Entry>> {
+pub fn standby_entries<'a>(nft: &mut Handle, plan: &'a Plan) -> Result<Vec<&'a HostPort>> {
     let mut standby = Vec::new();
     for entry in &plan.entries {
         let existing = nft
-            .element(TABLE, entry.maps.targets, &entry.key)
+            .element(TABLE, entry.active.maps.targets, &entry.active.key)
             .map_err(kernel)?;
         let Some(owner) = existing.and_then(|element| element.comment) else {
             continue;

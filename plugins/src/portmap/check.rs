@@ -4,8 +4,8 @@ use cni::{Error, Result};
 use netlink::nft::{Element, Handle, Value};
 
 use super::add::{location, standby_entries};
-use super::plan::{Entry, Plan};
-use super::table::{self, MASQUERADE, PREROUTING};
+use super::plan::{HostPort, Plan};
+use super::table::{self, Location, MASQUERADE, PREROUTING};
 use crate::error::kernel;
 use crate::interface::check::check_failed;
 use crate::rules;
@@ -24,9 +24,16 @@ pub fn check(plan: &Plan) -> Result<()> {
     check_chains(&mut nft, plan)
 }
 
-fn check_entry(nft: &mut Handle, plan: &Plan, entry: &Entry, standby: &[&Entry]) -> Result<()> {
-    let (maps, key) = location(entry, standby);
-    let target = Some(Value::AddressPort(entry.target.0, entry.target.1));
+/// Checks the target, the policy and the hairpin of one host port.
+fn check_entry(
+    nft: &mut Handle,
+    plan: &Plan,
+    entry: &HostPort,
+    standby: &[&HostPort],
+) -> Result<()> {
+    let Location { maps, key } = location(entry, standby);
+    let (address, port) = entry.target;
+    let target = Some(Value::AddressPort(address, port));
     let is_expected = |element: Element| {
         element.value == target && element.comment.as_deref() == Some(&plan.owner)
     };
@@ -63,20 +70,19 @@ fn check_entry(nft: &mut Handle, plan: &Plan, entry: &Entry, standby: &[&Entry])
     Ok(())
 }
 
+/// Checks that each chain which the plan needs has at least the expected number of rules.
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
-    let mut expected: Vec<_> = table::fixed_chains()
-        .into_iter()
-        .map(|(name, _, rules)| {
-            (
-                name.to_owned(),
-                if [PREROUTING, table::OUTPUT].contains(&name) {
-                    table::EARLIER_RULES
-                } else {
-                    rules.len()
-                },
-            )
-        })
-        .collect();
+    let mut expected = Vec::new();
+    for (name, _, rules) in table::fixed_chains() {
+        // An older release may have written these two chains.
+        let may_be_older = [PREROUTING, table::OUTPUT].contains(&name);
+        let count = if may_be_older {
+            table::EARLIER_RULES
+        } else {
+            rules.len()
+        };
+        expected.push((name.to_owned(), count));
+    }
     let policies = plan.policies.iter();
     expected.extend(policies.map(|policy| (policy.chain.clone(), policy.rules.len())));
     if let Some(bit) = plan.mark_bit {
@@ -99,6 +105,7 @@ fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// The error of CHECK, with the command that lists the object of this kind and name.
 fn differs(message: String, kind: &str, name: &str) -> Error {
     check_failed(format!(
         "{message}: see `nft list {kind} inet {NAME} {name}`"

@@ -36,17 +36,28 @@ impl Parser<'_> {
         token: &'t str,
         rest: &mut impl Iterator<Item = &'t str>,
     ) -> Result<Expr> {
-        let (is_negated, token) = match token {
-            "!" => (true, self.next(rest)?),
-            token => (false, token),
-        };
         // iptables negates before the option, nft between field and value.
-        let (field, equal, value) = match token {
-            "-s" | "--source" | "--src" => ("saddr", !is_negated, self.next(rest)?),
-            "-d" | "--destination" | "--dst" => ("daddr", !is_negated, self.next(rest)?),
-            "-i" | "--in-interface" => ("iifname", !is_negated, self.next(rest)?),
-            "--sport" | "--source-port" => ("sport", !is_negated, self.next(rest)?),
-            _ if is_negated => return Err(self.error(token)),
+        if token == "!" {
+            let option = self.next(rest)?;
+            let field = iptables_field(option).ok_or_else(|| self.error(option))?;
+            return self.expression(field, Op::NotEqual, self.next(rest)?);
+        }
+        if let Some(field) = iptables_field(token) {
+            return self.expression(field, Op::Equal, self.next(rest)?);
+        }
+        let field = self.nft_field(token, rest)?;
+        let (op, value) = self.comparison(rest)?;
+        self.expression(field, op, value)
+    }
+
+    /// Parses the field of a condition in the syntax of nft, such as `ip saddr`, and returns its last word.
+    fn nft_field<'t>(
+        &self,
+        token: &'t str,
+        rest: &mut impl Iterator<Item = &'t str>,
+    ) -> Result<&'t str> {
+        match token {
+            "iifname" | "mark" => Ok(token),
             "ip" | "ip6" | "th" | "meta" => {
                 let field = self.next(rest)?;
                 let is_supported = match token {
@@ -57,24 +68,18 @@ impl Parser<'_> {
                 if !is_supported {
                     return Err(self.error(&format!("{token} {field}")));
                 }
-                let (equal, value) = self.comparison(rest)?;
-                (field, equal, value)
+                Ok(field)
             }
-            "iifname" | "mark" => {
-                let (equal, value) = self.comparison(rest)?;
-                (token, equal, value)
-            }
-            _ => return Err(self.error(token)),
-        };
-        self.expression(field, equal, value)
+            _ => Err(self.error(token)),
+        }
     }
 
-    /// Parses an optional operator and the value. The boolean is `false` for `!=`.
-    fn comparison<'t>(&self, rest: &mut impl Iterator<Item = &'t str>) -> Result<(bool, &'t str)> {
+    /// Parses an optional operator and the value.
+    fn comparison<'t>(&self, rest: &mut impl Iterator<Item = &'t str>) -> Result<(Op, &'t str)> {
         match self.next(rest)? {
-            "==" => Ok((true, self.next(rest)?)),
-            "!=" => Ok((false, self.next(rest)?)),
-            value => Ok((true, value)),
+            "==" => Ok((Op::Equal, self.next(rest)?)),
+            "!=" => Ok((Op::NotEqual, self.next(rest)?)),
+            value => Ok((Op::Equal, value)),
         }
     }
 
@@ -82,9 +87,10 @@ impl Parser<'_> {
         rest.next().ok_or_else(|| self.error("the end"))
     }
 
-    fn expression(&self, field: &str, equal: bool, value: &str) -> Result<Expr> {
+    /// The expression that compares a field, by its name in nft, with `value`.
+    fn expression(&self, field: &str, op: Op, value: &str) -> Result<Expr> {
         let error = || self.error(value);
-        let op = if equal { Op::Equal } else { Op::NotEqual };
+
         match field {
             "saddr" | "daddr" => {
                 let network: IpNetwork = value.parse().map_err(|_| error())?;
@@ -107,6 +113,7 @@ impl Parser<'_> {
                 };
                 Ok(Expr::mark(mark.map_err(|_| error())?, op))
             }
+            // The only other field is `iifname`.
             _ => {
                 let name = value.trim_matches('"');
                 // As in nft (`wan*`) and iptables (`wan+`).
@@ -132,6 +139,17 @@ impl Parser<'_> {
              \"iifname [!=] NAME\", \"th sport [!=] PORT\" and \"mark [!=] NUMBER\"",
             self.key
         ))
+    }
+}
+
+/// nft's name for the field that an option of iptables compares.
+fn iptables_field(option: &str) -> Option<&'static str> {
+    match option {
+        "-s" | "--source" | "--src" => Some("saddr"),
+        "-d" | "--destination" | "--dst" => Some("daddr"),
+        "-i" | "--in-interface" => Some("iifname"),
+        "--sport" | "--source-port" => Some("sport"),
+        _ => None,
     }
 }
 

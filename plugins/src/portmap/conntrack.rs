@@ -28,7 +28,11 @@ struct UdpMapping {
 /// # Errors
 /// Any error of the kernel.
 pub fn delete_conflicting(plan: &Plan) -> Result<()> {
-    let mappings = udp_mappings(plan.entries.iter().map(|entry| (&entry.key, entry.target)));
+    let mappings = udp_mappings(
+        plan.entries
+            .iter()
+            .map(|entry| (&entry.active.key, entry.target)),
+    );
     if mappings.is_empty() {
         return Ok(());
     }
@@ -54,6 +58,7 @@ pub fn delete_removed(removed: &[Removed]) -> Result<()> {
     })
 }
 
+/// The UDP mappings among pairs of a host port's key and its target.
 fn udp_mappings<'a>(mappings: impl Iterator<Item = (&'a Key, (IpAddr, u16))>) -> Vec<UdpMapping> {
     mappings
         .filter_map(|(key, target)| {
@@ -68,7 +73,9 @@ fn destination(flow: &Connection) -> (IpAddr, u16) {
     (flow.reply.source, flow.reply.source_port)
 }
 
-/// Lists the flows only once for each address family: the kernel walks its whole connection table for this.
+/// Deletes the flows to the host ports of `mappings` for which `is_invalid` is true.
+///
+/// The flows are listed only once for each address family: the kernel walks its whole connection table for this.
 fn delete(
     mappings: &[UdpMapping],
     is_invalid: impl Fn(&UdpMapping, &Connection) -> bool,

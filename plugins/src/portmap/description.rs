@@ -20,7 +20,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     let mut standby = Vec::new();
     let mut conflict = Ok(());
     for entry in &plan.entries {
-        match contents.holder(entry.maps.targets, &entry.key) {
+        match contents.holder(entry.active.maps.targets, &entry.active.key) {
             Some(holder) if !identity::same_container(holder, &plan.owner) => {
                 let cause = format!(
                     "host port {} is in use by {holder}: delete one of the two containers",

@@ -48,9 +48,11 @@ pub fn disable_all(nft: &mut Handle) -> netlink::Result<()> {
         let Some(link) = element.key.as_interface() else {
             continue;
         };
-        match sysctl::ensure(&key(&link), "0") {
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
+        let disabled = sysctl::ensure(&key(&link), "0");
+        if let Err(error) = disabled
+            && !error.is_not_found()
+        {
+            return Err(error);
         }
     }
     Ok(())

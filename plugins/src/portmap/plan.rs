@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use base::IpFamily;
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Key, Op};
+use netlink::nft::{Expr, Op};
 use netlink::{Handle, Link};
 
 use super::conf::{Mapping, PortmapConf, mappings};
-use super::table::{self, PortMaps};
+use super::table::{self, Location, PortMaps};
 use crate::error::kernel;
 use crate::interface::check::attachment_ips;
 use crate::rules;
@@ -18,10 +18,10 @@ use crate::rules;
 /// The host ports of one attachment.
 #[derive(Debug)]
 pub struct Plan {
-    /// The comment of all its elements.
+    /// The comment of all elements of the attachment.
     pub owner: String,
     /// One entry for each mapping, host address and address family.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<HostPort>,
     /// At most one for each address family; none with the default settings.
     pub policies: Vec<Policy>,
     /// The mark bit of packets to be masqueraded; `None` without `snat`.
@@ -32,13 +32,11 @@ pub struct Plan {
 
 /// One host port.
 #[derive(Debug)]
-pub struct Entry {
-    /// The maps that contain it.
-    pub maps: &'static PortMaps,
-    /// Its key in the maps.
-    pub key: Key,
-    /// Maps and key while another network of the same container has `key`: see [`PortMaps::standby`].
-    pub standby: (&'static PortMaps, Key),
+pub struct HostPort {
+    /// Where the host port's elements are while it is in force.
+    pub active: Location,
+    /// Where its elements are while another network of the same container has the host port: see [`Location::standby`].
+    pub standby: Location,
     /// The pod's address and port.
     pub target: (IpAddr, u16),
     /// The link through which the host reaches the pod: packets that arrive on it are masqueraded. `None` if a policy
@@ -70,29 +68,17 @@ impl Plan {
         if mappings.is_empty() {
             return Ok(None);
         }
-        let is_reserved = |mapping: &&Mapping| {
-            conf.reserved_ports
-                .contains(&(mapping.protocol, mapping.host_port))
-        };
-        if let Some(Mapping {
-            protocol,
-            host_port,
-            ..
-        }) = mappings.iter().find(is_reserved)
-        {
-            return Err(Error::invalid_config(format!(
-                "host port {host_port}/{} is used by the node itself (\"reservedPorts\"): use another hostPort",
-                protocol.keyword()
-            )));
-        }
+        reject_reserved(&conf, &mappings)?;
         let owner = rules::owner_comment(call);
+        // The first address of each family, and the link to it. In both arrays, IPv4 comes first.
         let addresses = IpFamily::ALL.map(|family| {
             let mut addresses = attachment_ips(call, previous).map(|ip| ip.address);
             addresses.find(|address| IpFamily::of(address.ip()) == family)
         });
-        let links = match conf.snat {
-            true => links_to(addresses)?,
-            false => [None, None],
+        let links = if conf.snat {
+            links_to(addresses)?
+        } else {
+            [None, None]
         };
         let mut entries = Vec::new();
         for mapping in &mappings {
@@ -100,7 +86,7 @@ impl Plan {
                 let Some(mut entry) = address.and_then(|address| entry(mapping, address)) else {
                     continue;
                 };
-                if conf.is_default(entry.maps.service.family) {
+                if conf.is_default(entry.active.maps.service.family) {
                     entry.hairpin_link.clone_from(link);
                 }
                 entries.push(entry);
@@ -132,6 +118,23 @@ impl Plan {
     }
 }
 
+/// Fails with code 7 if a mapping has a host port that the node itself uses.
+fn reject_reserved(conf: &PortmapConf, mappings: &[Mapping]) -> Result<()> {
+    for mapping in mappings {
+        if conf
+            .reserved_ports
+            .contains(&(mapping.protocol, mapping.host_port))
+        {
+            return Err(Error::invalid_config(format!(
+                "host port {}/{} is used by the node itself (\"reservedPorts\"): use another hostPort",
+                mapping.host_port,
+                mapping.protocol.keyword()
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// The links through which the host reaches the addresses; `None` for an address that is local or has no route.
 fn links_to(addresses: [Option<IpNetwork>; 2]) -> Result<[Option<String>; 2]> {
     let mut host = Handle::new().map_err(kernel)?;
@@ -155,21 +158,21 @@ fn links_to(addresses: [Option<IpNetwork>; 2]) -> Result<[Option<String>; 2]> {
 }
 
 /// The entry for one address of the pod; `None` if the mapping's host address is of the other family.
-fn entry(mapping: &Mapping, address: IpNetwork) -> Option<Entry> {
-    let (protocol, port) = (mapping.protocol, mapping.host_port);
+fn entry(mapping: &Mapping, address: IpNetwork) -> Option<HostPort> {
+    let protocol = mapping.protocol;
+    let port = mapping.host_port;
     let family = IpFamily::of(address.ip());
     if mapping.host_ip.is_some_and(|ip| IpFamily::of(ip) != family) {
         return None;
     }
     let host_ip = mapping.host_ip.filter(|ip| !ip.is_unspecified());
     let name = format!("{port}/{}", protocol.keyword());
-    Some(Entry {
-        maps: PortMaps::of(family, host_ip.is_some()),
-        key: match host_ip {
-            None => Key::service(protocol.number(), port),
-            Some(ip) => Key::service_at(ip, protocol.number(), port),
+    Some(HostPort {
+        active: match host_ip {
+            None => Location::on_all_addresses(family, protocol.number(), port),
+            Some(ip) => Location::on_address(ip, protocol.number(), port),
         },
-        standby: PortMaps::standby(address.ip(), protocol.number(), port),
+        standby: Location::standby(address.ip(), protocol.number(), port),
         target: (address.ip(), mapping.container_port),
         hairpin_link: None,
         name: match host_ip {
@@ -179,11 +182,15 @@ fn entry(mapping: &Mapping, address: IpNetwork) -> Option<Entry> {
     })
 }
 
-fn remove_duplicates(entries: &mut Vec<Entry>) -> Result<()> {
+/// Keeps the first entry for each host port; code 7 if two entries of a host port have different targets.
+fn remove_duplicates(entries: &mut Vec<HostPort>) -> Result<()> {
     let mut seen = HashMap::new();
     let mut conflict = None;
     entries.retain(|entry| {
-        let earlier = seen.insert((entry.maps.targets, entry.key.clone()), entry.target);
+        let earlier = seen.insert(
+            (entry.active.maps.targets, entry.active.key.clone()),
+            entry.target,
+        );
         if earlier.is_some_and(|earlier| earlier != entry.target) {
             conflict = Some(entry.name.clone());
         }
@@ -197,8 +204,8 @@ fn remove_duplicates(entries: &mut Vec<Entry>) -> Result<()> {
     }
 }
 
-/// The policy for one address of the pod; `None` with the default settings. It marks packets for masquerading, and accepts
-/// packets that do not match the conditions, so that no mapping applies to them.
+/// The policy for one address of the pod; `None` with the default settings. The policy marks packets for masquerading,
+/// and accepts packets that do not match the conditions, so that no mapping applies to them.
 fn policy(
     conf: &PortmapConf,
     owner: &str,
@@ -210,23 +217,25 @@ fn policy(
         return None;
     }
     let mark = || Expr::set_mark_bits(1 << conf.mark_bit);
-    let marks = match (conf.snat, conf.masq_all, link) {
-        (true, true, _) => vec![mark()],
-        (true, false, Some(link)) => vec![Expr::input_interface(link, Op::Equal).then(mark())],
-        _ => Vec::new(),
+    let mark_rule = if !conf.snat {
+        None
+    } else if conf.masq_all {
+        Some(mark())
+    } else {
+        link.map(|link| Expr::input_interface(link, Op::Equal).then(mark()))
     };
-    let rules = match conf.conditions(family) {
-        None => marks,
-        Some(condition) => marks
-            .into_iter()
-            .map(|mark| condition.clone().then(mark))
-            .chain([
-                condition.clone().then(Expr::return_from_chain()),
-                Expr::accept(),
-            ])
-            .collect(),
-    };
-    (!rules.is_empty()).then(|| Policy {
+    let mut rules = Vec::new();
+    if let Some(condition) = conf.conditions(family) {
+        if let Some(rule) = mark_rule {
+            rules.push(condition.clone().then(rule));
+        }
+        rules.push(condition.clone().then(Expr::return_from_chain()));
+        rules.push(Expr::accept());
+    } else {
+        // Without conditions and without a mark, the chain would be empty.
+        rules.push(mark_rule?);
+    }
+    Some(Policy {
         family,
         chain: table::policy_chain(&identity::digest(owner, 16), family),
         rules,

@@ -8,7 +8,7 @@ use cni::{Call, Result, identity};
 use netlink::nft::{Element, Handle, Key, Transaction, Value};
 
 use super::localhost;
-use super::table::{self, LOOKUPS, PORT_MAPS, PortMaps};
+use super::table::{self, LOOKUPS, Location, PORT_MAPS, PortMaps};
 use crate::error::kernel;
 use crate::lock::Lock;
 use crate::rules;
@@ -35,15 +35,18 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
     remove_with_table(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
+/// [`remove_owned`], and then the table's part for host ports if no mapping remains.
 fn remove_with_table(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
     let removed = remove_owned(nft, is_owned)?;
-    // In a separate transaction: two concurrent calls each see the elements of the other.
-    if nft.chain(TABLE, LOOKUPS).map_err(kernel)?.is_some() && is_empty(nft).map_err(kernel)? {
+    // The test follows the removal's transaction: within it, two concurrent calls each see the elements of the other.
+    let has_part = nft.chain(TABLE, LOOKUPS).map_err(kernel)?.is_some();
+    if has_part && is_empty(nft).map_err(kernel)? {
         delete_table(nft)?;
     }
     Ok(removed)
 }
 
+/// Whether no host port is mapped.
 fn is_empty(nft: &mut Handle) -> netlink::Result<bool> {
     for maps in &PORT_MAPS {
         if !nft.elements(TABLE, maps.targets)?.is_empty() {
@@ -88,17 +91,17 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
         }
         let (owned, others): (Vec<_>, Vec<_>) = elements(nft)?
             .into_iter()
-            .partition(|row| row.element.comment.as_deref().is_some_and(&is_owned));
-        for row in &owned {
-            transaction.delete_elements(row.set, &[row.element.key.clone().into()]);
+            .partition(|item| item.element.comment.as_deref().is_some_and(&is_owned));
+        for item in &owned {
+            transaction.delete_elements(item.set, &[item.element.key.clone().into()]);
         }
         activate_standby(transaction, &owned, &others);
         let mut removed = Vec::new();
         let mut chains = HashSet::new();
-        for row in owned {
-            match row.element.value {
+        for item in owned {
+            match item.element.value {
                 Some(Value::AddressPort(address, port)) => {
-                    removed.push((row.element.key, (address, port)));
+                    removed.push((item.element.key, (address, port)));
                 }
                 Some(Value::Jump(chain)) => {
                     chains.insert(chain);
@@ -106,68 +109,74 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
                 Some(Value::Address(_) | Value::Packets(_)) | None => {}
             }
         }
-        chains
-            .iter()
-            .for_each(|chain| transaction.delete_chain(chain));
+        for chain in &chains {
+            transaction.delete_chain(chain);
+        }
         Ok(removed)
     })
     .map_err(kernel)
 }
 
 /// An element with the set or map that contains it.
-struct Row {
+struct SetElement {
     maps: &'static PortMaps,
     set: &'static str,
     element: Element,
 }
 
-fn elements(nft: &mut Handle) -> netlink::Result<Vec<Row>> {
-    let mut rows = Vec::new();
+/// All targets, policies and hairpins in the table.
+fn elements(nft: &mut Handle) -> netlink::Result<Vec<SetElement>> {
+    let mut items = Vec::new();
     for maps in &PORT_MAPS {
         for set in [maps.targets, maps.policies, maps.hairpins] {
             let elements = nft.elements(TABLE, set)?;
-            rows.extend(
+            items.extend(
                 elements
                     .into_iter()
-                    .map(|element| Row { maps, set, element }),
+                    .map(|element| SetElement { maps, set, element }),
             );
         }
     }
-    Ok(rows)
+    Ok(items)
 }
 
-/// Moves mappings on standby to the keys of removed mappings.
-fn activate_standby(transaction: &mut Transaction, removed: &[Row], others: &[Row]) {
+/// For each removed host port, moves the elements of a mapping that is on standby for it to that port's key. `others`
+/// are the elements that remain.
+fn activate_standby(transaction: &mut Transaction, removed: &[SetElement], others: &[SetElement]) {
     let mut moved = HashSet::new();
     let targets = removed
         .iter()
-        .filter(|row| row.set == row.maps.targets && !row.is_standby());
+        .filter(|item| item.set == item.maps.targets && !item.is_standby());
     for target in targets {
         let Some(successor) = others.iter().find(|other| other.is_standby_for(target)) else {
             continue;
         };
         let elements = others
             .iter()
-            .filter(|row| row.maps == successor.maps && row.service() == successor.element.key);
-        for row in elements {
-            if moved.insert((row.set, &row.element.key)) {
-                transaction.delete_elements(row.set, &[row.element.key.clone().into()]);
+            .filter(|item| item.maps == successor.maps && item.service() == successor.element.key);
+        for item in elements {
+            // One mapping on standby can replace several host ports, but is deleted only once.
+            let is_first_move = moved.insert((item.set, &item.element.key));
+            if is_first_move {
+                transaction.delete_elements(item.set, &[item.element.key.clone().into()]);
             }
-            let (set, key) = row.location_at(target);
+            let (set, key) = item.location_at(target);
             let element = Element {
                 key,
-                ..row.element.clone()
+                ..item.element.clone()
             };
             transaction.add_elements(set, &[element]);
         }
     }
 }
 
-impl Row {
-    /// The key of a hairpin without the link, and the link.
+impl SetElement {
+    /// Splits the key of a hairpin into the host port and the link; `None` for other elements.
     fn split_link(&self) -> Option<(Key, String)> {
-        let has_link = self.set == self.maps.hairpins;
-        self.element.key.split_interface().filter(|_| has_link)
+        if self.set != self.maps.hairpins {
+            return None;
+        }
+        self.element.key.split_interface()
     }
 
     /// The key without the link.
@@ -180,7 +189,8 @@ impl Row {
 
     /// Set and key of this element after the mapping has replaced `target`.
     fn location_at(&self, target: &Self) -> (&'static str, Key) {
-        let (maps, key) = (target.maps, &target.element.key);
+        let maps = target.maps;
+        let key = &target.element.key;
         match self.split_link() {
             Some((_, link)) => (maps.hairpins, key.with_interface(&link)),
             None if self.set == self.maps.targets => (maps.targets, key.clone()),
@@ -188,20 +198,21 @@ impl Row {
         }
     }
 
-    /// Whether this is the target of a mapping on standby: see [`PortMaps::standby`].
+    /// Whether this is the target of a mapping on standby: see [`Location::standby`].
     fn is_standby(&self) -> bool {
         match (&self.element.value, self.element.key.as_service()) {
             (Some(Value::AddressPort(address, _)), Some((_, protocol, port))) => {
-                self.element.key == PortMaps::standby(*address, protocol, port).1
+                self.element.key == Location::standby(*address, protocol, port).key
             }
             _ => false,
         }
     }
 
+    /// Whether this is the target of a mapping on standby with the family, protocol, port and container of `target`.
     fn is_standby_for(&self, target: &Self) -> bool {
-        let service = |row: &Self| {
-            let (_, protocol, port) = row.element.key.as_service()?;
-            Some((row.maps.service.family, protocol, port))
+        let service = |item: &Self| {
+            let (_, protocol, port) = item.element.key.as_service()?;
+            Some((item.maps.service.family, protocol, port))
         };
         let owners = self
             .element

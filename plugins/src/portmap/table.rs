@@ -1,7 +1,7 @@
-//! Chains, sets and maps for host ports in the table `inet heddle_cni`. They are the same on every node.
+//! Chains, sets and maps for host ports in the table `inet heddle_cni`. These objects are the same on every node.
 //!
-//! Packets for a local address pass the chain `hostports`. It looks up protocol and destination port, first together with
-//! the destination address (for mappings with a `hostIP`), then without. Each lookup has three steps:
+//! Packets for a local address pass the chain `hostports`. That chain looks up protocol and destination port, first
+//! together with the destination address (for mappings with a `hostIP`), then without. Each lookup has three steps:
 //!
 //! 1. The map of policies, for pods with other than the default settings: the chain of the pod marks the packet for
 //!    masquerading, or accepts it without translation.
@@ -43,7 +43,7 @@ const BEFORE_IPTABLES: i32 = -1;
 /// The maps for the host ports of one address family, either on all addresses of the host or on a given one.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PortMaps {
-    /// The type of their keys.
+    /// The type of the keys.
     pub service: ServiceKey,
     /// Map from host port to the pod's address and port.
     pub targets: &'static str,
@@ -93,23 +93,36 @@ pub const PORT_MAPS: [PortMaps; 4] = [
     },
 ];
 
-impl PortMaps {
-    /// The maps of an address family, with or without the host's address in the key.
-    pub fn of(family: IpFamily, by_address: bool) -> &'static Self {
-        const ALL: &[PortMaps; 4] = &PORT_MAPS;
-        let [one_ipv4, any_ipv4, one_ipv6, any_ipv6] = ALL;
-        if by_address {
-            family.choose(one_ipv4, one_ipv6)
-        } else {
-            family.choose(any_ipv4, any_ipv6)
+/// The maps and the key of a host port.
+#[derive(Debug)]
+pub struct Location {
+    pub maps: &'static PortMaps,
+    pub key: Key,
+}
+
+impl Location {
+    /// A port on all addresses that the host has in one family.
+    pub fn on_all_addresses(family: IpFamily, protocol: u8, port: u16) -> Self {
+        let [_, ipv4, _, ipv6] = &PORT_MAPS;
+        Self {
+            maps: family.choose(ipv4, ipv6),
+            key: Key::service(protocol, port),
         }
     }
 
-    /// Maps and key of a mapping on standby: another network of the same container has the host port. The key contains the
-    /// pod's address, which no packet for the host has. When the other mapping is removed, this one replaces it.
-    pub fn standby(target: IpAddr, protocol: u8, port: u16) -> (&'static Self, Key) {
-        let maps = Self::of(IpFamily::of(target), true);
-        (maps, Key::service_at(target, protocol, port))
+    /// A port on one address of the host.
+    pub fn on_address(address: IpAddr, protocol: u8, port: u16) -> Self {
+        let [ipv4, _, ipv6, _] = &PORT_MAPS;
+        Self {
+            maps: IpFamily::of(address).choose(ipv4, ipv6),
+            key: Key::service_at(address, protocol, port),
+        }
+    }
+
+    /// A mapping on standby: another network of the same container has the host port. The key contains the pod's
+    /// address, which no packet for the host has. When the other mapping is removed, this one replaces it.
+    pub fn standby(target: IpAddr, protocol: u8, port: u16) -> Self {
+        Self::on_address(target, protocol, port)
     }
 }
 
@@ -137,13 +150,15 @@ pub fn create(transaction: &mut Transaction) {
     transaction.add_table();
     for maps in &PORT_MAPS {
         let ServiceKey { family, by_address } = maps.service;
-        let (key, key_with_link) = if by_address {
-            family.choose(
-                (Type::Ipv4Service, Type::Ipv4ServiceInterface),
-                (Type::Ipv6Service, Type::Ipv6ServiceInterface),
-            )
+        let key = if by_address {
+            family.choose(Type::Ipv4Service, Type::Ipv6Service)
         } else {
-            (Type::Service, Type::ServiceInterface)
+            Type::Service
+        };
+        let key_with_link = if by_address {
+            family.choose(Type::Ipv4ServiceInterface, Type::Ipv6ServiceInterface)
+        } else {
+            Type::ServiceInterface
         };
         transaction.add_map(&DataMap {
             name: maps.targets,
@@ -164,7 +179,9 @@ pub fn create(transaction: &mut Transaction) {
 
 /// Replaces [`PREROUTING`] and [`OUTPUT`] if an older release has created them. The kernel cannot change the priority of a chain.
 pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
-    if prerouting.uses.min(output.uses) as usize > EARLIER_RULES {
+    // The use count of a base chain is the number of its rules.
+    let is_current = prerouting.uses.min(output.uses) as usize > EARLIER_RULES;
+    if is_current {
         return;
     }
     for (name, hook, rules) in fixed_chains() {
@@ -236,19 +253,24 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     ]
 }
 
+/// The rules of [`PREROUTING`], which translate no packet for a loopback address.
+///
 /// Another machine can send packets for 127.0.0.0/8, which the kernel drops only after this hook, and only if they are not translated.
-/// It drops those for ::1 earlier (`ip6_rcv_core`, net/ipv6/ip6_input.c).
+/// The kernel drops packets for ::1 earlier (`ip6_rcv_core`, net/ipv6/ip6_input.c).
 fn prerouting_rules() -> Vec<Expr> {
     let to_loopback = Expr::destination(LOOPBACK_V4, Op::Equal);
     vec![to_loopback.then(Expr::accept()), local_packets()]
 }
 
+/// The rules of [`OUTPUT`], which translate no packet for ::1.
+///
 /// IPv6 has no `route_localnet`, so a translated connection to ::1 would hang. Untranslated, it is refused, and the client tries 127.0.0.1.
 fn output_rules() -> Vec<Expr> {
     let to_loopback = Expr::destination(IpAddr::from(Ipv6Addr::LOCALHOST).into(), Op::Equal);
     vec![to_loopback.then(Expr::accept()), local_packets()]
 }
 
+/// The rule that sends packets for the host's addresses to the lookups.
 fn local_packets() -> Expr {
     Expr::destination_is_local().then(Expr::jump(LOOKUPS))
 }

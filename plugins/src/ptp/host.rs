@@ -22,15 +22,16 @@ pub fn choose_gateways(result: &mut AddResult) -> Result<()> {
             ip.address.contains(first).then_some(first)
         });
         if gateway.is_none_or(|gateway| gateway == ip.address.ip()) {
+            let problem = if ip.gateway.is_some() {
+                "the same address as gateway"
+            } else {
+                "no gateway"
+            };
             return Err(Error::new(
                 Code::InvalidConfig,
                 format!(
-                    "the IPAM plugin returned {} with {}, but the host end needs another address: add \"gateway\" to \"ipam\"",
+                    "the IPAM plugin returned {} with {problem}, but the host end needs another address: add \"gateway\" to \"ipam\"",
                     ip.address,
-                    match ip.gateway {
-                        Some(_) => "the same address as gateway",
-                        None => "no gateway",
-                    },
                 ),
             ));
         }
@@ -72,18 +73,21 @@ pub fn configure(host: &mut Handle, name: &str, result: &AddResult) -> Result<()
     Ok(())
 }
 
+/// The name and alias of the link through which the host has a route to `destination`. `None` also after an error of the
+/// kernel, because the result only improves a message.
+fn link_of_route(host: &mut Handle, destination: IpNetwork) -> Option<String> {
+    let routes = host.routes(RouteFilter::default()).ok()?;
+    let route = routes.iter().find(|route| route.dst == destination)?;
+    let link = host.link_by_index(route.dev?).ok()??;
+    Some(match link.alias {
+        Some(alias) => format!("{} ({alias})", link.name),
+        None => link.name,
+    })
+}
+
+/// The error for a route to the pod that the host already has through another link.
 fn route_exists(host: &mut Handle, route: &Route) -> Error {
-    let routes = host.routes(RouteFilter::default()).unwrap_or_default();
-    let existing = routes.iter().find(|existing| existing.dst == route.dst);
-    let link = existing
-        .and_then(|existing| host.link_by_index(existing.dev?).ok().flatten())
-        .map_or_else(
-            || "another link".to_owned(),
-            |link| match link.alias {
-                Some(alias) => format!("{} ({alias})", link.name),
-                None => link.name,
-            },
-        );
+    let link = link_of_route(host, route.dst).unwrap_or_else(|| "another link".to_owned());
     Error::new(
         Code::InvalidEnvironment,
         format!(

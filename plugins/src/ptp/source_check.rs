@@ -11,7 +11,7 @@ use netlink::nft::{Expr, Handle, Hook, Key, Op, Type};
 
 use crate::contents::Contents;
 use crate::interface::check::check_failed;
-use crate::rules::{Entry, Map, VerdictMaps};
+use crate::rules::{JumpEntry, Map, VerdictMaps};
 use crate::shared_table::{NAME, TABLE};
 
 const LINKS: &str = "ptp_links";
@@ -44,10 +44,10 @@ pub fn describe(contents: &mut Contents, call: &Call) {
     MAPS.describe(contents, call, &[entry(call)]);
 }
 
-fn entry(call: &Call) -> Entry {
+fn entry(call: &Call) -> JumpEntry {
     // The source of duplicate address detection (RFC 4862, section 5.4.2).
     let unspecified = IpNetwork::from(std::net::IpAddr::from(Ipv6Addr::UNSPECIFIED));
-    Entry {
+    JumpEntry {
         map: LINKS,
         key: key(call),
         chain: "ptp-source-check".to_owned(),
@@ -83,10 +83,11 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
 /// # Errors
 /// Code 999 if they are not.
 pub fn check(nft: &mut Handle, call: &Call) -> Result<()> {
-    match MAPS.contains(nft, call, LINKS, &key(call))? {
-        true => Ok(()),
-        false => Err(check_failed(format!(
-            "\"sourceCheck\" does not apply to the pod: its link is missing in `nft list map inet {NAME} {LINKS}`"
-        ))),
+    let is_checked = MAPS.contains(nft, call, LINKS, &key(call))?;
+    if is_checked {
+        return Ok(());
     }
+    Err(check_failed(format!(
+        "\"sourceCheck\" does not apply to the pod: its link is missing in `nft list map inet {NAME} {LINKS}`"
+    )))
 }

@@ -1,6 +1,7 @@
 //! A file below `/run` with one flag for each address.
 //!
-//! Its size is fixed: addresses of one family with the same last 16 bits share a flag. A flag that was never written is not set.
+//! The size is fixed: addresses of one family with the same last 16 bits share a flag. A flag that was never written is
+//! not set.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +17,8 @@ const FLAGS_PER_FAMILY: usize = 1 << 16;
 pub struct AddressFlags(File);
 
 impl AddressFlags {
-    /// `None` if writes would change another file.
+    /// `None` if the file may be another one under this name, which writes would change. The callers work without
+    /// flags.
     pub fn new(file: File) -> Option<Self> {
         cni::in_place::require_own(&file).ok().map(|_| Self(file))
     }
@@ -24,6 +26,7 @@ impl AddressFlags {
     /// Changes the flag of an address and returns its previous value.
     pub fn replace(&self, address: IpAddr, is_set: bool) -> io::Result<bool> {
         let offset = (TAG + index(address)) as u64;
+        // A read beyond the end of the file leaves the byte at 0.
         let mut byte = [0];
         self.0.read_at(&mut byte, offset)?;
         let was_set = byte != [0];
@@ -47,13 +50,16 @@ impl AddressFlags {
         tag: &str,
     ) -> io::Result<()> {
         let mut flags = vec![1; 2 * FLAGS_PER_FAMILY];
-        addresses.for_each(|address| flags[index(address)] = 0);
+        for address in addresses {
+            flags[index(address)] = 0;
+        }
         self.0.set_len(0)?;
         self.0.write_all_at(&flags, TAG as u64)?;
         self.0.write_all_at(tag.as_bytes(), 0)
     }
 }
 
+/// The position of an address's flag after the tag: its last 16 bits, with IPv6 after IPv4.
 fn index(address: IpAddr) -> usize {
     match address {
         IpAddr::V4(v4) => {

@@ -1,12 +1,12 @@
-//! Deletes the conntrack entries of the previous pod with an address. They would translate the packets of the new pod, let packets pass its
-//! NetworkPolicies, and count against its limit.
+//! Deletes the conntrack entries of the previous pod with an address. The entries would translate the packets of the
+//! new pod, let packets pass its NetworkPolicies, and count against its limit.
 //!
 //! The kernel can find them only by a walk through its whole table, which takes several times as long as the rest of ADD. So each walk also
 //! notes which addresses are clean: they have neither an entry nor a lease. ADD takes such an address without a walk. `host-local` allocates
 //! round-robin, so that there is one walk in each round, and one for each address that still had entries then.
 
 use std::collections::HashSet;
-use std::io;
+
 use std::net::IpAddr;
 
 use base::daemon_table::{self, BLOCKED_V4, BLOCKED_V6};
@@ -32,8 +32,11 @@ const DAEMON_TABLE: Table = Table {
 /// works, except for connections that collide with an old entry.
 pub fn delete_previous(call: &Call, ipam: &Ipam, addresses: &[IpNetwork], nft: &mut LazyHandle) {
     let clean = CleanAddresses::new(call, addresses);
-    if ipam.has_leases() && clean.take(addresses) {
-        return;
+    if ipam.has_leases() {
+        let were_clean = clean.take(addresses);
+        if were_clean {
+            return;
+        }
     }
     if let Err(error) = walk(call, ipam, &clean, addresses, nft) {
         cni::warn(format!(
@@ -42,6 +45,8 @@ pub fn delete_previous(call: &Call, ipam: &Ipam, addresses: &[IpNetwork], nft: &
     }
 }
 
+/// Walks through the kernel's table: deletes the entries with one of `addresses`, notes which other addresses are
+/// clean, and lifts the daemon's connection limit for the previous pod.
 fn walk(
     call: &Call,
     ipam: &Ipam,
@@ -50,22 +55,31 @@ fn walk(
     nft: &mut LazyHandle,
 ) -> Result<()> {
     // The leases are read first: a pod that is deleted during the walk can still add entries.
-    let update = ipam.has_leases().then(|| clean.lock()).flatten();
-    let update = update.and_then(|flags| Some((flags, ::ipam::leased_addresses(call).ok()?)));
+    // Without the lock or the leases, the flags are not updated, which only costs a later call a walk.
+    let flags = if ipam.has_leases() {
+        clean.lock()
+    } else {
+        None
+    };
+    let update = flags.and_then(|flags| Some((flags, ::ipam::leased_addresses(call).ok()?)));
     let tracked = delete_entries(addresses).map_err(kernel)?;
     if let Some((flags, leased)) = update {
         // Without the flags, the next call walks again.
         let _ = flags.set_all_except(leased.union(&tracked).copied(), &clean.tag);
     }
-    let ips = addresses.iter().map(IpNetwork::ip);
-    ips.filter(|ip| tracked.contains(ip))
-        .try_for_each(|ip| unblock(nft, ip))
+    for address in addresses {
+        if tracked.contains(&address.ip()) {
+            unblock(nft, address.ip())?;
+        }
+    }
+    Ok(())
 }
 
-/// Returns all addresses in the subnets of `addresses` that had entries.
+/// Deletes the entries with one of `addresses`. Returns all addresses in their subnets that had entries.
 fn delete_entries(addresses: &[IpNetwork]) -> netlink::Result<HashSet<IpAddr>> {
     let mut tracked = HashSet::new();
-    // The request would load the modules for connection tracking.
+    // An empty or absent table is not listed, because the request would load the modules for connection tracking. After
+    // another error of the sysctl, the walk decides.
     match sysctl::get("net/netfilter/nf_conntrack_count") {
         Err(error) if error.is_not_found() => return Ok(tracked),
         Ok(count) if count == "0" => return Ok(tracked),
@@ -86,7 +100,8 @@ fn delete_entries(addresses: &[IpNetwork]) -> netlink::Result<HashSet<IpAddr>> {
     Ok(tracked)
 }
 
-/// The daemon would do the same after its next count.
+/// Removes an address from the daemon's set of pods with too many connections. The daemon would do the same after its
+/// next count.
 fn unblock(nft: &mut LazyHandle, address: IpAddr) -> Result<()> {
     let set = if address.is_ipv4() {
         BLOCKED_V4
@@ -126,25 +141,28 @@ impl CleanAddresses {
 
     /// Marks the addresses as used. Returns whether all of them were clean.
     fn take(&self, addresses: &[IpNetwork]) -> bool {
-        let take = |flags: AddressFlags| -> io::Result<bool> {
-            let mut are_clean = flags.has_tag(&self.tag)?;
-            for address in addresses {
-                are_clean &= flags.replace(address.ip(), false)?;
-            }
-            Ok(are_clean)
-        };
-        let flags = Lock::shared(&self.file).ok();
-        flags
-            .and_then(|lock| AddressFlags::new(lock.into_file()))
-            .and_then(|flags| take(flags).ok())
-            .unwrap_or_else(|| {
-                // The addresses must not stay clean.
-                let _ = lock::remove_file(&self.file);
-                false
-            })
+        self.try_take(addresses).unwrap_or_else(|| {
+            // The addresses must not stay clean, so all flags are discarded. If even that fails, a later call most
+            // likely cannot use the file either, and walks.
+            let _ = lock::remove_file(&self.file);
+            false
+        })
     }
 
-    /// `None` if another call uses the file.
+    /// [`Self::take`]; `None` if the file cannot be locked, read or written. The cause does not matter: the caller
+    /// walks.
+    fn try_take(&self, addresses: &[IpNetwork]) -> Option<bool> {
+        let lock = Lock::shared(&self.file).ok()?;
+        let flags = AddressFlags::new(lock.into_file())?;
+        let mut are_clean = flags.has_tag(&self.tag).ok()?;
+        for address in addresses {
+            let was_clean = flags.replace(address.ip(), false).ok()?;
+            are_clean &= was_clean;
+        }
+        Some(are_clean)
+    }
+
+    /// Locks the file exclusively, without waiting. `None` if another call uses it, or if it cannot be opened.
     fn lock(&self) -> Option<AddressFlags> {
         let file = lock::open_file(&self.file).ok()?;
         file.try_lock().ok()?;

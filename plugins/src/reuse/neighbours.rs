@@ -1,8 +1,8 @@
 //! Decides whether the neighbours of a pod may know one of its addresses with another MAC.
 //!
-//! They keep a stale entry without a time limit, and notice only eight seconds after their next packet that it is wrong. An announcement
-//! corrects it, but the bridge copies it to every port. It is needless if the previous pod had the same MAC, or if there was none. See
-//! docs/develop/decisions/0028-mac-from-address.md.
+//! Neighbours keep a stale entry without a time limit, and notice only eight seconds after their next packet that it is
+//! wrong. An announcement corrects it, but the bridge copies it to every port. The announcement is needless if the
+//! previous pod had the same MAC, or if there was none. See docs/develop/decisions/0028-mac-from-address.md.
 
 use std::net::IpAddr;
 
@@ -18,9 +18,14 @@ pub fn record(addresses: &[IpAddr], origin: Option<IpAddr>) -> Vec<IpAddr> {
     let Some(flags) = lock::open_file(FILE).ok().and_then(AddressFlags::new) else {
         return addresses.to_vec();
     };
-    let had_other_mac = |address: &IpAddr| {
-        let previous = flags.replace(*address, origin != Some(*address));
-        previous.unwrap_or(true)
-    };
-    addresses.iter().copied().filter(had_other_mac).collect()
+    let mut had_other_mac = Vec::new();
+    for &address in addresses {
+        let has_other_mac = origin != Some(address);
+        // After an error, the previous MAC is unknown.
+        let previous = flags.replace(address, has_other_mac).unwrap_or(true);
+        if previous {
+            had_other_mac.push(address);
+        }
+    }
+    had_other_mac
 }

@@ -41,12 +41,14 @@ impl VerdictMaps {
             }
             outcome => outcome.map_err(kernel)?,
         };
-        // Two concurrent calls each see the elements of the other, so that neither removes the chain.
+        // Two concurrent calls each see the elements of the other, so that neither removes the chain. The chains are
+        // therefore examined again, with no element left to subtract.
         let remaining = removed.into_keys().map(|chain| (chain, 0)).collect();
-        match self.has_unused_chain(nft, &remaining).map_err(kernel)? {
-            true => self.remove_unused_chains(nft),
-            false => Ok(()),
+        let has_unused = self.has_unused_chain(nft, &remaining).map_err(kernel)?;
+        if has_unused {
+            self.remove_unused_chains(nft)?;
         }
+        Ok(())
     }
 
     /// Removes each element in a transaction that does not depend on the rest of the ruleset.
@@ -74,6 +76,7 @@ impl VerdictMaps {
 
     /// Whether one of the chains in `removed` is unused without the removed elements.
     fn has_unused_chain(&self, nft: &mut Handle, removed: &RemovedJumps) -> netlink::Result<bool> {
+        // The use count of a chain is the number of its rules plus that of the jumps to it.
         for (name, removed) in removed {
             if let Some(chain) = nft.chain(self.table, name)?
                 && chain.uses <= self.rule_count(nft, name)? + removed
@@ -95,7 +98,8 @@ impl VerdictMaps {
         }
     }
 
-    /// Adds the deletion of all chains that are unused without the removed elements to the transaction.
+    /// Adds the deletion of all chains that are unused without the removed elements to the transaction. If no
+    /// other chain remains, the base chain and the maps are deleted too.
     fn delete_unused_chains(
         &self,
         nft: &mut Handle,
@@ -109,19 +113,23 @@ impl VerdictMaps {
             sets: &self.maps.iter().map(|map| map.name).collect::<Vec<_>>(),
             inner_sets: &self.sets.iter().map(|set| set.name).collect::<Vec<_>>(),
         };
-        let (mut unused, mut is_used) = (Vec::new(), false);
+        let mut unused = Vec::new();
+        let mut has_used_chain = false;
         for chain in chains.iter().filter(|chain| !chain.base && part.has(chain)) {
             let removed = removed.get(&chain.name).unwrap_or(&0);
-            match chain.uses <= self.rule_count(nft, &chain.name)? + removed {
-                true => unused.push(&chain.name),
-                false => is_used = true,
+            // The use count of a chain is the number of its rules plus that of the jumps to it.
+            if chain.uses <= self.rule_count(nft, &chain.name)? + removed {
+                unused.push(&chain.name);
+            } else {
+                has_used_chain = true;
             }
         }
-        match is_used {
-            true => unused
-                .into_iter()
-                .for_each(|name| transaction.delete_chain(name)),
-            false => part.delete(transaction, &chains),
+        if has_used_chain {
+            for name in unused {
+                transaction.delete_chain(name);
+            }
+        } else {
+            part.delete(transaction, &chains);
         }
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Calculates the rules and routes of an ADD from the current state of the pod. This module has no side effects.
 
-use std::net::IpAddr;
-
 use cni::IpConfig;
 use netlink::route::MAIN_TABLE;
 use netlink::{Route, Rule};
@@ -22,7 +20,7 @@ const PREFERRED_METRIC: u32 = 512;
 /// The changes of an ADD.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Routes to add. Those in the main table are source hints.
+    /// Routes to add. A route in the main table is a source hint.
     pub routes: Vec<Route>,
     /// Rules to add.
     pub rules: Vec<Rule>,
@@ -64,12 +62,13 @@ pub fn plan(conf: &SbrConf, ips: &[&IpConfig], pod: &PodState<'_>) -> Plan {
     }
     if conf.source_hints {
         for route in &plan.moved {
-            let ip = ips.iter().find(|ip| is_subnet_route(route, ip));
-            plan.routes.extend(ip.map(|ip| Route {
-                src: Some(ip.address.ip()),
-                protocol: Some(PROTOCOL),
-                ..route.clone()
-            }));
+            if let Some(ip) = ips.iter().find(|ip| is_subnet_route(route, ip)) {
+                plan.routes.push(Route {
+                    src: Some(ip.address.ip()),
+                    protocol: Some(PROTOCOL),
+                    ..route.clone()
+                });
+            }
         }
     }
     plan
@@ -130,7 +129,7 @@ fn table_routes(
 
 /// Whether a route is in the main table and uses the interface. Link-local routes of IPv6 stay in the main table.
 fn is_movable(route: &Route, dev: u32) -> bool {
-    let is_link_local = matches!(route.dst.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local());
+    let is_link_local = subnet::is_ipv6_link_local(route.dst.ip());
     route.dev == Some(dev) && route.table == Some(MAIN_TABLE) && !is_link_local
 }
 

@@ -9,7 +9,7 @@ use crate::keys::{ALLOWED_SOURCES, invalid};
 use crate::subnet;
 
 const KEY: &str = "sourceExemptions";
-/// The runtime passes them to plugins with the capability of this name.
+/// The key of a pod's annotations, which the runtime passes to plugins with the capability of this name.
 const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 const ANNOTATION: &str = "heddle.dev/allowed-sources";
 const NAMESPACE: &str = "K8S_POD_NAMESPACE";
@@ -55,6 +55,7 @@ impl Exemption {
     /// Code 7 if the request or `sourceExemptions` is malformed, or if the latter does not allow the former.
     pub fn from_call(call: &Call) -> Result<Self> {
         let mut permissions: Vec<Permission> = call.conf.parse_key(&[KEY])?;
+        // A malformed range is reported even for a pod without a request.
         for permission in &permissions {
             permission.ranges()?;
         }
@@ -74,6 +75,8 @@ impl Exemption {
         self.is_unchecked || !self.macs.is_empty()
     }
 
+    /// Parses a comma-separated request, each item of which one of `permissions` must allow. `origin` names the request
+    /// in messages.
     fn parse(origin: &str, request: &str, permissions: &[Permission]) -> Result<Self> {
         let items = request.split(',').map(str::trim);
         let items: Vec<_> = items.filter(|item| !item.is_empty()).collect();
@@ -124,6 +127,7 @@ fn request(call: &Call) -> Result<Option<(&'static str, String)>> {
 }
 
 impl Source {
+    /// `None` unless the text is `any`, a unicast MAC other than zero, an address or a CIDR.
     fn parse(text: &str) -> Option<Self> {
         if text == ANY {
             return Some(Self::Any);
@@ -137,14 +141,19 @@ impl Source {
 
 impl Permission {
     fn allows(&self, source: Source) -> Result<bool> {
-        Ok(self.any
-            || match source {
-                Source::Range(range) => self.ranges()?.iter().any(|allowed| {
+        if self.any {
+            return Ok(true);
+        }
+        Ok(match source {
+            Source::Range(range) => {
+                let covers = |allowed: &IpNetwork| {
                     allowed.contains(range.ip()) && allowed.prefix() <= range.prefix()
-                }),
-                Source::Mac(_) => self.macs,
-                Source::Any => false,
-            })
+                };
+                self.ranges()?.iter().any(covers)
+            }
+            Source::Mac(_) => self.macs,
+            Source::Any => false,
+        })
     }
 
     fn ranges(&self) -> Result<Vec<IpNetwork>> {

@@ -1,14 +1,18 @@
 //! What DEL needs to compute the keys of an attachment's elements: the kernel cannot search a set by a part of the key.
 //!
-//! The note is stored in the port's element, so it is created in the same transaction as the others, and removed by every release.
-//! Its bytes are the two options, the MAC, and each address after its length.
+//! The note is stored in the port's element, so it is created in the same transaction as the others, and removed by
+//! every release. The format is read by later releases: one byte for each of the two options, the MAC, and each address
+//! after its length.
 
 use std::net::IpAddr;
 
 use netlink::Mac;
 use netlink::nft::Key;
 
-use super::{Exemption, PortOptions, Sources};
+use super::{Exemption, PodSources, PortOptions};
+
+const IPV4_LENGTH: u8 = 4;
+const IPV6_LENGTH: u8 = 16;
 
 /// The sources and options of an attachment without an exemption.
 pub struct Note {
@@ -18,8 +22,8 @@ pub struct Note {
 }
 
 impl Note {
-    /// `None` for an attachment with an exemption.
-    pub fn encode(sources: &Sources, options: PortOptions) -> Option<Vec<u8>> {
+    /// The bytes of the note; `None` for an attachment with an exemption, which has no note.
+    pub fn encode(sources: &PodSources, options: PortOptions) -> Option<Vec<u8>> {
         if *sources.exemption != Exemption::default() {
             return None;
         }
@@ -27,8 +31,14 @@ impl Note {
         bytes.extend(sources.mac.bytes());
         for address in sources.addresses {
             match address {
-                IpAddr::V4(address) => bytes.extend([&[4][..], &address.octets()].concat()),
-                IpAddr::V6(address) => bytes.extend([&[16][..], &address.octets()].concat()),
+                IpAddr::V4(address) => {
+                    bytes.push(IPV4_LENGTH);
+                    bytes.extend(address.octets());
+                }
+                IpAddr::V6(address) => {
+                    bytes.push(IPV6_LENGTH);
+                    bytes.extend(address.octets());
+                }
             }
         }
         Some(bytes)
@@ -42,11 +52,19 @@ impl Note {
         let (mac, mut rest) = rest.split_first_chunk::<6>()?;
         let mut addresses = Vec::new();
         while let [length, behind @ ..] = rest {
-            let octets;
-            (octets, rest) = behind.split_at_checked(usize::from(*length))?;
-            let ipv4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-            let address = ipv4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from));
-            addresses.push(address.ok()?);
+            match *length {
+                IPV4_LENGTH => {
+                    let (octets, next) = behind.split_first_chunk::<4>()?;
+                    addresses.push(IpAddr::from(*octets));
+                    rest = next;
+                }
+                IPV6_LENGTH => {
+                    let (octets, next) = behind.split_first_chunk::<16>()?;
+                    addresses.push(IpAddr::from(*octets));
+                    rest = next;
+                }
+                _ => return None,
+            }
         }
         Some(Self {
             options: PortOptions {
@@ -60,7 +78,7 @@ impl Note {
 
     /// All elements of the attachment: set and key.
     pub fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
-        let sources = Sources {
+        let sources = PodSources {
             mac: self.mac,
             addresses: &self.addresses,
             exemption: &Exemption::default(),

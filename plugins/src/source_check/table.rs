@@ -49,7 +49,8 @@ const CHECK_CHAIN: &str = "sources-check";
 const IPV6_CHAIN: &str = "sources-check-ipv6";
 /// For IPv6 packets with a valid source: checks the target of neighbour advertisements.
 const TARGET_CHAIN: &str = "sources-check-target";
-/// For these advertisements. Only the rules of [`create`] have this chain, and not those of 0.2.0.
+/// For neighbour advertisements with a valid source. Only the rules of [`create`] have this chain, and not those of
+/// 0.2.0.
 pub const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
 const DROP_CHAIN: &str = "sources-check-drop";
 
@@ -90,7 +91,7 @@ const SECOND_PART: TablePart = TablePart {
     ],
     ..PART
 };
-/// The objects that releases without exemptions create. Their elements have the same meaning.
+/// The objects that releases without exemptions create. The elements of these releases have the same meaning.
 const FIRST_PART: TablePart = TablePart {
     chains: &[BASE_CHAIN, CHECK_CHAIN],
     sets: &[PORTS, QUIET_PORTS, IPV4, IPV6],
@@ -185,7 +186,7 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     }
 }
 
-/// Most packets match the first rule. Among the others are fragments, which have no port.
+/// The rules of the base chain. Most packets match the first rule. Among the others are fragments, which have no port.
 fn base_rules() -> [Expr; BASE_RULES] {
     let valid = ipv4().then(Expr::frame_source_in_set(Ipv4, IPV4));
     [
@@ -194,6 +195,7 @@ fn base_rules() -> [Expr; BASE_RULES] {
     ]
 }
 
+/// The rules for all frames of checked ports that the base chain has not accepted.
 fn check_rules() -> Vec<Expr> {
     let valid = |source| Expr::frame_source_in_set(source, IPV4);
     let unspecified = IpNetwork::V4(Ipv4Addr::UNSPECIFIED.into());
@@ -212,6 +214,7 @@ fn check_rules() -> Vec<Expr> {
     ]
 }
 
+/// The rules for the IPv6 packets of checked ports. The first rule that decides wins, so the order matters.
 fn ipv6_rules() -> Vec<Expr> {
     let unspecified = IpNetwork::V6(Ipv6Addr::UNSPECIFIED.into());
     let without_address = |message| icmpv6(message).then(within(Ipv6, unspecified));
@@ -241,7 +244,8 @@ fn ipv6_rules() -> Vec<Expr> {
     rules.extend([
         Expr::input_interface_vmap(RANGES),
         counted_drop(Expr::input_interface_in_set(STRICT_PORTS)),
-        // Such as those of RFC 7217. The addresses of the other pods and of the bridge are derived from their MACs.
+        // Opaque link-local addresses, such as those of RFC 7217. The addresses of the other pods and of the bridge are
+        // derived from their MACs.
         check_target(
             ipv6()
                 .then(Expr::frame_mac_in_set(Ipv6, MACS))
@@ -252,6 +256,7 @@ fn ipv6_rules() -> Vec<Expr> {
     rules
 }
 
+/// The rules for IPv6 packets with a valid source: only neighbour advertisements need a further check.
 fn target_rules() -> Vec<Expr> {
     vec![
         icmpv6(NEIGHBOUR_ADVERTISEMENT).then(Expr::goto(ADVERTISEMENT_CHAIN)),
@@ -259,7 +264,8 @@ fn target_rules() -> Vec<Expr> {
     ]
 }
 
-/// No rule matches the protocol: nft 1.1 would then list the target as an IPv6 address, which is not the type of [`TARGETS`].
+/// The rules that accept a neighbour advertisement only for an address of the pod. No rule matches the protocol: nft
+/// 1.1 would then list the target as an IPv6 address, which is not the type of [`TARGETS`].
 fn advertisement_rules() -> Vec<Expr> {
     let opaque = Expr::frame_address_is_opaque_link_local(NeighbourAdvertisement);
     vec![
@@ -270,7 +276,8 @@ fn advertisement_rules() -> Vec<Expr> {
     ]
 }
 
-/// The first rule does not match if the set is full.
+/// The rules that count a frame for its port, and drop it. They are separate, because the first rule does not match if
+/// the set is full.
 fn drop_rules() -> Vec<Expr> {
     vec![
         Expr::count_input_interface(DROPS),
@@ -278,6 +285,7 @@ fn drop_rules() -> Vec<Expr> {
     ]
 }
 
+/// The rules that accept frames with a source in one of `ranges`, each with its range.
 fn range_rules(ranges: &[IpNetwork]) -> Vec<(Expr, IpNetwork)> {
     let mut rules = Vec::new();
     for &range in ranges {
@@ -304,7 +312,8 @@ fn range_rules(ranges: &[IpNetwork]) -> Vec<(Expr, IpNetwork)> {
     rules
 }
 
-/// A server's replies to clients on the bridge. Those to a relay, and those that the node routes, are ordinary packets.
+/// A server's replies to clients on the bridge. Replies to a relay, and those that the node routes, are ordinary
+/// packets.
 fn dhcp_reply_on_link(server: u16, client: u16) -> Expr {
     Expr::udp_source_port(server)
         .then(Expr::udp_destination_port(client))
@@ -316,6 +325,7 @@ fn within(source: FrameSource, range: IpNetwork) -> Expr {
     Expr::frame_address_in(source, range).then(Expr::frame_mac_in_set(source, MACS))
 }
 
+/// ARP messages whose sender has an address in `range`, with MACs of the port in both frame and message.
 fn arp_within(range: IpNetwork) -> Expr {
     let sender = arp().then(within(ArpSender, range));
     sender.then(Expr::frame_mac_in_set(ArpFrame, MACS))
@@ -341,10 +351,12 @@ fn accept(frames: Expr) -> Expr {
     frames.then(Expr::accept())
 }
 
+/// The rule that passes these packets on to [`TARGET_CHAIN`].
 fn check_target(packets: Expr) -> Expr {
     packets.then(Expr::goto(TARGET_CHAIN))
 }
 
+/// The rule that passes these frames on to [`DROP_CHAIN`].
 fn counted_drop(frames: Expr) -> Expr {
     frames.then(Expr::goto(DROP_CHAIN))
 }

@@ -41,10 +41,13 @@ pub(super) fn create_unless_current(
     Ok(())
 }
 
+/// Whether the table has the rules of this release. The use count of the base chain is the number of its rules.
 fn is_current(nft: &mut Handle) -> netlink::Result<bool> {
-    let base_chain = nft.chain(TABLE, BASE_CHAIN)?;
-    Ok(
-        base_chain.is_some_and(|chain| chain.uses as usize == BASE_RULES)
-            && nft.chain(TABLE, ADVERTISEMENT_CHAIN)?.is_some(),
-    )
+    let Some(base_chain) = nft.chain(TABLE, BASE_CHAIN)? else {
+        return Ok(false);
+    };
+    if base_chain.uses as usize != BASE_RULES {
+        return Ok(false);
+    }
+    Ok(nft.chain(TABLE, ADVERTISEMENT_CHAIN)?.is_some())
 }

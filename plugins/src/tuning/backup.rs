@@ -81,7 +81,8 @@ impl Backup {
         }
     }
 
-    /// Drops sysctls that ADD cannot have changed: otherwise a user who can write the file could change those of the host.
+    /// Parses a file; `None` if it is damaged. Sysctls that ADD cannot have changed are dropped: otherwise a user who
+    /// can write the file could change those of the host.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let mut backup: Self = serde_json::from_slice(bytes).ok()?;
         backup.sysctl.retain(|path, _| is_pod_sysctl(path));
@@ -140,6 +141,7 @@ impl Backup {
     }
 }
 
+/// Removes a file if it is the backup of an attachment to `network` that is not in `valid`. Other files stay.
 fn remove_if_stale(path: &Path, network: &str, valid: &[Attachment]) -> Result<()> {
     let bytes = match files::read_own(path) {
         Ok(bytes) => bytes,

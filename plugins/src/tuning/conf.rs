@@ -98,7 +98,8 @@ impl TuningConf {
     }
 }
 
-/// Rejects two keys for one setting, such as `net.core.somaxconn` and `net/core/somaxconn`, with different values.
+/// Parses the key `sysctl`. Rejects two keys for one setting, such as `net.core.somaxconn` and `net/core/somaxconn`,
+/// with different values.
 fn parse_sysctls(keys: Option<BTreeMap<String, String>>, ifname: &str) -> Result<Vec<Sysctl>> {
     let mut sysctls: Vec<Sysctl> = Vec::new();
     for (key, value) in keys.unwrap_or_default() {

@@ -27,9 +27,8 @@ pub fn save(
     }
     let mut pod = Handle::in_netns(netns).map_err(kernel)?;
     let current = settings(&mut pod, ifname)?;
-    if conf.mac.is_some() && conf.mac != current.mac {
-        let mac = current.mac.map(|mac| mac.to_string());
-        backup.mac = backup.mac.take().or(mac);
+    if backup.mac.is_none() && conf.mac.is_some() && conf.mac != current.mac {
+        backup.mac = current.mac.map(|mac| mac.to_string());
     }
     if conf.promisc && !current.promiscuous {
         backup.promisc.get_or_insert(false);
@@ -146,7 +145,7 @@ impl Changes {
     }
 }
 
-/// Restores the MTU of the host end. This does not require the pod's network namespace.
+/// Restores the MTU of the host end. The function does not require the pod's network namespace.
 ///
 /// # Errors
 /// Any error of the kernel.

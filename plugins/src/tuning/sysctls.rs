@@ -77,9 +77,11 @@ pub fn save(netns: &Netns, sysctls: &[Sysctl], backup: &mut Backup) -> Result<()
 /// If the kernel rejects a value.
 pub fn apply(netns: &Netns, sysctls: &[Sysctl]) -> Result<()> {
     for_each(netns, sysctls, |sysctl| {
-        match is_equal(&sysctl::get(&sysctl.path)?, &sysctl.value) {
-            true => Ok(()),
-            false => sysctl::set(&sysctl.path, &sysctl.value),
+        let current = sysctl::get(&sysctl.path)?;
+        if is_equal(&current, &sysctl.value) {
+            Ok(())
+        } else {
+            sysctl::set(&sysctl.path, &sysctl.value)
         }
     })
 }
@@ -134,12 +136,15 @@ fn for_each<'a>(
     }
     let run = || {
         sysctls.iter().try_for_each(|sysctl| {
-            action(sysctl).map_err(|error| match error.is_not_found() {
-                true => Error::invalid_config(format!(
-                    "invalid key {:?} in \"sysctl\": the kernel has no setting {}",
-                    sysctl.key, sysctl.path
-                )),
-                false => kernel(error),
+            action(sysctl).map_err(|error| {
+                if error.is_not_found() {
+                    Error::invalid_config(format!(
+                        "invalid key {:?} in \"sysctl\": the kernel has no setting {}",
+                        sysctl.key, sysctl.path
+                    ))
+                } else {
+                    kernel(error)
+                }
             })
         })
     };

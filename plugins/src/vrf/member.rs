@@ -1,14 +1,13 @@
 //! Moves an interface into or out of a VRF. The kernel sets the interface down and up for this (drivers/net/vrf.c,
 //! `cycle_netdev`), which deletes its routes and IPv6 addresses; they are added again.
 
-use std::net::IpAddr;
-
 use cni::Result;
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, Link, Route, RouteFilter, address, link};
 
-use crate::error::kernel;
+use crate::error::{ignore_existing, kernel};
+use crate::subnet::is_ipv6_link_local;
 
 /// `RTPROT_KERNEL`: routes that the kernel adds with an address.
 const KERNEL_PROTOCOL: u8 = 2;
@@ -42,7 +41,7 @@ impl Member {
             addresses: addresses
                 .into_iter()
                 .map(|address| address.network)
-                .filter(|network| !is_link_local(network.ip()))
+                .filter(|network| !is_ipv6_link_local(network.ip()))
                 .collect(),
             routes,
         })
@@ -74,16 +73,9 @@ impl Member {
             route.add_path()
         });
         for request in addresses.chain(routes) {
-            match pod.execute(vec![request]) {
-                // The kernel has kept it.
-                Err(error) if error.is_already_exists() => {}
-                outcome => outcome.map_err(kernel)?,
-            }
+            // The kernel may have kept the address or the route.
+            ignore_existing(pod.execute(vec![request]))?;
         }
         Ok(())
     }
-}
-
-fn is_link_local(ip: IpAddr) -> bool {
-    matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }

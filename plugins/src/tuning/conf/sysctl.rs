@@ -14,24 +14,23 @@ pub struct Sysctl {
 }
 
 impl Sysctl {
-    /// Converts a key to a path. Its parts are separated by dots or slashes, whichever occurs first; `IFNAME` stands for the
-    /// pod's interface.
+    /// Converts a key to a path. The parts of a key are separated by dots or slashes, whichever occurs first; `IFNAME`
+    /// stands for the pod's interface.
     ///
     /// # Errors
     /// Code 7 for a key that is not below `net`.
     pub fn new(key: &str, value: String, ifname: &str) -> Result<Self> {
-        let is_dotted = key.find(['.', '/']).and_then(|at| key.get(at..=at)) == Some(".");
-        let path: String = match is_dotted {
+        let first_separator = key.chars().find(|letter| matches!(letter, '.' | '/'));
+        let path: String = if first_separator == Some('.') {
             // As in sysctl(8): a slash in the dotted form stands for a dot in a file name.
-            true => key
-                .chars()
-                .map(|letter| match letter {
-                    '.' => '/',
-                    '/' => '.',
-                    other => other,
-                })
-                .collect(),
-            false => key.to_owned(),
+            let swap = |letter| match letter {
+                '.' => '/',
+                '/' => '.',
+                other => other,
+            };
+            key.chars().map(swap).collect()
+        } else {
+            key.to_owned()
         };
         let path = path.trim_start_matches('/').replacen("IFNAME", ifname, 1);
         if !is_pod_sysctl(&path) {
