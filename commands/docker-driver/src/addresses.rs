@@ -21,12 +21,13 @@ use super::stored;
 
 /// A request within this time after a release is probably part of a restart.
 const RESTART: Duration = Duration::from_secs(10);
-/// Such a request skips the addresses that have been free for this time, such as that of a finished job.
+/// The request of a restart skips the addresses that have been free for this time, such as that of a finished job.
 const LONG_FREE: Duration = Duration::from_secs(60);
 
 /// The addresses of one endpoint, one of each family.
 pub type Slot = Vec<IpAddr>;
 
+/// The pools of all networks, and the addresses that containers have had in them.
 #[derive(Debug)]
 pub struct Pools {
     path: PathBuf,
@@ -40,7 +41,8 @@ pub struct Pools {
 struct StoredPools {
     /// The ids of the numbered pools that belong to a network.
     taken: BTreeSet<String>,
-    /// By the id of the pool. They outlast its network, for `compose down` and `up`.
+    /// The slots by the id of their pool, in the order of preference. Slots outlast the network, for `compose down` and
+    /// `up`.
     slots: BTreeMap<String, Vec<Slot>>,
 }
 
@@ -70,6 +72,7 @@ impl Pools {
         pool
     }
 
+    /// Frees the pool of a removed network. The next network that takes the pool inherits its slots.
     pub fn give_back(&mut self, pool: PoolId) {
         let was_taken = self.stored.taken.remove(&pool.to_string());
         if was_taken {
@@ -77,25 +80,33 @@ impl Pools {
         }
     }
 
-    /// The slot for the next endpoint; `None` if it needs new addresses.
+    /// The slot for the next endpoint: the first free one of the pool, but in a restart the first one that was released
+    /// within [`LONG_FREE`]. `None` if the endpoint needs new addresses.
     pub fn choose(
         &self,
         pool: PoolId,
         is_free: impl Fn(IpAddr) -> bool,
         now: Instant,
     ) -> Option<Slot> {
-        let slots = self.stored.slots.get(&pool.to_string())?.iter();
-        let mut free = slots.filter(|slot| slot.iter().all(|address| is_free(*address)));
+        let slots = self.stored.slots.get(&pool.to_string())?;
+        let mut free = slots
+            .iter()
+            .filter(|slot| slot.iter().all(|address| is_free(*address)));
         let is_released_within = |slot: &Slot, time| {
             let released = self.released.get(slot);
             released.is_some_and(|released| now.duration_since(*released) < time)
         };
         let is_restart = free.clone().any(|slot| is_released_within(slot, RESTART));
-        free.find(|slot| !is_restart || is_released_within(slot, LONG_FREE))
-            .cloned()
+        let chosen = if is_restart {
+            free.find(|slot| is_released_within(slot, LONG_FREE))
+        } else {
+            free.next()
+        };
+        chosen.cloned()
     }
 
-    /// Makes the addresses a slot of this pool, and of no other one. They replace the slot that has one of them.
+    /// Makes the addresses a slot of this pool, and of no other pool. The new slot takes the position of the first slot
+    /// that has one of its addresses, or else the last position.
     pub fn assign(&mut self, pool: PoolId, new: Slot) {
         let overlaps = |slot: &Slot| slot.iter().any(|address| new.contains(address));
         let own = self.stored.slots.entry(pool.to_string()).or_default();
@@ -126,7 +137,8 @@ impl Pools {
         self.released.insert(slot, now);
     }
 
-    /// Adds a released address to its pool, if a driver without this file has leased it. It is older than the others, so it comes first.
+    /// Adds the released slot with this address to `pool` if no pool has the address: a driver without the file of the
+    /// pools has leased it. Such a slot is older than the others, so it comes first.
     pub fn adopt(&mut self, pool: PoolId, address: IpAddr) {
         let mut known = self.stored.slots.values().flatten();
         if known.any(|slot| slot.contains(&address)) {
@@ -140,7 +152,7 @@ impl Pools {
         }
     }
 
-    /// Not synced: without the file, containers only get other addresses.
+    /// Writes the file without fsync: if it is lost, containers only get other addresses.
     fn store(&self) {
         if let Err(error) = stored::store(&self.path, &self.stored, Durability::None) {
             warn!(%error, path = %self.path.display(), "containers may change their addresses after a restart of the driver");
@@ -148,7 +160,7 @@ impl Pools {
     }
 }
 
-/// Deletes the file.
+/// Deletes the file of the pools.
 pub fn remove(config: &Config) -> Result<(), Error> {
     let path = DOCKER_ADDRESSES.path(&config.state_dir);
     files::remove(&path).map_err(Error::io(format!("remove {}", path.display())))

@@ -35,8 +35,10 @@ impl Api {
         }
     }
 
-    /// When dockerd has started; `None` if it does not run. A connection to its socket would make systemd start it.
+    /// When dockerd has started, according to its PID file; `None` if it does not run. The socket is not tried, because
+    /// a connection would make systemd start dockerd.
     pub fn start_time(&self) -> Option<SystemTime> {
+        // Without access to the file, which is beside the socket, the API cannot be used either.
         let file = fs::metadata(&self.pid_file);
         file.and_then(|file| file.modified()).ok()
     }
@@ -72,8 +74,10 @@ impl Api {
         &self,
         exchange: impl Future<Output = io::Result<T>>,
     ) -> Result<T, Error> {
-        let response = timeout(RESPONSE_TIMEOUT, exchange).await;
-        let response = response.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        let response = match timeout(RESPONSE_TIMEOUT, exchange).await {
+            Ok(response) => response,
+            Err(_elapsed) => Err(ErrorKind::TimedOut.into()),
+        };
         let doing = format!("use Docker's API at {}", self.socket.display());
         response.map_err(Error::io(doing))
     }
@@ -96,10 +100,12 @@ impl Api {
     }
 }
 
+/// The body of a successful response; otherwise the error with Docker's message.
 fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
     if status.is_success() {
         return Ok(body);
     }
+    // If the body is not JSON, the status serves as the message.
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let message = body["message"].as_str().unwrap_or(status.as_str());
     Err(Error::Docker(message.to_owned()))

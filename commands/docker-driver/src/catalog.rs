@@ -17,6 +17,7 @@ use super::api::Api;
 use super::error::Error;
 use super::{network, stored};
 
+/// The networks of the cluster, by Docker's id of a network.
 type Known = BTreeMap<String, Networks>;
 
 #[derive(Clone, Debug)]
@@ -33,6 +34,8 @@ impl Catalog {
         Self { api, path, known }
     }
 
+    /// The network of the cluster for Docker's network `id`. The first call for an id asks Docker's API, and stores the
+    /// answer.
     pub async fn get(&self, id: &str) -> Result<Networks, Error> {
         if let Some(networks) = self.known.lock().await.get(id) {
             return Ok(networks.clone());
@@ -57,8 +60,12 @@ impl Catalog {
 
     async fn store(&self, known: Known) {
         let path = self.path.clone();
-        let written = spawn_blocking(move || stored::store(&path, &known, Durability::Fsync)).await;
-        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
+        let task = spawn_blocking(move || stored::store(&path, &known, Durability::Fsync));
+        let written = match task.await {
+            Ok(written) => written,
+            Err(join_error) => Err(join_error.into()),
+        };
+        if let Err(error) = written {
             warn!(%error, path = %self.path.display(), "containers of new networks will not start at boot");
         }
     }

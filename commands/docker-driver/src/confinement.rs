@@ -33,7 +33,8 @@ impl Confinement {
             .store(is_safe(version), Ordering::Relaxed);
     }
 
-    /// Adds or deletes the table, if the container's namespace exists.
+    /// Adds the table to a container whose queries may leak, and deletes it from any other. Does nothing if the
+    /// container's namespace does not exist.
     pub fn apply(&self, container: &Container) -> Result<(), Error> {
         let Some(netns) = container.first().sandbox() else {
             return Ok(());
@@ -62,18 +63,23 @@ impl Confinement {
     }
 }
 
+/// Whether this version of dockerd has the fix. A version that does not begin with a number counts as unsafe.
 fn is_safe(version: &str) -> bool {
-    let major = version.split('.').next().and_then(|it| it.parse().ok());
+    let major = version
+        .split('.')
+        .next()
+        .and_then(|digits| digits.parse().ok());
     major.is_some_and(|major: u32| major >= FIRST_SAFE_VERSION)
 }
 
-/// An unreadable file counts as one with such a resolver.
+/// Whether the host uses a name server on a loopback address. An unreadable file counts as empty, which means such a
+/// server: the safe assumption.
 fn has_loopback_resolver() -> bool {
     let servers = parse_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     servers.iter().any(|server| server.ip().is_loopback())
 }
 
-/// The hook `input` also sees what a packet socket sends.
+/// Creates the table. The rules are at the hook `input`, because that hook also sees what a packet socket sends.
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
     transaction.add_base_chain(INPUT, Hook::LATE_INPUT);

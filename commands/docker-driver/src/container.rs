@@ -4,9 +4,10 @@ use itertools::Itertools;
 
 use super::endpoint::Endpoint;
 
+/// A container, which the driver knows only as the endpoints with the same sandbox (Docker's network namespace).
 #[derive(Clone, Debug)]
 pub struct Container {
-    /// At least one; that whose interface Docker has added is the first.
+    /// Never empty. The endpoint whose interface Docker has added is the first.
     endpoints: Vec<Endpoint>,
 }
 
@@ -48,11 +49,18 @@ impl Container {
         self.first().details.leaves_ports_to_docker
     }
 
-    /// The endpoint to which the published ports lead. It stays the same while it exists; `None` if all networks are internal.
+    /// The endpoint to which the published ports lead. The choice stays the same while that endpoint exists; `None` if
+    /// all networks are internal.
     pub fn port_target(&self) -> Option<&Endpoint> {
+        // `false` sorts first: the endpoint that has the ports keeps them, and otherwise one with IPv6 is preferred.
+        let rank = |endpoint: &&Endpoint| {
+            let lacks_ports = endpoint.mappings().is_empty();
+            let lacks_ipv6 = !endpoint.details.has_ipv6;
+            (lacks_ports, lacks_ipv6)
+        };
         self.endpoints
             .iter()
             .filter(|endpoint| !endpoint.details.networks.are_internal())
-            .min_by_key(|endpoint| (endpoint.mappings().is_empty(), !endpoint.details.has_ipv6))
+            .min_by_key(rank)
     }
 }

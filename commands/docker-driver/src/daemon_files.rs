@@ -10,7 +10,8 @@ use node_host::volumes::{self, ServiceWithVolume};
 use super::endpoint::Endpoint;
 use super::error::Error;
 
-/// These are all endpoints of this node. A file without content is removed.
+/// Writes the files of the chosen name servers and of the services with volumes. `endpoints` are all endpoints of this
+/// node. A file without content is removed.
 pub fn write(run_dir: &Path, endpoints: &[&Endpoint]) -> Result<(), Error> {
     let mut chosen = ChosenServers::default();
     let mut services = Vec::new();
@@ -47,13 +48,16 @@ fn service_with_volume(endpoint: &Endpoint) -> Option<ServiceWithVolume> {
     })
 }
 
+/// Gives the file this content, or removes it if `text` is empty.
 fn replace(path: &Path, text: &str) -> Result<(), Error> {
-    let written = if text.is_empty() {
-        files::remove(path)
-    } else if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
-        Ok(())
-    } else {
-        files::replace(path, text.as_bytes(), 0o644, Durability::None)
-    };
+    if text.is_empty() {
+        return files::remove(path).map_err(Error::io(format!("write {}", path.display())));
+    }
+    // An unreadable file is replaced.
+    let is_current = fs::read_to_string(path).is_ok_and(|stored| stored == text);
+    if is_current {
+        return Ok(());
+    }
+    let written = files::replace(path, text.as_bytes(), 0o644, Durability::None);
     written.map_err(Error::io(format!("write {}", path.display())))
 }

@@ -38,7 +38,7 @@ use super::locks::{ContainerLock, ContainerLocks};
 pub struct Driver {
     pub host: Arc<dyn Host>,
     pub started: Instant,
-    /// Also the lock for ADD, so that two endpoints do not choose the same addresses.
+    /// The mutex is also the lock for ADD, so that two endpoints do not choose the same addresses.
     pub pools: Mutex<Pools>,
     /// The content of the endpoints' files. Never locked while a plugin runs, or a file is synced.
     endpoints: Mutex<BTreeMap<Attachment, Endpoint>>,
@@ -48,6 +48,8 @@ pub struct Driver {
 }
 
 impl Driver {
+    /// Reads the endpoints of the previous driver, deletes those without a link, and binds the host ports of the others
+    /// again.
     pub fn new(config: &Config, host: Arc<dyn Host>) -> Result<Self, Error> {
         let endpoints = host.endpoints().into_iter();
         let endpoints = endpoints.map(|endpoint| (endpoint.conf.attachment.clone(), endpoint));
@@ -59,7 +61,7 @@ impl Driver {
             recent: Mutex::default(),
             containers: ContainerLocks::default(),
         };
-        driver.delete_stale(|_| false)?;
+        driver.delete_without_link()?;
         for endpoint in driver.endpoints.lock().values() {
             if !endpoint.details.leaves_ports_to_docker {
                 driver.host.hold_ports(endpoint, &endpoint.mappings());
@@ -82,22 +84,29 @@ impl Driver {
     /// Docker's ids of the networks with endpoints, except for `heddle`.
     pub fn network_ids(&self) -> BTreeSet<String> {
         let endpoints = self.endpoints.lock();
-        let ids = endpoints.values().map(|it| it.details.network_id.clone());
-        ids.flatten().collect()
+        endpoints
+            .values()
+            .filter_map(|endpoint| endpoint.details.network_id.clone())
+            .collect()
     }
 
+    /// A copy of the first endpoint for which `is_meant` is true.
     pub fn find(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Option<Endpoint> {
         let endpoints = self.endpoints.lock();
-        endpoints.values().find(|it| is_meant(it)).cloned()
+        endpoints
+            .values()
+            .find(|endpoint| is_meant(endpoint))
+            .cloned()
     }
 
+    /// The container with this network namespace; `None` if it has no endpoint.
     fn container(&self, sandbox: &Path) -> Option<Container> {
         let endpoints = self.endpoints.lock();
-        let is_inside = |it: &&Endpoint| it.details.sandbox.as_deref() == Some(sandbox);
+        let is_inside = |endpoint: &&Endpoint| endpoint.details.sandbox.as_deref() == Some(sandbox);
         Container::all(endpoints.values().filter(is_inside)).pop()
     }
 
-    /// Locks the container of an endpoint, and then reads it. `None` if no container has such an endpoint.
+    /// Locks the container of an endpoint, and then reads the container. `None` if no container has such an endpoint.
     fn lock_container(
         &self,
         is_meant: impl Fn(&Endpoint) -> bool,
@@ -107,6 +116,7 @@ impl Driver {
         Some((guard, self.container(&sandbox)?))
     }
 
+    /// Stores the endpoint in its file, and then in memory.
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error> {
         self.host.save(endpoint)?;
         let attachment = endpoint.conf.attachment.clone();
@@ -114,7 +124,8 @@ impl Driver {
         Ok(())
     }
 
-    /// After a failure, [`Driver::collect`] tries again.
+    /// Writes the files that tell the daemon about `--dns` and volumes. After a failure, [`Driver::collect`] tries
+    /// again.
     fn inform_daemon(&self) {
         let endpoints = self.endpoints.lock();
         let written = self.host.inform_daemon(&Vec::from_iter(endpoints.values()));

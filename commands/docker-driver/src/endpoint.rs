@@ -1,4 +1,5 @@
-//! The state of an endpoint. It is kept in the cached result of its attachment, so that DEL and GC of any runtime remove it.
+//! The state of an endpoint, Docker's term for one interface of a container. The state is kept in the cached result of
+//! the attachment, so that DEL and GC of any runtime remove it.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use netlink::Mac;
 use netlink::netns::Netns;
 use node_host::port_mapping::{self, PortMapping};
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::protocol::PoolId;
 
@@ -38,18 +40,19 @@ pub struct Endpoint {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Details {
-    /// Docker's id; `None` before CreateEndpoint.
+    /// Docker's id of the endpoint; `None` before CreateEndpoint.
     pub id: Option<String>,
     /// False if Docker's network lacks `--ipv6`, or is older than the IPv6 CIDR of the node.
     pub has_ipv6: bool,
+    /// The path of the container's network namespace; `None` before Join.
     pub sandbox: Option<PathBuf>,
     /// The servers of `--dns`, or of `dns` in daemon.json. `None` if the driver of 8ead46c2 has created the endpoint.
     pub dns: Option<Vec<IpAddr>>,
-    /// Whether its addresses are from the pool of a network that a user has created.
+    /// Whether the addresses are from the pool of a network that a user has created.
     pub is_of_user: bool,
-    /// Docker's id of such a network, from CreateEndpoint on.
+    /// Docker's id of the user's network, from CreateEndpoint on.
     pub network_id: Option<String>,
-    /// The one network of the cluster for which that stands.
+    /// The one network of the cluster for which Docker's network stands.
     pub networks: Networks,
     /// Whether the container had another endpoint when this one joined it.
     pub is_additional: bool,
@@ -71,6 +74,20 @@ pub struct Description {
     pub docker_networks: Vec<String>,
     /// The service of Compose, if the container has a writable volume.
     pub service_with_volume: Option<String>,
+}
+
+impl Details {
+    /// The details in a cached attachment. Without valid ones, the endpoint counts as one that Docker has not created.
+    fn stored_in(conf: &RuntimeConf) -> Self {
+        let Some(stored) = conf.capability_args.get(DETAILS) else {
+            return Self::default();
+        };
+        Self::deserialize(stored).unwrap_or_else(|error| {
+            let id = &conf.attachment.container_id;
+            warn!(id, %error, "the stored state of an endpoint is invalid");
+            Self::default()
+        })
+    }
 }
 
 impl Endpoint {
@@ -98,12 +115,11 @@ impl Endpoint {
         let mut cached = runtime.results(network);
         cached.retain(|(conf, _)| conf.attachment.container_id.starts_with(ID_PREFIX));
         let endpoints = cached.into_iter().map(|(conf, result)| {
-            let details = conf.capability_args.get(DETAILS);
-            let details = details.and_then(|details| Details::deserialize(details).ok());
+            let details = Details::stored_in(&conf);
             Self {
-                result,
-                details: details.unwrap_or_default(),
                 conf,
+                result,
+                details,
             }
         });
         endpoints.collect()
@@ -147,6 +163,7 @@ impl Endpoint {
         self.result.ips.iter().map(|ip| ip.address.ip())
     }
 
+    /// The lease of one of the endpoint's addresses.
     pub fn lease(&self, address: IpAddr) -> Lease {
         Lease {
             address,
@@ -180,14 +197,16 @@ impl Endpoint {
         }
     }
 
-    /// The daemon's DNS server for one of these addresses; `None` if names are off.
+    /// The daemon's DNS server for an address of the endpoint, which is its gateway; `None` if names are off.
     pub fn name_server(&self, ip: &IpConfig) -> Option<IpAddr> {
         let servers = &self.result.dns.nameservers;
-        ip.gateway.filter(|it| servers.contains(&it.to_string()))
+        ip.gateway
+            .filter(|gateway| servers.contains(&gateway.to_string()))
     }
 
-    /// The addresses from which, and the servers to which, the forwarded queries are to go. There are none for a container that runs its
-    /// own name server: that server would pass the mark on.
+    /// Each address of the endpoint with the daemon's DNS server for it, to which the forwarded queries are to go.
+    /// Empty for a container that runs its own name server: that server would pass the mark of
+    /// [`queries`](super::queries) on.
     pub fn name_servers(&self) -> Vec<(IpAddr, IpAddr)> {
         let chosen = self.details.dns.as_ref();
         if chosen.is_none_or(|servers| servers.iter().any(IpAddr::is_loopback)) {
@@ -210,7 +229,7 @@ impl Endpoint {
         relative.unwrap_or(name)
     }
 
-    /// The name of the container end until Docker renames it. It has 15 bytes, the maximum.
+    /// The name of the container end until Docker renames it. The name has 15 bytes, the maximum.
     pub fn link_name(&self) -> String {
         let id = &self.conf.attachment.container_id;
         id.replacen(ID_PREFIX, "dkr", 1)
@@ -222,7 +241,7 @@ impl Endpoint {
         name.map(|(_, name)| name.as_str())
     }
 
-    /// The first of the names is also that in `heddle pods`.
+    /// Sets the description, and its first name as the container's name in `heddle pods`.
     pub fn set_description(&mut self, description: Description) {
         let name = description.names.first().cloned().unwrap_or_default();
         self.conf.args.retain(|(key, _)| key != NAME_ARG);

@@ -12,12 +12,13 @@ use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use tokio::net::UnixStream;
+use tracing::debug;
 
 use super::api::Api;
 use super::error::Error;
 use super::protocol::{MAX_MESSAGE, NAME, nullable};
 
-/// `{"event":["connect","disconnect","rename"]}`
+/// `{"event":["connect","disconnect","rename"]}`, encoded for a URL.
 const FILTERS: &str = "%7B%22event%22:%5B%22connect%22,%22disconnect%22,%22rename%22%5D%7D";
 
 #[derive(Debug)]
@@ -44,8 +45,10 @@ struct Actor {
 }
 
 impl Events {
-    /// No later event is lost: Docker responds before it subscribes, so the request also asks for the current second.
+    /// Opens the stream. No later event is lost: Docker responds before it subscribes, so the request also asks for the
+    /// events of the current second.
     pub async fn subscribe(api: &Api) -> Result<Self, Error> {
+        // A clock before 1970 asks for all stored events, which only repeats work.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let exchange = async {
             let request = Request::get(format!("/events?since={now}&filters={FILTERS}"))
@@ -68,7 +71,8 @@ impl Events {
         })
     }
 
-    /// `None` when dockerd has closed the connection, in whatever way.
+    /// Waits for the next event, which is one line of JSON. `None` when dockerd has closed the connection, in whatever
+    /// way.
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
@@ -78,8 +82,13 @@ impl Events {
             if self.pending.len() > MAX_MESSAGE {
                 return Err(Error::Docker("an event has no end".to_owned()));
             }
-            let Some(Ok(frame)) = self.body.frame().await else {
-                return Ok(None);
+            let frame = match self.body.frame().await {
+                Some(Ok(frame)) => frame,
+                Some(Err(error)) => {
+                    debug!(%error, "the stream of Docker's events has broken");
+                    return Ok(None);
+                }
+                None => return Ok(None),
             };
             if let Some(data) = frame.data_ref() {
                 self.pending.extend_from_slice(data);

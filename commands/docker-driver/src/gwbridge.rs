@@ -15,7 +15,7 @@ use base::IpFamily;
 use base::sync::Mutex;
 use ipnetwork::IpNetwork;
 use netlink::nft::{
-    Chain, Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Table,
+    Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Table,
     Transaction, Type, Value,
 };
 
@@ -44,7 +44,7 @@ struct Content {
     /// Whether a container has needed the table.
     is_needed: bool,
     link_name: String,
-    /// From the address in `docker_gwbridge` to that in the cluster.
+    /// Maps a container's address in `docker_gwbridge` to its address in the cluster.
     translations: BTreeMap<IpAddr, IpAddr>,
 }
 
@@ -57,14 +57,8 @@ impl Gwbridge {
             link_name: GWBRIDGE.to_owned(),
             translations: BTreeMap::new(),
         };
-        for family in IpFamily::ALL.into_iter().filter(|_| content.is_needed) {
-            for element in nft.elements(TABLE, targets(family))? {
-                if let Some(address) = element.key.address()
-                    && let Some(Value::Address(target)) = element.value
-                {
-                    content.translations.insert(address, target);
-                }
-            }
+        if content.is_needed {
+            content.translations = read_translations(&mut nft)?;
         }
         Ok(Self {
             cluster_cidrs: cluster_cidrs.to_vec(),
@@ -76,7 +70,7 @@ impl Gwbridge {
         self.content.lock().link_name.clone()
     }
 
-    /// Returns whether the name has changed. [`Self::repair`] adapts the table.
+    /// Sets the name of the bridge, and returns whether it has changed. [`Self::repair`] adapts the table.
     pub fn set_link_name(&self, name: &str) -> bool {
         let mut content = self.content.lock();
         let is_new = content.link_name != name;
@@ -95,11 +89,16 @@ impl Gwbridge {
         Ok(())
     }
 
-    /// Replaces the translations that lead to these endpoints.
+    /// Replaces the translations that lead to these endpoints. `wanted` has pairs of an address in `docker_gwbridge`
+    /// and its target in the cluster.
     pub fn lead(&self, endpoints: &[Endpoint], wanted: &[(IpAddr, IpAddr)]) -> Result<(), Error> {
         let mut content = self.content.lock();
         let mut new = content.translations.clone();
-        new.retain(|_, target| !endpoints.iter().any(|it| it.has_address(*target)));
+        new.retain(|_, target| {
+            !endpoints
+                .iter()
+                .any(|endpoint| endpoint.has_address(*target))
+        });
         // Docker may have given an address to the next container before the driver has deleted the previous one.
         new.extend(wanted.iter().copied());
         if new == content.translations {
@@ -151,6 +150,7 @@ impl Gwbridge {
         Ok(nft.commit(&transaction)?)
     }
 
+    /// Adds the chains, rules and empty sets of the table to the transaction.
     fn define(&self, transaction: &mut Transaction, link_name: &str) {
         transaction.add_table();
         for (name, hook) in [
@@ -159,10 +159,10 @@ impl Gwbridge {
             (PROXY_SOURCE, Hook::EARLY_SNAT_POSTROUTING),
             (EARLY_CLIENTS, Hook::LAST_POSTROUTING),
         ] {
-            let hook = Some(hook);
-            transaction.add_chain(&Chain { name, hook });
+            transaction.add_base_chain(name, hook);
         }
-        // For the moment in which the interface is not unplugged yet. Docker itself separates the containers on this bridge.
+        // The guard separates the bridge from the cluster while an interface is not unplugged yet. Docker itself
+        // separates the containers on this bridge.
         let reply = Expr::ct_direction_reply().then(Expr::accept());
         transaction.add_rule(GUARD, reply, None);
         for cidr in &self.cluster_cidrs {
@@ -198,6 +198,21 @@ pub fn remove() -> Result<(), Error> {
     Ok(())
 }
 
+/// The translations in the kernel's table.
+fn read_translations(nft: &mut Handle) -> Result<BTreeMap<IpAddr, IpAddr>, Error> {
+    let mut translations = BTreeMap::new();
+    for family in IpFamily::ALL {
+        for element in nft.elements(TABLE, targets(family))? {
+            if let Some(address) = element.key.address()
+                && let Some(Value::Address(target)) = element.value
+            {
+                translations.insert(address, target);
+            }
+        }
+    }
+    Ok(translations)
+}
+
 fn add_translation(transaction: &mut Transaction, address: IpAddr, target: IpAddr) {
     let family = IpFamily::of(address);
     let element = Element {
@@ -223,7 +238,7 @@ fn targets(family: IpFamily) -> &'static str {
     family.choose("targets4", "targets6")
 }
 
-/// The set of that map's keys. Old kernels do not use a map as a set.
+/// The set of the keys of [`targets`]. Old kernels do not use a map as a set.
 fn unplugged(family: IpFamily) -> &'static str {
     family.choose("unplugged4", "unplugged6")
 }

@@ -1,4 +1,4 @@
-//! The response to each call of Docker.
+//! The response to each call of Docker. Work that blocks runs in the [`Driver`], on another thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,84 +42,119 @@ impl Handler {
         })
     }
 
+    /// Executes a call, and returns the body of its response.
     pub async fn handle(&self, call: Call) -> Result<Value, Error> {
         let driver = &self.driver;
-        match call {
-            Call::Activate => return Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]})),
-            Call::NetworkCapabilities => {
-                return Ok(json!({"Scope": "local", "ConnectivityScope": "local"}));
-            }
-            Call::IpamCapabilities => return Ok(json!({"RequiresMACAddress": true})),
+        let response = match call {
+            Call::Activate => json!({"Implements": ["NetworkDriver", "IpamDriver"]}),
+            Call::NetworkCapabilities => json!({"Scope": "local", "ConnectivityScope": "local"}),
+            Call::IpamCapabilities => json!({"RequiresMACAddress": true}),
             Call::AddressSpaces => {
-                return Ok(
-                    json!({"LocalDefaultAddressSpace": NAME, "GlobalDefaultAddressSpace": NAME}),
-                );
+                json!({"LocalDefaultAddressSpace": NAME, "GlobalDefaultAddressSpace": NAME})
             }
             Call::RequestPool(request) => {
-                return driver.call(move |it| request_pool(it, &request)).await;
+                driver
+                    .call(move |driver| request_pool(driver, &request))
+                    .await?
             }
-            Call::RequestAddress(request) => {
-                let address = self.request_address(request).await?;
-                return Ok(json!({"Address": address.to_string()}));
-            }
-            Call::Join(join) => return Ok(join_response(&driver.call(|it| it.join(join)).await?)),
             Call::ReleasePool(old) => {
-                let release = move |it: &Arc<Driver>| {
-                    it.pools.lock().give_back(old.pool);
+                let release = move |driver: &Arc<Driver>| {
+                    driver.pools.lock().give_back(old.pool);
                     Ok(())
                 };
                 driver.call(release).await?;
+                json!({})
             }
-            Call::CreateNetwork(new) => options::validate(&new, || Ok(driver.host.node()?.mtu))?,
-            Call::ReleaseAddress(AddressRequest { pool, address, .. }) => {
-                if let Some(address) = address {
-                    driver
-                        .call(move |it| it.release_address(pool, address))
-                        .await?;
-                }
+            Call::CreateNetwork(new) => {
+                options::validate(&new, || Ok(driver.host.node()?.mtu))?;
+                json!({})
             }
-            Call::CreateEndpoint(new) => self.create_endpoint(new).await?,
-            Call::EndpointInfo(own) => driver.call(move |it| it.complete_joined(&own.id)).await?,
-            Call::Publish(new) => {
-                driver
-                    .call(move |it| it.publish(&new.id, &new.options.ports))
-                    .await?;
-            }
-            Call::Unpublish(old) => driver.call(move |it| it.publish(&old.id, &[])).await?,
-            Call::DeleteEndpoint(old) => driver.call(move |it| it.delete_endpoint(&old.id)).await?,
             Call::DeleteNetwork(old) => {
                 self.catalog.remove(&old.id).await;
                 self.upkeep.wake();
+                json!({})
             }
-            Call::Notice => {}
-        }
-        Ok(json!({}))
+            Call::RequestAddress(request) => {
+                let address = self.request_address(request).await?;
+                json!({"Address": address.to_string()})
+            }
+            Call::ReleaseAddress(AddressRequest { pool, address, .. }) => {
+                if let Some(address) = address {
+                    driver
+                        .call(move |driver| driver.release_address(pool, address))
+                        .await?;
+                }
+                json!({})
+            }
+            Call::CreateEndpoint(new) => {
+                self.create_endpoint(new).await?;
+                json!({})
+            }
+            Call::Join(join) => {
+                let joined = driver.call(|driver| driver.join(join)).await?;
+                join_response(&joined)
+            }
+            Call::EndpointInfo(endpoint) => {
+                driver
+                    .call(move |driver| driver.complete_joined(&endpoint.id))
+                    .await?;
+                json!({})
+            }
+            Call::Publish(new) => {
+                driver
+                    .call(move |driver| driver.publish(&new.id, &new.options.ports))
+                    .await?;
+                json!({})
+            }
+            Call::Unpublish(old) => {
+                driver
+                    .call(move |driver| driver.publish(&old.id, &[]))
+                    .await?;
+                json!({})
+            }
+            Call::DeleteEndpoint(old) => {
+                driver
+                    .call(move |driver| driver.delete_endpoint(&old.id))
+                    .await?;
+                json!({})
+            }
+            Call::Notice => json!({}),
+        };
+        Ok(response)
     }
 
     async fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
-        let endpoint = self.driver.find(|it| it.has_mac(new.interface.mac));
+        let endpoint = self
+            .driver
+            .find(|endpoint| endpoint.has_mac(new.interface.mac));
+        let endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         let mut networks = None;
-        if endpoint.ok_or(Error::UnknownEndpoint)?.details.is_of_user {
-            new.interface.ipv4.ok_or(Error::NetworkNeedsIpv4)?;
+        if endpoint.details.is_of_user {
+            if new.interface.ipv4.is_none() {
+                return Err(Error::NetworkNeedsIpv4);
+            }
             networks = Some(self.catalog.get(&new.network_id).await?);
         }
         self.driver
-            .call(|it| it.create_endpoint(new, networks))
+            .call(|driver| driver.create_endpoint(new, networks))
             .await
     }
 
+    /// Leases an address. Within [`BOOT_TIMEOUT`], the request is repeated while the node is not ready.
     async fn request_address(&self, request: AddressRequest) -> Result<IpNetwork, Error> {
         let mac = request
             .options
             .mac
             .ok_or_else(|| Error::AddressOption("`--gateway` or `--aux-address`".into()))?;
-        let add = move |it: &Arc<Driver>| it.request_address(mac, request.pool, request.address);
+        let add =
+            move |driver: &Arc<Driver>| driver.request_address(mac, request.pool, request.address);
         let mut is_logged = false;
         loop {
             let result = self.driver.call(add).await;
             let is_transient = match &result {
                 Err(Error::Cni(error)) => error.code == Code::TryAgainLater,
-                other => matches!(other, Err(Error::NoConflist(_))),
+                Err(Error::NoConflist(_)) => true,
+                _ => false,
             };
             if !is_transient || self.driver.started.elapsed() > BOOT_TIMEOUT {
                 return result;
@@ -133,6 +168,8 @@ impl Handler {
     }
 }
 
+/// The response to RequestPool. The IPv4 request of a user's network takes a numbered pool of
+/// [`addresses`](crate::addresses).
 fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> {
     let is_of_user = !request.options.contains_key(MANAGED);
     let cidr = if is_of_user {
@@ -140,12 +177,13 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     } else {
         request.pool.ok_or(Error::NeedsIpv4)?
     };
-    // The request for the IPv4 address leases both addresses.
+    // IPv6 needs no numbered pool: the request for the IPv4 address leases both addresses.
     let id = if is_of_user && cidr.is_ipv4() {
         driver.pools.lock().take()
     } else {
         PoolId { cidr, is_of_user }
     };
+    // The pool 0.0.0.0/0 is a placeholder without a gateway.
     let gateway = if cidr.prefix() == 0 {
         cidr.ip()
     } else {
@@ -158,6 +196,8 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     }))
 }
 
+/// The response to Join. Docker gets the interface and its routes only for the first endpoint of a container, and the
+/// gateway only for a container without ports.
 fn join_response(joined: &Joined) -> Value {
     let endpoint = &joined.endpoint;
     let names_gateway = !endpoint.details.leaves_ports_to_docker;
@@ -172,12 +212,12 @@ fn join_response(joined: &Joined) -> Value {
             response[IpFamily::of(gateway).choose("Gateway", "GatewayIPv6")] = json!(gateway);
         }
         // Docker sets the default route for one of the container's networks, and these routes for each. The type 0 has a next hop.
-        let ranges = endpoint.result.routes.iter().map(|route| route.dst);
-        let ranges =
-            ranges.filter(|range| range.prefix() > 0 && range.is_ipv4() == gateway.is_ipv4());
-        routes.extend(
-            ranges.map(|range| json!({"Destination": range, "RouteType": 0, "NextHop": gateway})),
-        );
+        for route in &endpoint.result.routes {
+            let range = route.dst;
+            if range.prefix() > 0 && range.is_ipv4() == gateway.is_ipv4() {
+                routes.push(json!({"Destination": range, "RouteType": 0, "NextHop": gateway}));
+            }
+        }
     }
     if !endpoint.details.is_additional {
         response["InterfaceName"] = json!({"SrcName": endpoint.link_name(), "DstPrefix": "eth"});

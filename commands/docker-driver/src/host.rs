@@ -16,9 +16,10 @@ use super::endpoint::Endpoint;
 use super::error::Error;
 use super::queries::Existing;
 
-/// All functions may block. Those for one container are called one at a time, and so is [`Host::add`].
+/// The host on which the driver runs. All functions may block. The calls for one container are made one at a time, and
+/// so are all calls of [`Host::add`].
 pub trait Host: Debug + Send + Sync {
-    /// Fails while the node must not allocate addresses.
+    /// The node's ranges and MTU. Fails while the node must not allocate addresses.
     fn node(&self) -> Result<NodeNetwork, Error>;
 
     /// Reads the files of all endpoints.
@@ -30,6 +31,7 @@ pub trait Host: Debug + Send + Sync {
     /// ADD, which sets the endpoint's result. Its interface is then in the host's namespace, where Docker takes it.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error>;
 
+    /// Writes the endpoint's file.
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
     /// DEL, which also ends all that leads to the endpoint.
@@ -44,7 +46,7 @@ pub trait Host: Debug + Send + Sync {
     /// Waits until a running daemon has withdrawn the rules of the networks that the container has left.
     fn await_rules(&self, container: &Container);
 
-    /// Returns false if the container's namespace does not exist.
+    /// Leads the container's DNS queries to the daemon. Returns false if the container's namespace does not exist.
     fn redirect_queries(&self, container: &Container, existing: Existing) -> Result<bool, Error>;
 
     /// Reverts [`Host::redirect_queries`] for a container that has lost this endpoint, its last one.
@@ -78,7 +80,7 @@ pub trait Host: Debug + Send + Sync {
     /// Gives the endpoint's addresses these names in the cluster.
     fn store_names(&self, endpoint: &Endpoint, names: &[String]) -> Result<(), Error>;
 
-    /// Writes the files that tell the daemon about `--dns` and volumes. These are all endpoints of the node.
+    /// Writes the files that tell the daemon about `--dns` and volumes. `endpoints` are all endpoints of the node.
     fn inform_daemon(&self, endpoints: &[&Endpoint]) -> Result<(), Error>;
 
     fn set_docker_version(&self, version: &str);
@@ -89,21 +91,25 @@ pub trait Host: Debug + Send + Sync {
     /// Restores what is missing in a container, but not its default routes: its program may have changed those.
     fn repair_container(&self, container: &Container) -> Result<(), Error>;
 
-    /// Restores what other programs have removed on the host. These are all containers of the node.
+    /// Restores what other programs have removed on the host. `containers` are all containers of the node.
     fn repair_host(&self, containers: &[Container]) -> Result<(), Error>;
 }
 
 /// How far Docker is with the networks of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
+    /// Docker may still add interfaces and set the gateway.
     Joining,
+    /// Docker has set up all networks.
     Joined,
 }
 
 /// Where Docker has put the IPv4 gateway of a container, and thus its ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gateway {
+    /// In `docker_gwbridge`.
     Gwbridge,
+    /// In a network of another driver.
     OtherDriver,
     /// Nowhere, so that the driver's default route applies.
     Own,
@@ -119,9 +125,11 @@ pub struct NodeNetwork {
 }
 
 impl NodeNetwork {
+    /// Reads the keys of `bridge`, the first plugin of the daemon's conflist.
     pub fn of(list: &Conflist) -> Result<Self, Error> {
         let list: Value = serde_json::from_slice(&list.bytes)?;
         let bridge = &list["plugins"][0];
+        // A subnet that is no CIDR is skipped: ADD reports it.
         let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
         Ok(Self {
             cidrs: sets

@@ -16,7 +16,7 @@ use super::protocol::{nullable, optional};
 
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 
-/// By the container's port, such as `80/tcp`.
+/// The host ports by the container's port, such as `80/tcp`.
 type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
 
 #[derive(Debug, Default, Deserialize)]
@@ -60,7 +60,7 @@ struct NetworkSettings {
 struct Connection {
     #[serde(rename = "EndpointID")]
     endpoint: String,
-    /// The service of Compose is among them.
+    /// The container's aliases in this network, which include its service of Compose.
     #[serde(deserialize_with = "nullable")]
     aliases: Vec<String>,
 }
@@ -70,7 +70,7 @@ struct Connection {
 struct HostPort {
     #[serde(deserialize_with = "optional")]
     host_ip: Option<IpAddr>,
-    /// In a request, it can be empty or a range.
+    /// In the ports that the user has requested, the host port can be empty or a range.
     host_port: String,
 }
 
@@ -84,7 +84,8 @@ struct Mount {
 }
 
 impl Inspection {
-    /// Docker responds when the container has started, and its networks have changed. `None` if it has been removed.
+    /// Inspects a container; `None` if it has been removed. Docker responds only when the container has started and a
+    /// change of its networks is complete.
     pub async fn read(api: &Api, container: &str) -> Result<Option<Self>, Error> {
         api.get(&format!("/containers/{container}/json")).await
     }
@@ -95,10 +96,12 @@ impl Inspection {
         connections.map(|connection| connection.endpoint.as_str())
     }
 
-    /// `None` if the container has no endpoint with this id.
+    /// The container's names for the endpoint with this id of Docker; `None` if the container has no such endpoint.
     pub fn description(&self, endpoint: &str) -> Option<Description> {
         let networks = &self.network_settings.networks;
-        let connection = networks.values().find(|it| it.endpoint == endpoint)?;
+        let connection = networks
+            .values()
+            .find(|connection| connection.endpoint == endpoint)?;
         let mut names = vec![self.name.trim_start_matches('/').to_owned()];
         names.extend(connection.aliases.iter().cloned());
         names.push(self.config.hostname.clone());
@@ -124,8 +127,10 @@ impl Inspection {
 }
 
 impl Mount {
-    /// A single file or a socket, such as Docker's own, is no place for a database.
+    /// Whether the mount is a writable directory. A single file or a socket, such as Docker's own, is no place for a
+    /// database.
     fn can_hold_data(&self) -> bool {
+        // A source that cannot be examined counts as a directory, which at worst causes a needless warning.
         let is_file = || fs::metadata(&self.source).is_ok_and(|source| !source.is_dir());
         match self.r#type.as_str() {
             "volume" => self.is_writable,
@@ -136,18 +141,25 @@ impl Mount {
 }
 
 fn mappings(ports: &PortMap) -> Vec<PortMapping> {
-    let mapping = |key: &str, host: &HostPort| {
-        let (port, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
-        Some(PortMapping {
-            host_ip: host.host_ip,
-            host_port: host.host_port.parse().unwrap_or(0),
-            container_port: port.parse().ok()?,
-            protocol: Protocol::from_keyword(protocol)?,
-        })
-    };
-    ports
-        .iter()
-        .flat_map(|(key, hosts)| hosts.iter().flatten().map(move |host| (key, host)))
-        .filter_map(|(key, host)| mapping(key, host))
-        .collect()
+    let mut mappings = Vec::new();
+    for (container_port, hosts) in ports {
+        for host in hosts.iter().flatten() {
+            mappings.extend(mapping(container_port, host));
+        }
+    }
+    mappings
+}
+
+/// `None` if `container_port` is not a number with a protocol that has ports, such as `80/tcp`.
+fn mapping(container_port: &str, host: &HostPort) -> Option<PortMapping> {
+    let (port, protocol) = container_port
+        .split_once('/')
+        .unwrap_or((container_port, "tcp"));
+    Some(PortMapping {
+        host_ip: host.host_ip,
+        // An empty host port or a range leaves the choice to Docker, for which 0 stands.
+        host_port: host.host_port.parse().unwrap_or(0),
+        container_port: port.parse().ok()?,
+        protocol: Protocol::from_keyword(protocol)?,
+    })
 }

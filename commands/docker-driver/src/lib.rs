@@ -120,13 +120,19 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
 pub async fn wait_for_network() -> Result<(), Error> {
     let api = Api::local();
     let created = async {
-        while api.is_running() && !matches!(network::inspect_default(&api).await, Ok(Some(_))) {
+        while api.is_running() {
+            match network::inspect_default(&api).await {
+                Ok(Some(_)) => break,
+                Ok(None) => {}
+                // dockerd may be starting.
+                Err(error) => tracing::debug!(%error, "cannot inspect Docker's network"),
+            }
             sleep(POLL_INTERVAL).await;
         }
     };
     timeout(NETWORK_TIMEOUT, created)
         .await
-        .map_err(|_| Error::NoNetwork)
+        .map_err(|_elapsed| Error::NoNetwork)
 }
 
 /// What `heddle doctor` reports about a running dockerd.
@@ -140,7 +146,7 @@ pub struct Engine {
     pub has_driver: bool,
 }
 
-/// `None` if dockerd does not run.
+/// Asks dockerd for its version and for the driver's network; `None` if dockerd does not run.
 pub async fn engine() -> Result<Option<Engine>, Error> {
     let api = Api::local();
     if !api.is_running() {
@@ -164,8 +170,9 @@ pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String,
         .collect()
 }
 
+/// Binds the plugin socket, and takes over the endpoints of the previous driver.
 fn start(config: &Config) -> Result<(UnixListener, Handler), Error> {
-    // First, because it fails if another driver runs, whose scratch namespace must stay.
+    // The socket comes first, because binding fails if another driver runs, whose scratch namespace must stay.
     let listener = server::listen()?;
     // Each held port needs two descriptors, and the usual soft limit is 1,024.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)

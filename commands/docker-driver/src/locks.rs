@@ -19,6 +19,7 @@ pub struct ContainerLock<'a> {
 }
 
 impl ContainerLocks {
+    /// Blocks until the container with this network namespace is unlocked, and locks it until the result is dropped.
     pub fn acquire(&self, sandbox: &Path) -> ContainerLock<'_> {
         let is_locked = |locked: &mut BTreeSet<PathBuf>| locked.contains(sandbox);
         let mut locked = self.released.wait_while(self.locked.lock(), is_locked);

@@ -30,7 +30,7 @@ pub struct Network {
     internal: bool,
     #[serde(default, deserialize_with = "nullable")]
     options: BTreeMap<String, String>,
-    /// By container id, or by `ep-` and the endpoint id before Join.
+    /// The endpoints by container id, or by `ep-` and the endpoint id before Join.
     #[serde(default, deserialize_with = "nullable")]
     pub containers: BTreeMap<String, Member>,
 }
@@ -42,7 +42,7 @@ pub struct Member {
 }
 
 impl Network {
-    /// The network of the cluster for which it stands.
+    /// The network of the cluster for which this network of Docker stands.
     pub fn in_cluster(&self) -> Result<Networks, Error> {
         let access = Access::of_flag(self.internal);
         if let Some(name) = self.options.get(NAME_OPTION) {
@@ -88,8 +88,11 @@ pub async fn inspect(api: &Api, id_or_name: &str) -> Result<Option<Network>, Err
     api.get(&format!("/networks/{id_or_name}")).await
 }
 
-/// Docker asks again without end if a pool that it has not requested overlaps with an IPv4 route or a name server of the host. The
-/// exception is 0.0.0.0/0 (`RequestPool`, moby's libnetwork/ipams/remote).
+/// The CIDR that Docker is told for a user's network, given the node's pod CIDRs. Options that choose other addresses
+/// are refused.
+///
+/// Docker asks again without end if a pool that it has not requested overlaps with an IPv4 route or a name server of
+/// the host. The exception is 0.0.0.0/0 (`RequestPool`, moby's libnetwork/ipams/remote).
 pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetwork, Error> {
     let own = cidrs
         .iter()
@@ -100,38 +103,46 @@ pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetw
     } else {
         Error::NetworkNeedsIpv4
     })?;
-    let refused = [
-        request
-            .pool
-            .filter(|pool| *pool != own && pool.prefix() > 0)
-            .map(|pool| format!("`--subnet {pool}`, unlike {own},")),
-        request
-            .sub_pool
-            .map(|range| format!("`--ip-range {range}`")),
-        request
-            .options
-            .keys()
-            .next()
-            .map(|key| format!("`--ipam-opt {key:?}`")),
-    ];
-    if let Some(option) = refused.into_iter().flatten().next() {
+    if let Some(option) = refused_option(request, own) {
         return Err(Error::AddressOption(option));
     }
-    let has_server = || {
-        parse_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
-            .iter()
-            .any(|server| own.contains(server.ip()))
-    };
+    let any_ipv4 = IpNetwork::new(Ipv4Addr::UNSPECIFIED.into(), 0);
     Ok(match request.pool {
         Some(pool) => pool,
-        None if own.is_ipv4() => IpNetwork::new(Ipv4Addr::UNSPECIFIED.into(), 0).unwrap_or(own),
-        None if has_server() => own.network().into(),
+        // The prefix length 0 is always valid.
+        None if own.is_ipv4() => any_ipv4.unwrap_or(own),
+        // The subnet's first address alone overlaps with no server.
+        None if contains_name_server(own) => own.network().into(),
         None => own,
     })
 }
 
-/// Creates the network `heddle` with the pod CIDRs of the node. They only serve `--ip` and `docker network inspect`: addresses and gateways
-/// always come from the plugins.
+/// The first option of the request that asks for other addresses than those of the pod CIDR `own`, as text for the user.
+fn refused_option(request: &PoolRequest, own: IpNetwork) -> Option<String> {
+    if let Some(pool) = request.pool
+        && pool != own
+        && pool.prefix() > 0
+    {
+        return Some(format!("`--subnet {pool}`, unlike {own},"));
+    }
+    if let Some(range) = request.sub_pool {
+        return Some(format!("`--ip-range {range}`"));
+    }
+    let key = request.options.keys().next()?;
+    Some(format!("`--ipam-opt {key:?}`"))
+}
+
+/// Whether one of the host's name servers is in `cidr`.
+fn contains_name_server(cidr: IpNetwork) -> bool {
+    // Docker finds no server in an unreadable file either.
+    let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    parse_servers(&text)
+        .iter()
+        .any(|server| cidr.contains(server.ip()))
+}
+
+/// Creates the network `heddle` with the pod CIDRs of the node. The CIDRs only serve `--ip` and `docker network
+/// inspect`: addresses and gateways always come from the plugins.
 pub async fn create(api: &Api, cidrs: &[IpNetwork]) -> Result<(), Error> {
     let pools = cidrs.iter().map(|cidr| json!({"Subnet": cidr.to_string()}));
     let network = json!({

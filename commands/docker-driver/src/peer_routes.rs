@@ -3,7 +3,7 @@
 //! The daemon lists the members of these networks in a file. A thread follows the file, and keeps a route to each member in the containers.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::os::fd::AsFd;
@@ -27,28 +27,28 @@ use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 
-/// In milliseconds: failed updates are repeated at this interval.
+/// The interval at which failed updates are repeated, in milliseconds.
 const RETRY_INTERVAL: u16 = 10_000;
 /// The interval at which the file is read while its directory cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Clones share the containers.
+/// The containers whose routes follow the file. Clones share the containers.
 #[derive(Clone, Debug)]
 pub struct PeerRoutes {
     run_dir: PathBuf,
     /// By the path of the namespace.
-    containers: Arc<Mutex<BTreeMap<PathBuf, Followed>>>,
+    containers: Arc<Mutex<BTreeMap<PathBuf, FollowedContainer>>>,
 }
 
 #[derive(Debug, Default)]
-struct Followed {
-    interfaces: Vec<Interface>,
+struct FollowedContainer {
+    interfaces: Vec<RoutedInterface>,
     /// The hash of the routes that the container has.
     applied: Option<u64>,
 }
 
 #[derive(Debug, PartialEq)]
-struct Interface {
+struct RoutedInterface {
     networks: Networks,
     is_additional: bool,
     /// Each address with the prefix length of the subnet, and its gateway.
@@ -69,18 +69,20 @@ impl PeerRoutes {
         Ok(routes)
     }
 
-    /// Sets the routes for the current endpoints of a container, and keeps them current. Without them, it connects from another address.
+    /// Sets the routes for the current endpoints of a container, and keeps them current. A failure is only logged:
+    /// without the routes, the container connects from another of its addresses.
     pub fn follow(&self, container: &Container) {
         let Some(sandbox) = container.first().details.sandbox.clone() else {
             return;
         };
         let endpoints = container.endpoints();
         let mut containers = self.containers.lock();
-        let followed = match containers.entry(sandbox.clone()) {
-            Entry::Vacant(_) if endpoints.len() == 1 => return,
-            entry => entry.or_default(),
-        };
-        let interfaces: Vec<Interface> = endpoints.iter().map(Interface::of).collect();
+        // A container that has never had a second network has no routes to set or to remove.
+        if endpoints.len() == 1 && !containers.contains_key(&sandbox) {
+            return;
+        }
+        let followed = containers.entry(sandbox.clone()).or_default();
+        let interfaces: Vec<RoutedInterface> = endpoints.iter().map(RoutedInterface::of).collect();
         if followed.interfaces == interfaces && followed.applied.is_some() {
             return;
         }
@@ -91,17 +93,32 @@ impl PeerRoutes {
         }
     }
 
+    /// The thread: updates the routes of all containers whenever the file changes.
     fn follow_file(&self) {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)
             .inspect_err(|error| debug!(%error, "cannot watch the members of networks"))
             .ok();
-        let changes = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE;
         loop {
-            let watch = inotify
-                .as_ref()
-                .filter(|inotify| inotify.add_watch(&self.run_dir, changes).is_ok());
+            // The watch is added again each time, because the directory may have been replaced. It precedes the update,
+            // so that no change is missed.
+            let watch = match &inotify {
+                Some(inotify) => self.watch_directory(inotify),
+                None => None,
+            };
             self.update_all();
             wait_for_change(watch);
+        }
+    }
+
+    /// Makes `inotify` report the changes in the file's directory, and returns it; `None` if that fails.
+    fn watch_directory<'a>(&self, inotify: &'a Inotify) -> Option<&'a Inotify> {
+        let changes = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE;
+        match inotify.add_watch(&self.run_dir, changes) {
+            Ok(_) => Some(inotify),
+            Err(error) => {
+                debug!(%error, "cannot watch the members of networks");
+                None
+            }
         }
     }
 
@@ -126,7 +143,8 @@ impl PeerRoutes {
     }
 }
 
-/// Returns when the file has changed, or after an interval.
+/// Returns when the file has changed, or after an interval. The function also returns after an error of `poll` or
+/// inotify, which is harmless: the caller reads the file and waits again.
 fn wait_for_change(inotify: Option<&Inotify>) {
     let Some(inotify) = inotify else {
         return thread::sleep(POLL_INTERVAL);
@@ -144,8 +162,8 @@ fn wait_for_change(inotify: Option<&Inotify>) {
     }
 }
 
-impl Followed {
-    /// After a failure, the next call tries again.
+impl FollowedContainer {
+    /// Sets the routes to `members` in the container, unless it has them. After a failure, the next call tries again.
     fn update(&mut self, sandbox: &Path, members: &NetworkMembers) {
         let routes = routes(&self.interfaces, members);
         let mut hasher = DefaultHasher::new();
@@ -169,20 +187,23 @@ impl Followed {
     }
 }
 
-/// The main table leads through the first interface, so its members need routes only if those of the default network would hide it.
-fn routes(interfaces: &[Interface], members: &NetworkMembers) -> multihoming::PeerRoutes {
+/// The routes of a container to the members of its networks. The main table leads through the first interface, so the
+/// members of its network need routes only if the routes of an additional interface in the default network would hide
+/// it.
+fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihoming::PeerRoutes {
     let mut routes = multihoming::PeerRoutes::new();
     let default = interfaces
         .iter()
         .find(|interface| interface.is_additional && interface.networks.contains(DEFAULT));
     if let Some(interface) = default {
         // Docker finds its default route by a lookup of the gateway, and fails to replace it if that leads through another interface.
-        for first in interfaces.iter().filter(|it| !it.is_additional) {
+        for first in interfaces.iter().filter(|other| !other.is_additional) {
             for (_, gateway) in &first.addresses {
                 first.add_route((*gateway).into(), &mut routes);
             }
         }
-        // An address that is in no other network is in the default one.
+        // An address that is in no other network is in the default one. `new` cannot fail with the prefix length of
+        // `own`.
         let subnets = interface
             .addresses
             .iter()
@@ -202,7 +223,7 @@ fn routes(interfaces: &[Interface], members: &NetworkMembers) -> multihoming::Pe
     routes
 }
 
-impl Interface {
+impl RoutedInterface {
     fn of(endpoint: &Endpoint) -> Self {
         let destinations = endpoint.result.routes.iter().map(|route| route.dst);
         Self {
@@ -216,7 +237,8 @@ impl Interface {
         }
     }
 
-    /// Adds nothing if the interface lacks the address family, or if the destination has a route.
+    /// Adds a route through this interface, unless the interface lacks the address family or the destination has a
+    /// route.
     fn add_route(&self, destination: IpNetwork, routes: &mut multihoming::PeerRoutes) {
         let mut addresses = self.addresses.iter();
         let own = addresses.find(|(own, _)| own.is_ipv4() == destination.is_ipv4());
@@ -238,7 +260,7 @@ mod tests {
 
     /// The routes of a container with these networks, whose addresses are 10.32.0.2 and so on.
     fn described(networks: &[&str]) -> Vec<String> {
-        let interface = |(number, network): (usize, &&str)| Interface {
+        let interface = |(number, network): (usize, &&str)| RoutedInterface {
             networks: network.parse().unwrap(),
             is_additional: number > 0,
             addresses: vec![(

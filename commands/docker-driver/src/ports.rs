@@ -24,7 +24,7 @@ pub struct HeldPorts {
 }
 
 impl HeldPorts {
-    /// Takes the ports that are free. The kernel chooses the host port 0.
+    /// Binds the ports that are free, and logs the others. For the host port 0, the kernel chooses a port.
     pub fn take(mappings: &[PortMapping]) -> Self {
         let mut held = Self::default();
         for mapping in mappings {
@@ -35,17 +35,19 @@ impl HeldPorts {
         held
     }
 
+    /// Binds the host port on the mapping's address, or else in both families. After a failure, none of these sockets
+    /// stays.
     fn hold(&mut self, mut mapping: PortMapping) -> io::Result<()> {
         let mut sockets = Vec::new();
-        for address in mapping
-            .host_ip
-            .map_or(ALL_ADDRESSES.into(), |address| vec![address])
-        {
-            match bind(
-                SocketAddr::new(address, mapping.host_port),
-                mapping.protocol,
-            ) {
+        let addresses = match mapping.host_ip {
+            Some(address) => vec![address],
+            None => ALL_ADDRESSES.to_vec(),
+        };
+        for address in addresses {
+            let local = SocketAddr::new(address, mapping.host_port);
+            match bind(local, mapping.protocol) {
                 Ok(socket) => {
+                    // If the kernel has chosen the port, the next family gets the same one.
                     let bound = socket.local_addr()?.as_socket();
                     mapping.host_port = bound.map_or(mapping.host_port, |bound| bound.port());
                     sockets.push(socket);
@@ -61,7 +63,7 @@ impl HeldPorts {
     }
 }
 
-/// A stream socket does not listen, so that a connection which is not translated is refused.
+/// Binds a socket. A stream socket does not listen, so that a connection which is not translated is refused.
 fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
     let (kind, number) = match protocol {
         Protocol::Tcp => (Type::STREAM, None),

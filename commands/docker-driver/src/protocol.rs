@@ -57,7 +57,7 @@ pub enum Call {
 pub struct PoolRequest {
     #[serde(default, deserialize_with = "optional")]
     pub pool: Option<IpNetwork>,
-    /// That of `--ip-range`.
+    /// The range of `--ip-range`.
     #[serde(default, deserialize_with = "optional")]
     pub sub_pool: Option<IpNetwork>,
     #[serde(default, rename = "V6")]
@@ -85,7 +85,7 @@ pub struct NewNetwork {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct NetworkOptions {
-    /// Those of `--opt`.
+    /// The options of `--opt`.
     #[serde(rename = "com.docker.network.generic", deserialize_with = "nullable")]
     pub generic: BTreeMap<String, String>,
     #[serde(rename = "com.docker.network.internal")]
@@ -98,7 +98,8 @@ pub struct NetworkId {
     pub id: String,
 }
 
-/// Docker stores it, so it tells the network `heddle` from the others even if the driver has lost its files.
+/// The id of a pool. Docker stores the id, so it tells the network `heddle` from the others even if the driver has lost
+/// its files.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolId {
     pub cidr: IpNetwork,
@@ -118,12 +119,8 @@ impl PoolId {
 
 impl Display for PoolId {
     fn fmt(&self, f: &mut Formatter) -> fmt::Result {
-        write!(
-            f,
-            "{}{}",
-            if self.is_of_user { USER_POOL } else { "" },
-            self.cidr
-        )
+        let prefix = if self.is_of_user { USER_POOL } else { "" };
+        write!(f, "{prefix}{}", self.cidr)
     }
 }
 
@@ -177,14 +174,14 @@ pub struct NewEndpoint {
     pub id: String,
     #[serde(rename = "NetworkID", default)]
     pub network_id: String,
-    pub interface: Interface,
+    pub interface: EndpointInterface,
     #[serde(default, deserialize_with = "nullable")]
     pub options: EndpointOptions,
 }
 
 #[derive(Debug, Default, Deserialize)]
 pub struct EndpointOptions {
-    /// Those of `--dns`, or else of daemon.json.
+    /// The servers of `--dns`, or else of daemon.json.
     #[serde(rename = "com.docker.network.endpoint.dnsservers")]
     #[serde(default, deserialize_with = "nullable")]
     pub name_servers: Vec<String>,
@@ -194,7 +191,8 @@ pub struct EndpointOptions {
 }
 
 impl EndpointOptions {
-    /// Docker applies its other options itself, such as the sysctls of the interface.
+    /// Refuses an interface name and the options of `--driver-opt`. Docker applies its other options itself, such as
+    /// the sysctls of the interface.
     pub fn validate(&self) -> Result<(), Error> {
         if self
             .others
@@ -211,7 +209,7 @@ impl EndpointOptions {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Interface {
+pub struct EndpointInterface {
     #[serde(rename = "MacAddress", deserialize_with = "parsed")]
     pub mac: Mac,
     #[serde(rename = "Address", default, deserialize_with = "optional")]
@@ -281,7 +279,7 @@ impl PortBinding {
 }
 
 impl Call {
-    /// `None` for an unknown path.
+    /// Parses the body of the call with this HTTP path; `None` for an unknown path.
     pub fn parse(path: &str, body: &[u8]) -> serde_json::Result<Option<Self>> {
         Ok(Some(match path {
             "/Plugin.Activate" => Self::Activate,
@@ -308,20 +306,22 @@ impl Call {
     }
 }
 
-/// Go encodes an empty list or map as `null`.
+/// Deserializes `null` as the default value: Go encodes an empty list or map in that way.
 pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// Go encodes a missing address as an empty string.
+/// Parses a string, or returns `None` for an empty one: Go encodes a missing address in that way.
 pub fn optional<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let text: String = nullable(deserializer)?;
-    let value = (!text.is_empty()).then(|| text.parse());
-    value.transpose().map_err(de::Error::custom)
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(de::Error::custom)
 }
 
 fn parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
@@ -335,5 +335,6 @@ fn parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
 pub fn fuzz(bytes: &[u8]) {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let path = String::from_utf8_lossy(parts.next().unwrap_or_default());
+    // Only a panic is of interest.
     let _ = Call::parse(&path, parts.next().unwrap_or_default());
 }

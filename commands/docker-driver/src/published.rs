@@ -14,7 +14,8 @@ use super::inspection::Inspection;
 const ANY_IPV4: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
 const ANY_IPV6: Option<IpAddr> = Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
-/// `is_free` says whether no program of the host has a port.
+/// The mappings for the endpoint of a container whose gateway Docker has put at `gateway`. `is_free` says whether no
+/// program of the host has a port.
 pub fn mappings(
     container: &Inspection,
     gateway: Gateway,
@@ -33,7 +34,9 @@ pub fn mappings(
     for_endpoint(mappings, endpoint)
 }
 
-/// Docker publishes nothing for IPv4 if the container's gateway is in an IPv6-only network, or, in old versions, in an internal one.
+/// The IPv4 mappings that the driver makes in place of Docker: the requested fixed ports, and the ports that Docker has
+/// chosen for IPv6. Docker publishes nothing for IPv4 if the container's gateway is in an IPv6-only network, or, in old
+/// versions, in an internal one.
 fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMapping> {
     let fixed = requested
         .iter()
@@ -65,17 +68,19 @@ fn for_endpoint(mut mappings: Vec<PortMapping>, endpoint: &Endpoint) -> Vec<Port
             ip != Ipv6Addr::LOCALHOST && endpoint.address(IpFamily::of(ip)).is_some()
         })
     });
-    let ports = |it: &PortMapping| (it.protocol, it.host_port, it.container_port);
-    let all: HashSet<_> = mappings.iter().map(|it| (it.host_ip, ports(it))).collect();
+    let ports =
+        |mapping: &PortMapping| (mapping.protocol, mapping.host_port, mapping.container_port);
+    let identity = |mapping: &PortMapping| (mapping.host_ip, ports(mapping));
+    let published: HashSet<_> = mappings.iter().map(identity).collect();
     for mapping in &mut mappings {
-        let mut wildcards = endpoint
-            .leased()
-            .map(|address| IpFamily::of(address).choose(ANY_IPV4, ANY_IPV6));
         let is_wildcard = mapping.host_ip.is_some_and(|ip| ip.is_unspecified());
-        if is_wildcard && wildcards.all(|any| all.contains(&(any, ports(mapping)))) {
+        let is_in_all_families = endpoint.leased().all(|address| {
+            let wildcard = IpFamily::of(address).choose(ANY_IPV4, ANY_IPV6);
+            published.contains(&(wildcard, ports(mapping)))
+        });
+        if is_wildcard && is_in_all_families {
             mapping.host_ip = None;
         }
     }
-    let distinct = mappings.into_iter().unique_by(|it| (it.host_ip, ports(it)));
-    distinct.collect()
+    mappings.into_iter().unique_by(identity).collect()
 }

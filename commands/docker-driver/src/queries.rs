@@ -53,53 +53,54 @@ pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<
     nft.commit_with_retry(TABLE, |nft, transaction| {
         let generation = nft.generation()?;
         let exists = nft.has_table(TABLE)?;
-        if servers.is_empty() || exists && existing == Existing::Keep {
+        if servers.is_empty() || (exists && existing == Existing::Keep) {
             return Ok(());
         }
         transaction.require_generation(generation);
         if exists {
             transaction.delete_table();
         }
-        transaction.add_table();
-        let mut marks = DNS_MARK;
-        if !container.is_only_in_default_network()
-            && let Some(&(IpAddr::V4(own), IpAddr::V4(server))) =
-                servers.iter().find(|(own, _)| own.is_ipv4())
-        {
-            marks |= DNS_REPEAT_MARK;
-            repeat_failures(transaction, own, SocketAddrV4::new(server, port));
-        }
-        for (name, hook) in [
-            (MARK, Hook::RAW_OUTPUT),
-            (REDIRECT, Hook::DNAT_OUTPUT.shifted(10)),
-            (SOURCE, Hook::SNAT_POSTROUTING),
-        ] {
-            transaction.add_base_chain(name, hook);
-        }
-        let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
-        transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
-        transaction.add_rule(REDIRECT, to_resolver().then(Expr::accept()), None);
-        for (_, server) in &servers {
-            let marked = || Expr::marked_dns_query(DNS_PORT);
-            transaction.add_rule(
-                REDIRECT,
-                marked().then(Expr::dnat_to(SocketAddr::new(*server, DNS_PORT))),
-                None,
-            );
-            // The source may be the address of another interface.
-            let to_server = Expr::destination((*server).into(), Op::Equal);
-            transaction.add_rule(
-                SOURCE,
-                to_server.then(marked()).then(Expr::masquerade()),
-                None,
-            );
-        }
+        fill(transaction, container, &servers, port);
         Ok(())
     })?;
     Ok(true)
 }
 
-/// Only these queries go to the server's own port, so their responses are known by it.
+/// Creates the table. `servers` has each address of the container with the daemon's server for it.
+fn fill(
+    transaction: &mut Transaction,
+    container: &Container,
+    servers: &[(IpAddr, IpAddr)],
+    port: u16,
+) {
+    transaction.add_table();
+    let mut marks = DNS_MARK;
+    let ipv4 = servers.iter().find(|(own, _)| own.is_ipv4());
+    if !container.is_only_in_default_network()
+        && let Some(&(IpAddr::V4(own), IpAddr::V4(server))) = ipv4
+    {
+        marks |= DNS_REPEAT_MARK;
+        repeat_failures(transaction, own, SocketAddrV4::new(server, port));
+    }
+    transaction.add_base_chain(MARK, Hook::RAW_OUTPUT);
+    transaction.add_base_chain(REDIRECT, Hook::DNAT_OUTPUT.shifted(10));
+    transaction.add_base_chain(SOURCE, Hook::SNAT_POSTROUTING);
+    let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
+    transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
+    transaction.add_rule(REDIRECT, to_resolver().then(Expr::accept()), None);
+    for (_, server) in servers {
+        let marked = || Expr::marked_dns_query(DNS_PORT);
+        let redirection = marked().then(Expr::dnat_to(SocketAddr::new(*server, DNS_PORT)));
+        transaction.add_rule(REDIRECT, redirection, None);
+        // The source may be the address of another interface.
+        let to_server = Expr::destination((*server).into(), Op::Equal);
+        let masquerade = to_server.then(marked()).then(Expr::masquerade());
+        transaction.add_rule(SOURCE, masquerade, None);
+    }
+}
+
+/// Adds the chains that turn a SERVFAIL of Docker's resolver into a query from `own` to `server`, and its response into
+/// one of the resolver. Only these queries go to the server's own port, so that port identifies their responses.
 fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketAddrV4) {
     let from = |address: Ipv4Addr| Expr::source(IpAddr::V4(address).into(), Op::Equal);
     let repeat = from(RESOLVER_V4).then(Expr::repeat_failed_dns_query(own, server));
@@ -132,6 +133,7 @@ pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
     Ok(())
 }
 
+/// Opens nftables in the endpoint's container; `None` if its namespace does not exist.
 fn open(endpoint: &Endpoint) -> netlink::Result<Option<Handle>> {
     endpoint
         .sandbox()

@@ -25,9 +25,9 @@ use super::gwbridge::Gwbridge;
 use super::host::{Gateway, Phase};
 
 const MOUNTS: &str = "/proc/self/mountinfo";
-/// While Docker adds the interfaces.
+/// The pause between two attempts while Docker adds the interfaces.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// While the namespace does not exist, in milliseconds.
+/// The longest pause between two attempts while the namespace does not exist, in milliseconds.
 const MOUNT_TIMEOUT: u16 = 1000;
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The metric of the first interface's default routes: above those of Docker, which would otherwise fail to add its own, and below
@@ -63,8 +63,8 @@ impl<'a> Sandbox<'a> {
         }))
     }
 
-    /// Adds what is missing. When Docker removes the first interface, it also deletes routes of the next one. Returns false if Docker has
-    /// yet to add the first interface.
+    /// Adds the missing additional interfaces and default routes. When Docker removes the first interface, it also
+    /// deletes routes of the next one. Returns false if Docker has yet to add the first interface.
     pub fn add_interfaces(&mut self) -> Result<bool, Error> {
         for endpoint in self.container.endpoints() {
             if endpoint.details.is_additional {
@@ -83,13 +83,15 @@ impl<'a> Sandbox<'a> {
 
     /// Sets the host end of the interface in `docker_gwbridge` down, which nothing in the container can revert. The container's end keeps its
     /// address and subnet, because Docker fails if it cannot set its gateway again.
+    ///
+    /// Returns where Docker has put the gateway; `None` if it has yet to set one.
     pub fn unplug(&mut self, gwbridge: &Gwbridge, phase: Phase) -> Result<Option<Gateway>, Error> {
         let foreign_routes = self.foreign_default_routes()?;
         let pair = self.gwbridge_pair(gwbridge)?;
         let target = self.container.port_target();
         let is_unplugged = pair.as_ref().is_some_and(|pair| !pair.port.up);
-        if phase == Phase::Joining && target.is_some() && foreign_routes.is_empty() && !is_unplugged
-        {
+        let awaits_gateway = target.is_some() && foreign_routes.is_empty() && !is_unplugged;
+        if phase == Phase::Joining && awaits_gateway {
             return Ok(None);
         }
         let Some(pair) = pair else {
@@ -110,17 +112,27 @@ impl<'a> Sandbox<'a> {
         // Docker would not keep this interface beside a network with a way out. So any other default route is that of an internal one.
         let deletions = foreign_routes.iter().map(Route::delete);
         self.inside.execute(deletions.collect())?;
-        let addresses = self.inside.addresses(Some(pair.inside.index))?;
-        let translations: Vec<(IpAddr, IpAddr)> = addresses
-            .iter()
-            .map(|address| address.network.ip())
-            .filter(|address| !matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local()))
-            .filter_map(|address| Some((address, target.address(IpFamily::of(address))?)))
-            .collect();
+        let translations = self.translations(&pair.inside, target)?;
         gwbridge.lead(self.container.endpoints(), &translations)?;
         Ok(Some(Gateway::Gwbridge))
     }
 
+    /// Each address of `link`, the interface in `docker_gwbridge`, with the address of `target` in the same family.
+    fn translations(
+        &mut self,
+        link: &Link,
+        target: &Endpoint,
+    ) -> Result<Vec<(IpAddr, IpAddr)>, Error> {
+        let addresses = self.inside.addresses(Some(link.index))?;
+        let translations = addresses
+            .iter()
+            .map(|address| address.network.ip())
+            .filter(|address| !matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local()))
+            .filter_map(|address| Some((address, target.address(IpFamily::of(address))?)));
+        Ok(translations.collect())
+    }
+
+    /// Moves the interface of an additional endpoint into the container, unless it is there, and configures it.
     fn add_interface(&mut self, endpoint: &Endpoint) -> Result<(), Error> {
         // This name cannot be one that Docker chooses later.
         let name = endpoint.link_name();
@@ -138,6 +150,7 @@ impl<'a> Sandbox<'a> {
             destinations: routes.map(|route| route.dst).collect(),
         };
         interface.configure(&self.netns, &mut self.inside, &link)?;
+        // A timeout is no error: the interface starts to work by itself, and only its first packets can be lost.
         self.inside.wait_operational(&name, CARRIER_TIMEOUT)?;
         let port = identity::host_link_name(&endpoint.conf.attachment);
         self.host.wait_forwarding(&port, CARRIER_TIMEOUT)?;
@@ -153,12 +166,17 @@ impl<'a> Sandbox<'a> {
         }
     }
 
+    /// Adds a default route through `link` for each family in which it has the endpoint's address.
     fn add_default_routes(&mut self, endpoint: &Endpoint, link: &Link) -> Result<(), Error> {
         // A sysctl of the container can remove the IPv6 address.
         let present = self.inside.addresses(Some(link.index))?;
         let gateways = endpoint
             .ips()
-            .filter(|ip| present.iter().any(|it| it.network.ip() == ip.address.ip()))
+            .filter(|ip| {
+                present
+                    .iter()
+                    .any(|address| address.network.ip() == ip.address.ip())
+            })
             .filter_map(|ip| ip.gateway);
         let mut requests = Vec::new();
         for gateway in gateways {
@@ -185,7 +203,11 @@ impl<'a> Sandbox<'a> {
         let is_own = |index| {
             let endpoints = self.container.endpoints();
             let mut on_link = addresses.iter().filter(|address| address.index == index);
-            on_link.any(|it| endpoints.iter().any(|own| own.has_address(it.network.ip())))
+            on_link.any(|address| {
+                endpoints
+                    .iter()
+                    .any(|own| own.has_address(address.network.ip()))
+            })
         };
         let is_foreign = |index| {
             let mut from_outside = links.iter().filter(|link| link.peer_netns_id.is_some());
@@ -199,6 +221,7 @@ impl<'a> Sandbox<'a> {
         Ok(routes)
     }
 
+    /// The veth pair that connects the container to `docker_gwbridge`, if there is one.
     fn gwbridge_pair(&mut self, gwbridge: &Gwbridge) -> Result<Option<GwbridgePair>, Error> {
         let Some(bridge) = self.host.link(&gwbridge.link_name())? else {
             return Ok(None);
@@ -222,15 +245,18 @@ impl<'a> Sandbox<'a> {
     }
 }
 
-/// Before version 28, Docker creates the namespace after all calls of Join. It mounts the namespace before it adds the interfaces and the
-/// resolver, and before the runtime starts the program. Returns the time that has passed.
+/// Waits for a mount while the container's namespace does not exist, and otherwise briefly. Returns the time that has
+/// passed.
+///
+/// Before version 28, Docker creates the namespace after all calls of Join. Docker mounts the namespace before it adds
+/// the interfaces and the resolver, and before the runtime starts the program.
 pub fn await_progress(container: &Container) -> Result<Duration, Error> {
     let start = Instant::now();
     if container.first().sandbox().is_some() {
         thread::sleep(POLL_INTERVAL);
         return Ok(start.elapsed());
     }
-    // The file reports the mounts after its opening: see proc_pid_mounts(5).
+    // The file reports only the mounts after its opening (proc_pid_mounts(5)), so the namespace is looked for again.
     let mounts = File::open(MOUNTS).map_err(Error::io(format!("open {MOUNTS}")))?;
     if container.first().sandbox().is_none() {
         let mut files = [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];

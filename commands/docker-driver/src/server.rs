@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::UnixListener;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::error::Error;
 use super::handler::Handler;
@@ -27,6 +27,7 @@ pub const SOCKET: &str = "/run/docker/plugins/heddle.sock";
 const MAX_HEADER: usize = 64 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Binds the socket, which only root can use. Fails if another driver serves it.
 pub fn listen() -> Result<UnixListener, Error> {
     remove_socket()?;
     let bind = || {
@@ -41,7 +42,7 @@ pub fn listen() -> Result<UnixListener, Error> {
     bind().map_err(Error::io(format!("listen at {SOCKET} (this needs root)")))
 }
 
-/// Whether a driver runs.
+/// Whether a driver accepts connections. Any failure to connect means that Docker could not use it either.
 pub fn is_served() -> bool {
     std::os::unix::net::UnixStream::connect(SOCKET).is_ok()
 }
@@ -61,19 +62,30 @@ pub fn remove_socket() -> Result<(), Error> {
 /// calls.
 pub async fn serve(listener: UnixListener, handler: Handler) -> Infallible {
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            // Usually the process is out of file descriptors.
-            sleep(RETRY_DELAY).await;
-            continue;
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                // Usually the process is out of file descriptors.
+                debug!(%error, "cannot accept a connection of Docker");
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
         };
-        if stream.peer_cred().is_ok_and(|peer| peer.uid() == 0) {
-            let handler = handler.clone();
-            let service = service_fn(move |request| respond(handler.clone(), request));
-            let connection = hyper::server::conn::http1::Builder::new()
-                .max_buf_size(MAX_HEADER)
-                .serve_connection(TokioIo::new(stream), service);
-            tokio::spawn(connection);
+        // A peer whose credentials cannot be read does not count as root.
+        let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
+        if !is_root {
+            continue;
         }
+        let handler = handler.clone();
+        let service = service_fn(move |request| respond(handler.clone(), request));
+        let connection = hyper::server::conn::http1::Builder::new()
+            .max_buf_size(MAX_HEADER)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                debug!(%error, "a connection of Docker has broken");
+            }
+        });
     }
 }
 

@@ -1,4 +1,5 @@
-//! The real [`Host`].
+//! The real [`Host`]. The plugins run with the daemon's conflist in a scratch namespace, from which each new interface
+//! is moved to the host, where Docker takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,9 +31,12 @@ use super::ports::HeldPorts;
 use super::queries::{self, Existing};
 use super::sandbox::{self, Sandbox};
 
+/// The network namespace in which ADD creates the container end.
 const SCRATCH: &str = "/run/heddle-docker/netns";
 /// How long a disconnection waits for a stopped daemon, which delays `docker stop`.
 const DISCONNECTION_PATIENCE: Duration = Duration::from_secs(1);
+/// The length of the digest of a container's sandbox, by which the daemon recognises the endpoints of one container.
+const CONTAINER_KEY_DIGITS: usize = 32;
 
 #[derive(Debug)]
 pub struct System {
@@ -78,10 +82,12 @@ impl System {
 
     /// The conflist, also while the node must not allocate addresses: it may be waiting for the deletion of its pods.
     fn stored_conflist(&self) -> Result<Conflist, Error> {
+        // If both fail, the error of the usual file is the one that helps.
         self.conflist()
             .or_else(|error| Conflist::load(&self.disabled_conflist).map_err(|_| error))
     }
 
+    /// Runs ADD in the scratch namespace, and moves the container end to the host.
     fn add_and_move(&self, list: &Conflist, endpoint: &mut Endpoint) -> Result<(), Error> {
         endpoint.result = self.runtime.add(list, &in_scratch(endpoint))?;
         let mut scratch = Handle::in_netns(&self.scratch)?;
@@ -136,6 +142,7 @@ impl Host for System {
     }
 
     fn passes_check(&self, endpoint: &Endpoint) -> bool {
+        // The cause is of no interest: the result only decides whether `heddle doctor` repeats CHECK later.
         let check = |list| self.runtime.check(&list, &endpoint.conf).is_ok();
         self.stored_conflist().is_ok_and(check)
     }
@@ -145,7 +152,7 @@ impl Host for System {
             return Ok(());
         }
         let sandbox = new.details.sandbox.clone().unwrap_or_default();
-        let key = identity::digest(&sandbox.to_string_lossy(), 32);
+        let key = identity::digest(&sandbox.to_string_lossy(), CONTAINER_KEY_DIGITS);
         // An endpoint of the default network has no key until the container has another one.
         let is_outdated = |endpoint: &&Endpoint| {
             endpoint.conf.attachment == new.conf.attachment
@@ -178,6 +185,7 @@ impl Host for System {
     }
 
     fn redirect_queries(&self, container: &Container, existing: Existing) -> Result<bool, Error> {
+        // The confinement is applied even if the redirection fails.
         let redirected = queries::redirect(container, self.names_port, existing);
         self.confinement.apply(container)?;
         redirected
@@ -280,9 +288,12 @@ impl Host for System {
 
 impl Drop for System {
     fn drop(&mut self) {
-        // The next driver tries again.
-        let _ = Netns::remove(Path::new(SCRATCH));
-        let _ = Path::new(SCRATCH).parent().map(fs::remove_dir);
+        // Failures are harmless: the next driver removes the namespace again, and reuses the directory.
+        let scratch = Path::new(SCRATCH);
+        let _ = Netns::remove(scratch);
+        if let Some(directory) = scratch.parent() {
+            let _ = fs::remove_dir(directory);
+        }
     }
 }
 
@@ -293,6 +304,7 @@ fn admission_of(endpoint: &Endpoint) -> Admission {
     }
 }
 
+/// The endpoint's arguments for a call of the plugins in the scratch namespace.
 fn in_scratch(endpoint: &Endpoint) -> RuntimeConf {
     RuntimeConf {
         netns: Some(SCRATCH.into()),

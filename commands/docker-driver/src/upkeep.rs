@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use base::sync::Mutex;
 use tokio::sync::Notify;
@@ -31,21 +31,23 @@ pub struct Upkeep {
     api: Api,
     driver: Arc<Driver>,
     wake: Arc<Notify>,
-    /// By the id of the container. The next pass reads one that is missing here.
+    /// The state of each container's inspection, by its id. The next pass reads a container that is missing here.
     readings: Arc<Mutex<BTreeMap<String, Reading>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reading {
     Running,
-    /// An event has arrived while it was running.
+    /// An event has arrived during the inspection, which must therefore be repeated.
     Outdated,
     Done,
 }
 
 /// Logs an error once, however often it occurs in a row.
 #[derive(Default)]
-struct FailureLog(String);
+struct FailureLog {
+    last_error: Option<String>,
+}
 
 impl Upkeep {
     pub fn new(api: Api, driver: Arc<Driver>) -> Self {
@@ -57,19 +59,26 @@ impl Upkeep {
         }
     }
 
+    /// Follows each dockerd from its start until it exits.
     pub async fn run(&self) -> Infallible {
         let mut failures = FailureLog::default();
         loop {
             if let Some(started) = self.api.start_time() {
                 let followed = self.follow_dockerd().await;
                 failures.record(&followed);
-                // This dockerd is exiting. A connection would make systemd start the next one.
-                let end = Instant::now() + INTERVAL;
-                let is_exiting = || self.api.start_time() == Some(started) && Instant::now() < end;
-                while followed.is_ok() && is_exiting() {
-                    sleep(PAUSE).await;
+                if followed.is_ok() {
+                    self.await_exit(started).await;
                 }
             }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Waits, for at most [`INTERVAL`], until the dockerd with this start time has exited. That dockerd has ended its
+    /// events, and a connection would make systemd start the next one.
+    async fn await_exit(&self, started: SystemTime) {
+        let end = Instant::now() + INTERVAL;
+        while self.api.start_time() == Some(started) && Instant::now() < end {
             sleep(PAUSE).await;
         }
     }
@@ -79,7 +88,7 @@ impl Upkeep {
         self.wake.notify_one();
     }
 
-    /// Returns when dockerd ends its events.
+    /// Handles events and repeats passes. Returns when dockerd ends its events.
     async fn follow_dockerd(&self) -> Result<(), Error> {
         let events = Events::subscribe(&self.api).await?;
         let version = self.api.version().await?;
@@ -91,6 +100,7 @@ impl Upkeep {
         }
     }
 
+    /// Starts an inspection for each event about a container of the driver.
     async fn follow_events(&self, mut events: Events) -> Result<(), Error> {
         while let Some(event) = events.next().await? {
             let id = event.container();
@@ -111,7 +121,7 @@ impl Upkeep {
     async fn repeat_passes(&self) -> Infallible {
         let mut failures = FailureLog::default();
         loop {
-            let passed = self.pass().await;
+            let passed = self.run_pass().await;
             failures.record(&passed);
             if passed.is_ok() {
                 // The timeout is the usual outcome.
@@ -121,37 +131,49 @@ impl Upkeep {
         }
     }
 
-    async fn pass(&self) -> Result<(), Error> {
+    /// Creates the network `heddle` if it is missing. Otherwise deletes the endpoints that Docker does not list, and
+    /// reads the containers that have not been read.
+    async fn run_pass(&self) -> Result<(), Error> {
         let Some(default) = network::inspect_default(&self.api).await? else {
             network::create(&self.api, &self.driver.host.node()?.cidrs).await?;
             info!("Docker's network created");
             return Ok(());
         };
-        self.find_gwbridge().await?;
+        self.update_gwbridge_link().await?;
         let mut networks = vec![default];
         for id in self.driver.network_ids() {
             networks.extend(network::inspect(&self.api, &id).await?);
         }
         let members = || networks.iter().flat_map(|network| &network.containers);
-        let known = members().map(|(_, it)| it.endpoint.clone()).collect();
-        let collected = self.driver.call(move |it| it.collect(&known)).await;
+        let known = members()
+            .map(|(_, member)| member.endpoint.clone())
+            .collect();
+        let collected = self.driver.call(move |driver| driver.collect(&known)).await;
 
         let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();
         self.forget_readings(|id| !containers.contains(id));
+        // An id with `ep-` stands for an endpoint that has no container yet.
         for id in containers.iter().filter(|id| !id.starts_with("ep-")) {
-            let is_unread = !self.readings.lock().contains_key(*id);
-            if is_unread {
-                self.readings.lock().insert((*id).clone(), Reading::Running);
-                // A task, so that the end of this dockerd does not leave it running for ever.
-                let reading = tokio::spawn(self.clone().read_until_current((*id).clone()));
-                let failed = Error::io("read a container");
-                reading.await.map_err(|error| failed(error.into()))?;
-            }
+            self.read_if_unread(id).await?;
         }
         collected
     }
 
-    async fn find_gwbridge(&self) -> Result<(), Error> {
+    /// Reads a container, unless it has been read or is being read.
+    async fn read_if_unread(&self, id: &str) -> Result<(), Error> {
+        if self.readings.lock().contains_key(id) {
+            return Ok(());
+        }
+        self.readings.lock().insert(id.to_owned(), Reading::Running);
+        // A task completes even if the end of this dockerd cancels the pass. The state would otherwise stay `Running`.
+        let reading = tokio::spawn(self.clone().read_until_current(id.to_owned()));
+        let failed = Error::io("read a container");
+        reading.await.map_err(|error| failed(error.into()))
+    }
+
+    /// Tells the host the link of `docker_gwbridge`. After a change, all containers are read again, to be unplugged
+    /// from it.
+    async fn update_gwbridge_link(&self) -> Result<(), Error> {
         let network = network::inspect(&self.api, GWBRIDGE).await?;
         let name = network.map_or(GWBRIDGE.to_owned(), |network| network.link_name());
         let is_new = self.driver.host.set_gwbridge_link(&name);
@@ -161,38 +183,46 @@ impl Upkeep {
         Ok(())
     }
 
+    /// Forgets the completed inspections of the containers for which `is_meant` is true, so that the next pass reads
+    /// them again.
     fn forget_readings(&self, is_meant: impl Fn(&String) -> bool) {
         self.readings
             .lock()
             .retain(|id, reading| *reading != Reading::Done || !is_meant(id));
     }
 
-    /// One task for each container, so that an older inspection cannot overtake a newer one.
+    /// Reads a container until no event has arrived meanwhile. One such task runs for each container, so that an older
+    /// inspection cannot overtake a newer one.
     async fn read_until_current(self, id: String) {
         loop {
             let described = self.read(&id).await;
             let mut readings = self.readings.lock();
             let former = readings.remove(&id);
+            if former == Some(Reading::Outdated) {
+                // The result, even a failure, is obsolete.
+                readings.insert(id.clone(), Reading::Running);
+                continue;
+            }
             match described {
-                _ if former == Some(Reading::Outdated) => {
-                    readings.insert(id.clone(), Reading::Running);
-                }
                 Ok(()) => {
                     readings.insert(id, Reading::Done);
-                    return;
                 }
                 Err(error) => {
-                    warn!(container = id, %error, "cannot set the names and ports of a container");
-                    return;
+                    warn!(container = id, %error, "cannot set the names and ports of a container")
                 }
             }
+            return;
         }
     }
 
-    /// Makes one container what Docker says about it.
+    /// Inspects one container, and gives it the names and ports that Docker reports.
     pub async fn read(&self, id: &str) -> Result<(), Error> {
         match Inspection::read(&self.api, id).await? {
-            Some(inspection) => self.driver.call(move |it| it.describe(&inspection)).await,
+            Some(inspection) => {
+                self.driver
+                    .call(move |driver| driver.describe(&inspection))
+                    .await
+            }
             None => Ok(()),
         }
     }
@@ -200,11 +230,14 @@ impl Upkeep {
 
 impl FailureLog {
     fn record(&mut self, result: &Result<(), Error>) {
-        let text = result.as_ref().err().map(Error::to_string);
-        let text = text.unwrap_or_default();
-        if !text.is_empty() && text != self.0 {
+        let Err(error) = result else {
+            self.last_error = None;
+            return;
+        };
+        let text = error.to_string();
+        if self.last_error.as_ref() != Some(&text) {
             warn!(error = text, "cannot maintain Docker's network");
         }
-        self.0 = text;
+        self.last_error = Some(text);
     }
 }

@@ -1,6 +1,7 @@
 //! The end of an endpoint, with or without a call of Docker.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cni::identity;
@@ -26,53 +27,63 @@ impl Driver {
         self.recent
             .lock()
             .retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
-        self.delete_stale(|endpoint| {
-            let is_unknown = match &endpoint.details.id {
-                Some(id) => !known.contains(id),
-                // The previous driver may have just added it.
-                None => self.started.elapsed() > CREATION_TIMEOUT,
-            };
-            is_unknown && !self.recent.lock().contains_key(&endpoint.conf.attachment)
-        })?;
+        self.delete_stale(|endpoint| self.is_abandoned(endpoint, known))?;
         self.inform_daemon();
         let containers = Container::all(self.endpoints.lock().values());
-        let sandboxes = containers
-            .iter()
-            .map(|it| it.first().details.sandbox.as_deref());
-        for sandbox in sandboxes.flatten() {
-            let _guard = self.containers.acquire(sandbox);
-            let repaired = self
-                .container(sandbox)
-                .map(|it| self.host.repair_container(&it));
-            if let Some(Err(error)) = repaired {
-                debug!(%error, "cannot redirect the DNS queries of a container");
+        for container in &containers {
+            if let Some(sandbox) = &container.first().details.sandbox {
+                self.repair_container(sandbox);
             }
         }
         self.host.repair_host(&containers)
     }
 
+    /// Whether Docker has forgotten the endpoint. `known` are the ids of the endpoints that Docker lists.
+    fn is_abandoned(&self, endpoint: &Endpoint, known: &BTreeSet<String>) -> bool {
+        let is_unknown = match &endpoint.details.id {
+            Some(id) => !known.contains(id),
+            // The previous driver may have just added the endpoint.
+            None => self.started.elapsed() > CREATION_TIMEOUT,
+        };
+        is_unknown && !self.recent.lock().contains_key(&endpoint.conf.attachment)
+    }
+
+    /// Locks and repairs the container with this namespace, unless it has ended meanwhile.
+    fn repair_container(&self, sandbox: &Path) {
+        let _guard = self.containers.acquire(sandbox);
+        let Some(container) = self.container(sandbox) else {
+            return;
+        };
+        if let Err(error) = self.host.repair_container(&container) {
+            debug!(%error, "cannot redirect the DNS queries of a container");
+        }
+    }
+
+    /// Deletes the endpoints whose host end is gone, as after a reboot. Returns their number.
+    pub(super) fn delete_without_link(&self) -> Result<usize, Error> {
+        self.delete_stale(|_| false)
+    }
+
     /// Deletes the endpoints without a link, as after a reboot, and the abandoned ones. Returns their number.
-    pub(super) fn delete_stale(
-        &self,
-        is_abandoned: impl Fn(&Endpoint) -> bool,
-    ) -> Result<usize, Error> {
+    fn delete_stale(&self, is_abandoned: impl Fn(&Endpoint) -> bool) -> Result<usize, Error> {
         // The links are read last, so that they include that of each new endpoint.
         let mut stale: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();
         let links = self.host.links()?;
         stale.retain(|endpoint| {
             let has_link = links.contains(&identity::host_link_name(&endpoint.conf.attachment));
-            // When Docker disconnects a container, it moves out only the interface that it has added itself.
-            let can_be_left =
+            // Docker moves an interface that it has added back to the host when it disconnects the container. It leaves
+            // an additional interface where it is, so that one may be unused although it is in a container.
+            let may_be_unused =
                 endpoint.details.is_additional || links.contains(&endpoint.link_name());
-            !has_link || can_be_left && is_abandoned(endpoint)
+            !has_link || (may_be_unused && is_abandoned(endpoint))
         });
         let mut deleted = 0;
         for endpoint in stale {
             let id = &endpoint.conf.attachment.container_id;
             // With `--mac-address`, a new endpoint can have the same attachment by now.
-            let is_same = |it: &Endpoint| {
-                it.conf.attachment == endpoint.conf.attachment
-                    && it.details.id == endpoint.details.id
+            let is_same = |current: &Endpoint| {
+                current.conf.attachment == endpoint.conf.attachment
+                    && current.details.id == endpoint.details.id
             };
             match self.delete(is_same) {
                 Ok(()) => {
@@ -85,6 +96,7 @@ impl Driver {
         Ok(deleted)
     }
 
+    /// Runs DEL for the first endpoint for which `is_meant` is true, if there is one, and adapts its container.
     pub(super) fn delete(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(), Error> {
         let _guard = self.lock_container(&is_meant);
         let Some(endpoint) = self.find(is_meant) else {
@@ -106,6 +118,8 @@ impl Driver {
         Ok(())
     }
 
+    /// Adapts the container of a deleted endpoint to its remaining networks. After the last one, its DNS queries go to
+    /// Docker's resolver alone again.
     fn adapt_container(&self, deleted: &Endpoint) -> Result<(), Error> {
         let sandbox = deleted.details.sandbox.as_deref();
         let Some(container) = sandbox.and_then(|sandbox| self.container(sandbox)) else {

@@ -13,14 +13,18 @@ use crate::{daemon_files, published};
 impl Driver {
     /// Whether the container with this id of Docker has a described endpoint.
     pub fn has_container(&self, id: &str) -> bool {
-        let is_meant = |description: &Description| description.container == id;
-        let found = self.find(|it| it.details.description.as_ref().is_some_and(is_meant));
+        let found = self.find(|endpoint| {
+            let description = endpoint.details.description.as_ref();
+            description.is_some_and(|description| description.container == id)
+        });
         found.is_some()
     }
 
-    /// Makes a container what Docker's API says. It changes nothing that is right.
+    /// Gives a container the names and the ports that Docker's API reports. Names and ports that are correct are not
+    /// written again.
     pub fn describe(&self, inspection: &Inspection) -> Result<(), Error> {
-        let is_listed = |it: &Endpoint| inspection.endpoint_ids().any(|id| it.has_id(id));
+        let is_listed =
+            |endpoint: &Endpoint| inspection.endpoint_ids().any(|id| endpoint.has_id(id));
         let Some((_guard, container)) = self.lock_container(is_listed) else {
             return Ok(());
         };
@@ -44,11 +48,11 @@ impl Driver {
 
     /// Replaces the ports of an endpoint that Docker takes for the gateway. Only a container that was started before 0.3.0 has any.
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
-        let Some((_guard, container)) = self.lock_container(|it| it.has_id(id)) else {
+        let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
         };
         let endpoints = container.endpoints().iter();
-        let (own, others): (Vec<_>, Vec<_>) = endpoints.partition(|it| it.has_id(id));
+        let (own, others): (Vec<_>, Vec<_>) = endpoints.partition(|endpoint| endpoint.has_id(id));
         let endpoint = own.first().ok_or(Error::UnknownEndpoint)?;
         let has_other_target = others.iter().any(|other| !other.mappings().is_empty());
         if endpoint.details.networks.are_internal() || has_other_target {
@@ -59,11 +63,14 @@ impl Driver {
         self.set_mappings(endpoint, &held)
     }
 
+    /// Completes the interfaces of the container, and makes `portmap` lead the ports that Docker has published to it.
     fn lead_ports(&self, container: &Container, inspection: &Inspection) -> Result<(), Error> {
-        let gateway = self.complete(container)?;
-        let Some(gateway) = gateway.filter(|_| container.leaves_ports_to_docker()) else {
+        let Some(gateway) = self.complete(container)? else {
             return Ok(());
         };
+        if !container.leaves_ports_to_docker() {
+            return Ok(());
+        }
         let Some(target) = container.port_target() else {
             return Ok(());
         };
@@ -72,12 +79,13 @@ impl Driver {
         self.set_mappings(target, &mappings)
     }
 
+    /// Replaces the endpoint's host ports in `portmap` and in its file.
     fn set_mappings(&self, endpoint: &Endpoint, mappings: &[PortMapping]) -> Result<(), Error> {
         if endpoint.mappings() == mappings {
             return Ok(());
         }
         let mut endpoint = endpoint.clone();
-        // ADD keeps the mappings of an earlier ADD.
+        // The old mappings are deleted first, because ADD would keep them.
         if !endpoint.mappings().is_empty() {
             endpoint.set_mappings(&[]);
             self.host.map_ports(&endpoint)?;
@@ -91,13 +99,16 @@ impl Driver {
         Ok(())
     }
 
+    /// Stores the description in the endpoint with this id of Docker.
     fn record(&self, id: &str, description: Description) -> Result<(), Error> {
         let endpoint = self.find(|endpoint| endpoint.has_id(id));
         let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         endpoint.set_description(description);
-        // With this path, `heddle doctor` calls CHECK. That cannot succeed if another network has eth0 or the default route.
+        // `heddle doctor` calls CHECK for an endpoint with `netns`. CHECK cannot succeed if another network has eth0 or
+        // the default route, so the path is only kept if CHECK passes with it.
         endpoint.conf.netns = endpoint.details.sandbox.clone();
-        if endpoint.details.is_additional || !self.host.passes_check(&endpoint) {
+        let can_be_checked = !endpoint.details.is_additional && self.host.passes_check(&endpoint);
+        if !can_be_checked {
             endpoint.conf.netns = None;
         }
         self.save(&endpoint)?;

@@ -1,4 +1,5 @@
-//! An endpoint gets its container.
+//! Join: connects an endpoint to its container. What needs a namespace that Docker has yet to create is completed by a
+//! thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +15,25 @@ use crate::host::{Gateway, Phase};
 use crate::protocol::{Join, MAX_PORTS};
 use crate::queries::Existing;
 
-/// For the namespace of a container that has joined a network.
+/// How long after Join the driver waits for each step of Docker: the namespace, the first interface, the gateway.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of Join.
 #[derive(Debug)]
 pub struct Joined {
     pub endpoint: Endpoint,
-    /// Whether its additional interface has to wait for the container's namespace.
+    /// Whether the endpoint is an additional interface that has to wait for the container's namespace.
     pub is_deferred: bool,
 }
 
 impl Driver {
+    /// Connects the endpoint to its container. Returns when the rules of its networks are in force.
     pub fn join(self: &Arc<Self>, join: Join) -> Result<Joined, Error> {
         if join.options.ports.len() > MAX_PORTS {
             return Err(Error::TooManyPorts(MAX_PORTS));
         }
         let _guard = self.containers.acquire(&join.sandbox);
-        let endpoint = self.enter(&join)?;
+        let endpoint = self.record_container(&join)?;
         let container = self.container(&join.sandbox);
         let container = container.ok_or(Error::UnknownEndpoint)?;
         self.host.admit(&container, &endpoint)?;
@@ -45,7 +47,11 @@ impl Driver {
             Existing::Keep
         };
         let has_namespace = self.redirect_queries(&container, existing);
-        let has_interfaces = has_namespace && self.host.add_interfaces(&container)?;
+        let has_interfaces = if has_namespace {
+            self.host.add_interfaces(&container)?
+        } else {
+            false
+        };
         if !has_interfaces || container.leaves_ports_to_docker() {
             self.complete_in_background(join.id)?;
         }
@@ -66,9 +72,10 @@ impl Driver {
         })
     }
 
-    /// From version 28 on, Docker asks about each endpoint after it has added its interfaces, and the program waits for the response.
+    /// Completes the container of an endpoint during EndpointOperInfo. From version 28 on, Docker makes that call after
+    /// it has added its interfaces, and the container's program waits for the response.
     pub fn complete_joined(&self, id: &str) -> Result<(), Error> {
-        let Some((_guard, container)) = self.lock_container(|it| it.has_id(id)) else {
+        let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
         };
         if container.leaves_ports_to_docker() {
@@ -77,15 +84,17 @@ impl Driver {
         Ok(())
     }
 
-    /// Adds what the container lacks. `None` if Docker has not added its interface, or has removed it.
+    /// Unplugs the container from `docker_gwbridge`, and adds its missing interfaces. Returns where its gateway is;
+    /// `None` if Docker has not added the first interface, or has removed it.
     pub(super) fn complete(&self, container: &Container) -> Result<Option<Gateway>, Error> {
         // The way around the networks is closed even if an interface cannot be added.
         let gateway = self.unplug(container, Phase::Joined)?;
         let has_interfaces = self.host.add_interfaces(container)?;
-        Ok(gateway.filter(|_| has_interfaces))
+        Ok(if has_interfaces { gateway } else { None })
     }
 
-    /// Returns false if the namespace does not exist. Containers work without names, and [`Driver::collect`] tries again.
+    /// Leads the container's DNS queries to the daemon. Returns false if its namespace does not exist. A failure is
+    /// only logged: containers work without names, and [`Driver::collect`] tries again.
     pub(super) fn redirect_queries(&self, container: &Container, existing: Existing) -> bool {
         let redirected = self.host.redirect_queries(container, existing);
         redirected.unwrap_or_else(|error| {
@@ -94,17 +103,18 @@ impl Driver {
         })
     }
 
-    fn enter(&self, join: &Join) -> Result<Endpoint, Error> {
+    /// Records the container in the endpoint of a Join, and returns the endpoint. A repeated Join changes nothing.
+    fn record_container(&self, join: &Join) -> Result<Endpoint, Error> {
         let endpoint = self.find(|endpoint| endpoint.has_id(&join.id));
         let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         if endpoint.details.sandbox.as_ref() == Some(&join.sandbox) {
             return Ok(endpoint);
         }
-        let earlier = self.container(&join.sandbox);
+        let existing = self.container(&join.sandbox);
         endpoint.details.sandbox = Some(join.sandbox.clone());
-        endpoint.details.is_additional = earlier.is_some();
-        endpoint.details.leaves_ports_to_docker = match earlier {
-            Some(earlier) => earlier.leaves_ports_to_docker(),
+        endpoint.details.is_additional = existing.is_some();
+        endpoint.details.leaves_ports_to_docker = match existing {
+            Some(existing) => existing.leaves_ports_to_docker(),
             None => join.options.has_ports(),
         };
         self.save(&endpoint)?;
@@ -114,6 +124,7 @@ impl Driver {
         Ok(endpoint)
     }
 
+    /// [`Host::unplug_gwbridge`](crate::host::Host::unplug_gwbridge), for a container that can have an interface there.
     fn unplug(&self, container: &Container, phase: Phase) -> Result<Option<Gateway>, Error> {
         if !container.leaves_ports_to_docker() {
             return Ok(Some(Gateway::Own));
@@ -132,14 +143,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Repeats `attempt` until it returns true, or the endpoint is deleted.
+    /// Repeats `attempt` with the locked container of the endpoint `id`, until it returns true or the endpoint is
+    /// deleted.
     fn repeat(
         &self,
         id: &str,
         attempt: impl Fn(&Container) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let mut waited = Duration::ZERO;
-        while let Some((guard, container)) = self.lock_container(|it| it.has_id(id)) {
+        while let Some((guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) {
             let is_done = attempt(&container)?;
             drop(guard);
             if is_done {

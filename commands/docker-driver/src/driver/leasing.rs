@@ -1,4 +1,4 @@
-//! An endpoint before it has a container.
+//! RequestAddress, ReleaseAddress and CreateEndpoint: the life of an endpoint before it has a container.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -16,7 +16,8 @@ use crate::error::Error;
 use crate::protocol::{NewEndpoint, PoolId};
 
 impl Driver {
-    /// Returns the address of the endpoint with this MAC in the family of `pool`.
+    /// Leases the addresses of the endpoint with this MAC, and returns that of the family of `pool`. `wanted` is the
+    /// address of `--ip` or `--ip6`.
     pub fn request_address(
         &self,
         mac: Mac,
@@ -26,7 +27,7 @@ impl Driver {
         let mut leased = self.lease(mac, pool, wanted);
         if let Err(Error::MacInUse(_) | Error::Cni(_)) = leased {
             // A container that has ended without a call may have the MAC or the address.
-            let deleted = self.delete_stale(|_| false)?;
+            let deleted = self.delete_without_link()?;
             if deleted > 0 {
                 leased = self.lease(mac, pool, wanted);
             }
@@ -41,12 +42,13 @@ impl Driver {
 
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
     pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
-        self.delete(|it| it.details.id.is_none() && it.has_address(address))?;
+        self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))?;
         self.pools.lock().adopt(pool, address);
         Ok(())
     }
 
-    /// `networks` is `None` for Docker's network `heddle`.
+    /// Stores what CreateEndpoint tells about the endpoint that has the call's MAC. `networks` is `None` for Docker's
+    /// network `heddle`.
     pub fn create_endpoint(
         &self,
         new: NewEndpoint,
@@ -62,23 +64,27 @@ impl Driver {
         endpoint.details.id = Some(new.id);
         endpoint.details.network_id = networks.is_some().then_some(new.network_id);
         endpoint.details.networks = networks.unwrap_or_default();
+        // A server that is not a plain address, such as one with an IPv6 zone, is skipped: the daemon could not ask it.
         let servers = new.options.name_servers.iter();
         endpoint.details.dns = Some(servers.filter_map(|server| server.parse().ok()).collect());
         endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
         self.save_new(&endpoint)
     }
 
+    /// Returns the endpoint with this MAC. The first request for the MAC adds the endpoint, with an address of each
+    /// family.
     fn lease(&self, mac: Mac, pool: PoolId, wanted: Option<IpAddr>) -> Result<Endpoint, Error> {
         match (self.find(|endpoint| endpoint.has_mac(mac)), wanted) {
             (Some(other), _) if other.details.id.is_some() => Err(Error::MacInUse(mac)),
             // `--ip6` arrives after the request for IPv4, which has leased both addresses.
             (Some(own), Some(wanted)) if !own.has_address(wanted) => {
                 self.delete(|endpoint| endpoint.has_mac(mac))?;
-                let kept = own.leased().filter(|it| it.is_ipv4() != wanted.is_ipv4());
-                self.add_requested(
-                    Endpoint::new(mac, pool),
-                    &Vec::from_iter(kept.chain([wanted])),
-                )
+                let other_family = own
+                    .leased()
+                    .filter(|address| address.is_ipv4() != wanted.is_ipv4());
+                let mut addresses: Vec<IpAddr> = other_family.collect();
+                addresses.push(wanted);
+                self.add_requested(Endpoint::new(mac, pool), &addresses)
             }
             (Some(own), _) => Ok(own),
             (None, Some(wanted)) => self.add_requested(Endpoint::new(mac, pool), &[wanted]),
@@ -86,6 +92,7 @@ impl Driver {
         }
     }
 
+    /// Adds the endpoint with addresses that the user has chosen. They join no pool.
     fn add_requested(
         &self,
         mut endpoint: Endpoint,
@@ -99,6 +106,7 @@ impl Driver {
         Ok(endpoint)
     }
 
+    /// Adds the endpoint with a free slot of its pool, or else with new addresses, which become a slot.
     fn add_from_pool(&self, mut endpoint: Endpoint, pool: PoolId) -> Result<Endpoint, Error> {
         let node = self.host.node()?;
         let mut pools = self.pools.lock();
@@ -112,7 +120,9 @@ impl Driver {
         loop {
             let slot = pools.choose(pool, is_free, Instant::now());
             endpoint.request(slot.as_deref().unwrap_or_default());
-            match (self.add(&mut endpoint), slot) {
+            let added = self.add(&mut endpoint);
+            match (added, slot) {
+                // Another runtime has leased an address of the slot.
                 (Err(Error::Cni(error)), Some(slot)) if error.code == Code::InvalidConfig => {
                     pools.forget(&slot);
                 }
@@ -127,7 +137,8 @@ impl Driver {
         Ok(endpoint)
     }
 
-    /// The caller has locked the pools. The endpoint is known from here on, so that it is deleted if its file cannot be saved.
+    /// Runs ADD. The caller has locked the pools. The endpoint is in memory from here on, so that it is deleted if its
+    /// file cannot be saved.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         self.host.add(endpoint)?;
         let attachment = &endpoint.conf.attachment;
@@ -140,6 +151,7 @@ impl Driver {
         Ok(())
     }
 
+    /// Saves an endpoint that Docker's API may not list yet, and protects it from [`Driver::collect`] for a while.
     fn save_new(&self, endpoint: &Endpoint) -> Result<(), Error> {
         self.recent
             .lock()
