@@ -21,9 +21,13 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         "rules of former pods",
         repaired.map_err(|error| Problem::new("rules of former pods", error)),
     );
-    // `host-local` keeps its lock and the last address in this directory.
-    if leases::leases(&config.network).is_ok_and(|leases| leases.is_empty()) {
-        cleanup.remove_directory(&leases::directory(&config.network));
+    match leases::leases(&config.network) {
+        // `host-local` keeps its lock and the last address in this directory.
+        Ok(leases) if leases.is_empty() => {
+            cleanup.remove_directory(&leases::directory(&config.network))
+        }
+        Ok(_) => {}
+        Err(problem) => cleanup.problems.push(problem),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The results of `heddle cleanup`, which continues after a failed step.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::{fs, io};
 
@@ -36,17 +37,7 @@ impl Cleanup {
 
 /// Removes a directory with its content, unless another program uses it. Returns whether the directory existed.
 fn remove_directory(directory: &Path) -> io::Result<bool> {
-    // Heddle creates no subdirectories, so this one is shared with other programs, as /var/lib would be.
-    let is_foreign = |entry: &fs::DirEntry| {
-        entry.file_type().is_ok_and(|kind| kind.is_dir()) && entry.file_name() != "lost+found"
-    };
-    if let Some(entry) = fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .find(is_foreign)
-    {
-        let name = entry.file_name();
+    if let Some(name) = foreign_subdirectory(directory)? {
         return Err(io::Error::other(format!(
             "it contains the directory {name:?} of another program: delete Heddle's files yourself"
         )));
@@ -63,6 +54,23 @@ fn remove_directory(directory: &Path) -> io::Result<bool> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// The name of a subdirectory, if there is one. Heddle creates none, so such a directory is shared with other
+/// programs, as /var/lib would be.
+fn foreign_subdirectory(directory: &Path) -> io::Result<Option<OsString>> {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() && entry.file_name() != "lost+found" {
+            return Ok(Some(entry.file_name()));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
