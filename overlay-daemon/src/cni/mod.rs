@@ -20,6 +20,7 @@ use node_api::config::Config;
 use node_api::status::Status;
 use node_host::leases::leases;
 use node_host::source_check;
+use tracing::debug;
 
 use self::plugin_calls::CallDurations;
 use self::plugin_files::PluginFiles;
@@ -75,14 +76,19 @@ impl Feature for Cni {
     }
 
     fn metrics(&self, state: &State, status: &Status, metrics: &mut Metrics) {
-        let leases = leases(state.network()).unwrap_or_default();
-        let ipv4 = leases
-            .iter()
-            .filter(|lease| lease.address.is_ipv4())
-            .count();
-        let counts = [(["ipv4"], ipv4), (["ipv6"], leases.len() - ipv4)];
-        let help = "Number of leased pod addresses by address family";
-        metrics.gauges("leases", help, ["family"], counts);
+        match leases(state.network()) {
+            Ok(leases) => {
+                let ipv4 = leases
+                    .iter()
+                    .filter(|lease| lease.address.is_ipv4())
+                    .count();
+                let counts = [(["ipv4"], ipv4), (["ipv6"], leases.len() - ipv4)];
+                let help = "Number of leased pod addresses by address family";
+                metrics.gauges("leases", help, ["family"], counts);
+            }
+            // Zeros would claim that all addresses are free.
+            Err(problem) => debug!(%problem, "the number of leases is left out of the metrics"),
+        }
         let help = "Number of pod addresses in the IPv4 pod CIDR";
         metrics.gauge("leases_v4_limit", help, status.ipv4_capacity());
         let help = "Duration of plugin calls by plugin, command and result";
@@ -111,7 +117,12 @@ pub(crate) fn has_restarted(config: &Config) -> bool {
 /// The addresses of the pods on this node, by the id of the container.
 async fn pods(extract::State(state): extract::State<State>) -> Json<BTreeMap<String, Vec<IpAddr>>> {
     let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for lease in leases(state.network()).unwrap_or_default() {
+    let leases = leases(state.network()).unwrap_or_else(|problem| {
+        // An error response would keep the status page from showing anything else. `heddle pods` reports the problem.
+        debug!(%problem, "the status page gets no pods");
+        Vec::new()
+    });
+    for lease in leases {
         if let Some(owner) = lease.owner {
             let addresses = pods.entry(owner.0.container_id).or_default();
             addresses.push(lease.address);
