@@ -190,9 +190,8 @@ fn read_text(path: impl AsRef<Path>) -> String {
 /// second the values. 0 if the kernel does not have this counter.
 fn value_in_column(text: &str, prefix: &str, name: &str) -> u64 {
     let mut lines = text.lines().filter(|line| line.starts_with(prefix));
-    let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
-        return 0;
-    };
+    let Some(names) = lines.next() else { return 0 };
+    let Some(values) = lines.next() else { return 0 };
     let mut columns = names.split_whitespace().zip(values.split_whitespace());
     let column = columns.find(|(found, _)| *found == name);
     column

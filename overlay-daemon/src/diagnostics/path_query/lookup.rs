@@ -22,13 +22,13 @@ use crate::overlay::Report;
 /// packet arrived (RFC 3704, section 2.2).
 const STRICT_RP_FILTER: u8 = 1;
 
-/// How this node would forward the packet of a query. Fails if the kernel cannot be queried.
+/// How this node would forward the packet of a query. Fails if its route or its pod cannot be read.
 pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Result<PathReply, Problem> {
     let mut handle = Handle::new()?;
     let bridge = handle.link(&config.bridge)?;
     let bridge_index = bridge.as_ref().map(|link| link.index);
     let route = match handle.route_to(query.dst)? {
-        None if is_rejected(&mut handle, query.dst) => RouteTarget::Rejected,
+        None if is_rejected(&mut handle, query.dst)? => RouteTarget::Rejected,
         None => RouteTarget::Missing,
         Some(route) if route.local => RouteTarget::Node,
         Some(route) if Some(route.dev) == bridge_index => RouteTarget::Pods,
@@ -40,7 +40,7 @@ pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Result<Pat
         forwards: is_forwarding_enabled(config, report, &mut handle, query),
         is_forward_dropped: is_forward_dropped(config, &mut handle, query),
         bridge: bridge.as_ref().map(interface_state),
-        pod: pod_state(&mut handle, &config.network, query.dst),
+        pod: pod_state(&mut handle, &config.network, query.dst)?,
         has_return_route: has_return_route(report, &mut handle, query.src),
     })
 }
@@ -54,11 +54,11 @@ fn logged<T>(result: Result<T, impl Display>) -> Option<T> {
 }
 
 /// Whether a route rejects the packets to `dst`.
-fn is_rejected(handle: &mut Handle, dst: IpAddr) -> bool {
-    let routes = handle.reject_routes().unwrap_or_default();
-    routes
+fn is_rejected(handle: &mut Handle, dst: IpAddr) -> netlink::Result<bool> {
+    let routes = handle.reject_routes()?;
+    Ok(routes
         .iter()
-        .any(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst))
+        .any(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst)))
 }
 
 /// Whether the reverse path filter accepts the packet on the interface on which it arrives. IPv6 has no such
@@ -166,15 +166,19 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
 }
 
 /// Whether `dst` is leased to a pod, and the state of the host end of that pod.
-fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> PodState {
-    let leases = leases(network).unwrap_or_default();
-    let Some(lease) = leases.into_iter().find(|lease| lease.address == dst) else {
-        return PodState::NotLeased;
+fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> Result<PodState, Problem> {
+    let Some(lease) = leases(network)?
+        .into_iter()
+        .find(|lease| lease.address == dst)
+    else {
+        return Ok(PodState::NotLeased);
     };
-    let name = lease.owner.map(|owner| identity::host_link_name(&owner.0));
-    let link = name.and_then(|name| handle.link(&name).ok().flatten());
-    link.map_or(PodState::LeaseOnly, |link| {
-        PodState::Interface(interface_state(&link))
+    let Some(owner) = lease.owner else {
+        return Ok(PodState::LeaseOnly);
+    };
+    Ok(match handle.link(&identity::host_link_name(&owner.0))? {
+        Some(host_end) => PodState::Interface(interface_state(&host_end)),
+        None => PodState::LeaseOnly,
     })
 }
 
