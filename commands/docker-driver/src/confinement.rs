@@ -36,7 +36,7 @@ impl Confinement {
     /// Adds the table to a container whose queries may leak, and deletes it from any other. Does nothing if the
     /// container's namespace does not exist.
     pub fn apply(&self, container: &Container) -> Result<(), Error> {
-        let Some(netns) = container.first().sandbox() else {
+        let Some(netns) = container.first().sandbox()? else {
             return Ok(());
         };
         // The servers of `--dns` are asked from the container, where the rules of its networks apply.

@@ -217,9 +217,16 @@ impl Endpoint {
             .collect()
     }
 
-    /// The container's network namespace, while it exists.
-    pub fn sandbox(&self) -> Option<Netns> {
-        Netns::open(self.details.sandbox.as_ref()?).ok()
+    /// Opens the container's network namespace; `None` before Docker has created it, and after Docker has removed it.
+    pub fn sandbox(&self) -> netlink::Result<Option<Netns>> {
+        let Some(path) = &self.details.sandbox else {
+            return Ok(None);
+        };
+        match Netns::open(path) {
+            Ok(netns) => Ok(Some(netns)),
+            Err(error) if error.is_not_netns() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// A name relative to the cluster's domain. `--hostname` often has that domain.
@@ -254,5 +261,25 @@ fn attachment(mac: Mac) -> Attachment {
     Attachment {
         container_id: format!("{ID_PREFIX}{}", mac.to_string().replace(':', "")),
         ifname: "eth0".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn namespace_that_cannot_be_opened_differs_from_a_missing_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("netns");
+        let mut endpoint = Endpoint::new(Mac::default(), PoolId::numbered(1));
+        endpoint.details.sandbox = Some(path.clone());
+        assert!(endpoint.sandbox().unwrap().is_none());
+
+        // A link to itself cannot be opened, even by root.
+        symlink(&path, &path).unwrap();
+        assert!(endpoint.sandbox().is_err());
     }
 }

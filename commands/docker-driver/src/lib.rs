@@ -166,8 +166,20 @@ pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String,
         endpoints.filter(|endpoint| endpoint.ips().any(|ip| endpoint.name_server(ip).is_some()));
     endpoints
         .unique_by(|endpoint| endpoint.details.sandbox.clone())
-        .filter_map(|endpoint| Some((endpoint.name()?.to_owned(), endpoint.sandbox()?)))
+        .filter_map(|endpoint| name_and_namespace(&endpoint))
         .collect()
+}
+
+/// `None` if the endpoint's container has not started, has ended, or cannot be entered.
+fn name_and_namespace(endpoint: &Endpoint) -> Option<(String, Netns)> {
+    let name = endpoint.name()?;
+    match endpoint.sandbox() {
+        Ok(netns) => Some((name.to_owned(), netns?)),
+        Err(error) => {
+            tracing::warn!(container = name, %error, "cannot enter a container");
+            None
+        }
+    }
 }
 
 /// Binds the plugin socket, and takes over the endpoints of the previous driver.

@@ -118,7 +118,7 @@ fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketA
 
 /// Deletes the table from a container that leaves its last network.
 pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
-    if let Some(netns) = endpoint.sandbox() {
+    if let Some(netns) = endpoint.sandbox()? {
         netns.run(|| Handle::new()?.delete_table(TABLE))??;
     }
     Ok(())
@@ -135,9 +135,6 @@ pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
 
 /// Opens nftables in the endpoint's container; `None` if its namespace does not exist.
 fn open(endpoint: &Endpoint) -> netlink::Result<Option<Handle>> {
-    endpoint
-        .sandbox()
-        .as_ref()
-        .map(Handle::in_netns)
-        .transpose()
+    let netns = endpoint.sandbox()?;
+    netns.as_ref().map(Handle::in_netns).transpose()
 }

@@ -52,7 +52,7 @@ struct GwbridgePair {
 impl<'a> Sandbox<'a> {
     /// `None` if the namespace does not exist.
     pub fn open(container: &'a Container) -> Result<Option<Self>, Error> {
-        let Some(netns) = container.first().sandbox() else {
+        let Some(netns) = container.first().sandbox()? else {
             return Ok(None);
         };
         Ok(Some(Self {
@@ -252,13 +252,13 @@ impl<'a> Sandbox<'a> {
 /// the interfaces and the resolver, and before the runtime starts the program.
 pub fn await_progress(container: &Container) -> Result<Duration, Error> {
     let start = Instant::now();
-    if container.first().sandbox().is_some() {
+    if container.first().sandbox()?.is_some() {
         thread::sleep(POLL_INTERVAL);
         return Ok(start.elapsed());
     }
     // The file reports only the mounts after its opening (proc_pid_mounts(5)), so the namespace is looked for again.
     let mounts = File::open(MOUNTS).map_err(Error::io(format!("open {MOUNTS}")))?;
-    if container.first().sandbox().is_none() {
+    if container.first().sandbox()?.is_none() {
         let mut files = [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];
         match poll(&mut files, PollTimeout::from(MOUNT_TIMEOUT)) {
             Ok(_) | Err(Errno::EINTR) => {}
