@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use base::sync::Mutex;
 use cni::admission::{self, Admission};
+use cni::daemon::{self, NoResponse};
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use cni::{Attachment, daemon, identity};
+use cni::{Attachment, identity};
 use ipam::NameStore;
 use netlink::netns::Netns;
 use netlink::{Handle, link};
@@ -171,15 +172,7 @@ impl Host for System {
     }
 
     fn await_rules(&self, container: &Container) {
-        // The daemon reads all leases and writes the rules before any response.
-        let request = json!(admission_of(container.first()));
-        let response = daemon::post(
-            &self.run_dir.join(SOCKET),
-            admission::PATH,
-            &request,
-            DISCONNECTION_PATIENCE,
-        );
-        if let Err(error) = response {
+        if let Err(error) = await_daemon(&self.run_dir.join(SOCKET), container) {
             warn!(%error, "a container keeps the network that it has left until the daemon runs");
         }
     }
@@ -295,6 +288,13 @@ impl Drop for System {
             let _ = fs::remove_dir(directory);
         }
     }
+}
+
+/// Waits until the daemon at `socket` has adapted its rules to the remaining networks of the container.
+pub fn await_daemon(socket: &Path, container: &Container) -> Result<(), NoResponse> {
+    let request = json!(admission_of(container.first()));
+    // The response does not matter: the daemon reads all leases and writes the rules before any response.
+    daemon::post(socket, admission::PATH, &request, DISCONNECTION_PATIENCE).map(drop)
 }
 
 fn admission_of(endpoint: &Endpoint) -> Admission {

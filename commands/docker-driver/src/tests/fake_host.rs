@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base::sync::{Mutex, MutexGuard};
@@ -14,6 +15,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::host::{Gateway, Host, NodeNetwork, Phase};
 use crate::queries::Existing;
+use crate::system;
 
 const CIDRS: [&str; 2] = ["10.32.0.0/22", "fd32::/64"];
 
@@ -43,6 +45,8 @@ pub struct HostState {
     pub unplugged: BTreeSet<Attachment>,
     pub is_guarded: bool,
     pub awaited_rules: usize,
+    /// The socket of a fake daemon, for whose response a disconnection waits as on a real host.
+    pub daemon_socket: Option<PathBuf>,
     pub services_with_volumes: Vec<String>,
     /// One for each operation, and one for each file or link that it reads.
     pub work: usize,
@@ -155,7 +159,11 @@ impl Host for FakeHost {
         Ok(())
     }
 
-    fn await_rules(&self, _: &Container) {
+    fn await_rules(&self, container: &Container) {
+        let socket = self.state().daemon_socket.clone();
+        if let Some(socket) = socket {
+            system::await_daemon(&socket, container).unwrap();
+        }
         self.work(1).awaited_rules += 1;
     }
 

@@ -1,8 +1,14 @@
 //! Starts, disconnections, and the calls and events that the driver misses.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
 use std::sync::Arc;
+use std::thread;
 
+use cni::admission::Admission;
+use serde::Deserialize;
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::fake_docker::{FakeDocker, NetworkOptions, until};
 use super::fake_host::HostState;
@@ -28,6 +34,45 @@ async fn disconnection_returns_after_the_daemon_has_changed_the_rules() {
     docker.start("app", "shop").await;
     docker.disconnect("app", "shop").await;
     assert_eq!(docker.host.state().awaited_rules, 1);
+}
+
+/// Acts as the daemon for one request, and returns it.
+fn serve_admission(listener: &UnixListener) -> Admission {
+    let (mut stream, _) = listener.accept().unwrap();
+    let mut reader = BufReader::new(&stream);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        let length = reader.read_line(&mut head).unwrap();
+        assert!(
+            length > 0,
+            "the driver has closed the connection without a request"
+        );
+    }
+    assert!(head.starts_with("POST /networks "), "{head}");
+    let admission =
+        Admission::deserialize(&mut serde_json::Deserializer::from_reader(reader)).unwrap();
+    stream
+        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .unwrap();
+    admission
+}
+
+#[tokio::test]
+async fn disconnection_sends_the_remaining_network_to_the_daemon_and_gets_its_response() {
+    let mut docker = with_shop().await;
+    let kept = docker.start("app", "heddle").await;
+    docker.start("app", "shop").await;
+    let directory = TempDir::new().unwrap();
+    let socket = directory.path().join("daemon.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let daemon = thread::spawn(move || serve_admission(&listener));
+    docker.host.state().daemon_socket = Some(socket);
+
+    docker.disconnect("app", "shop").await;
+    assert_eq!(docker.host.state().awaited_rules, 1);
+    let admission = daemon.join().unwrap();
+    assert_eq!(admission.addresses, kept);
+    assert!(admission.networks.are_default());
 }
 
 #[tokio::test]
