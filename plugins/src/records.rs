@@ -146,9 +146,10 @@ fn remove_file(path: &Path) -> Result<()> {
 /// # Errors
 /// Code 5 if the directory cannot be read.
 pub fn list() -> Result<Vec<AddRecord>> {
+    let unreadable = |error: io::Error| io_error("read", Path::new(DIRECTORY), &error);
     let entries = match fs::read_dir(DIRECTORY) {
         Err(error) if files::is_missing(&error) => return Ok(Vec::new()),
-        entries => entries.map_err(|error| io_error("read", Path::new(DIRECTORY), &error))?,
+        entries => entries.map_err(unreadable)?,
     };
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name();
@@ -160,7 +161,12 @@ pub fn list() -> Result<Vec<AddRecord>> {
                 .find(|known| known.name() == kind)?,
         })
     };
-    let mut records: Vec<AddRecord> = entries.flatten().filter_map(parse).collect();
+    let mut records = Vec::new();
+    for entry in entries {
+        let entry = entry.map_err(unreadable)?;
+        // A file with another name is no record.
+        records.extend(parse(entry));
+    }
     records.sort_by(|one, other| one.owner.cmp(&other.owner));
     Ok(records)
 }
