@@ -6,7 +6,7 @@
 //!
 //! There is one difference: `gc` keeps the attachments of pods that still exist. `gc` of the reference removes all.
 
-use std::env;
+use std::env::{self, VarError};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::{Component, Path, PathBuf};
@@ -72,11 +72,11 @@ fn execute(command: &str, network: &str, netns: &str) -> Result<Vec<u8>> {
     let rt = RuntimeConf {
         attachment: Attachment {
             container_id: container_id(&netns),
-            ifname: env::var("CNI_IFNAME").unwrap_or_else(|_| "eth0".into()),
+            ifname: variable("CNI_IFNAME")?.unwrap_or_else(|| "eth0".into()),
         },
         netns: Some(netns),
-        args: cni_args(&env::var("CNI_ARGS").unwrap_or_default())?,
-        capability_args: match env::var("CAP_ARGS").unwrap_or_default().as_str() {
+        args: cni_args(&variable("CNI_ARGS")?.unwrap_or_default())?,
+        capability_args: match variable("CAP_ARGS")?.unwrap_or_default().as_str() {
             "" => Default::default(),
             json => serde_json::from_str(json)
                 .map_err(|e| invalid(format!("CAP_ARGS must be a JSON object: {e}")))?,
@@ -94,6 +94,15 @@ fn execute(command: &str, network: &str, netns: &str) -> Result<Vec<u8>> {
         }
         "status" => runtime.status(&list).map(|()| Vec::new()),
         other => Err(invalid(format!("unknown command {other:?}\n{USAGE}"))),
+    }
+}
+
+/// The value of an environment variable; `None` if it is not set.
+fn variable(name: &str) -> Result<Option<String>> {
+    match env::var(name) {
+        Ok(value) => Ok(Some(value)),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => Err(invalid(format!("{name} is not valid UTF-8"))),
     }
 }
 
