@@ -1,4 +1,7 @@
-//! HTTP connections, with limits on their number and duration.
+//! Accepts HTTP connections, with limits on their number and duration.
+//!
+//! Each accepted connection runs in a task of its own, which [`Connections`] records. At the limit, the oldest idle
+//! connection is closed for each new one, so that clients that send nothing cannot lock out the others.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -18,6 +21,8 @@ use tokio::task::{AbortHandle, yield_now};
 /// The maximum time until the header of a request is complete, also for the next request on the same connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONNECTIONS: usize = 64;
+/// The maximum size of a connection's read and write buffers in bytes.
+const MAX_BUFFER: usize = 64 << 10;
 /// The delay after a failed accept(2).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -54,6 +59,7 @@ pub struct Connections {
 #[derive(Debug)]
 struct Connection {
     task: AbortHandle,
+    /// Whether a request is being handled. If not, the connection is idle: it waits for its client.
     is_handled: Arc<AtomicBool>,
 }
 
@@ -81,7 +87,7 @@ impl Connections {
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
                     // Usually the process is out of file descriptors.
-                    self.close_oldest_of(1);
+                    self.close_oldest_idle(1);
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -93,26 +99,30 @@ impl Connections {
         self.add(connection, Arc::default());
     }
 
+    /// Starts the task of a connection, and makes room for it if the limit is reached.
     fn add(
         &self,
         connection: impl Future<Output = ()> + Send + 'static,
         is_handled: Arc<AtomicBool>,
     ) {
-        self.close_oldest_of(self.limit);
+        self.close_oldest_idle(self.limit);
         let task = tokio::spawn(connection).abort_handle();
         self.open.lock().push_back(Connection { task, is_handled });
     }
 
-    /// Closes one if at least `count` wait for their clients.
-    fn close_oldest_of(&self, count: usize) {
+    /// Closes the oldest idle connection if at least `min_idle` connections are idle.
+    fn close_oldest_idle(&self, min_idle: usize) {
         let mut open = self.open.lock();
         open.retain(|connection| !connection.task.is_finished());
         let is_idle = |connection: &Connection| !connection.is_handled.load(Ordering::Relaxed);
-        if open.iter().filter(|connection| is_idle(connection)).count() < count {
+        let idle_count = open.iter().filter(|connection| is_idle(connection)).count();
+        if idle_count < min_idle {
             return;
         }
-        let position = open.iter().position(is_idle);
-        if let Some(oldest) = position.and_then(|position| open.remove(position)) {
+        let Some(position) = open.iter().position(is_idle) else {
+            return;
+        };
+        if let Some(oldest) = open.remove(position) {
             oldest.task.abort();
         }
     }
@@ -125,7 +135,7 @@ pub async fn serve(listener: impl Listener, routes: Router) -> Infallible {
         .await
 }
 
-/// Serves one connection until it ends. Errors are those of the client.
+/// Serves one connection until it ends.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
@@ -133,7 +143,7 @@ pub async fn serve_connection(
     serve_requests(stream, routes, Arc::default()).await;
 }
 
-/// `is_handled` is true from the header of a request until that of its response.
+/// Serves the requests of one connection. Sets `is_handled` from the header of each request until that of its response.
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
@@ -153,9 +163,12 @@ async fn serve_requests(
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(64 << 10)
+        .max_buf_size(MAX_BUFFER)
         .serve_connection(TokioIo::new(stream), service);
-    drop(connection.await);
+    // The errors are the client's, such as a malformed request or a timeout, and affect no other connection.
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "an HTTP connection has failed");
+    }
 }
 
 #[cfg(test)]

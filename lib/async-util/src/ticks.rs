@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
 
+/// The common origin of all timers.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// A timer that expires immediately, and then at multiples of `period` since the first call of this function.
@@ -16,9 +17,10 @@ pub fn every(period: Duration) -> Interval {
 
 /// Waits until a timer of [`every`] with this period expires next.
 pub async fn next(period: Duration) {
-    let elapsed = START.elapsed().as_nanos();
-    let periods = elapsed / period.as_nanos().max(1) + 1;
-    sleep_until(*START + period.saturating_mul(periods.try_into().unwrap_or(u32::MAX))).await;
+    let elapsed_periods = START.elapsed().as_nanos() / period.as_nanos().max(1);
+    // The count saturates, which takes 136 years with a period of one second.
+    let next_tick = u32::try_from(elapsed_periods + 1).unwrap_or(u32::MAX);
+    sleep_until(*START + period.saturating_mul(next_tick)).await;
 }
 
 /// Waits for a deadline, or forever without one.

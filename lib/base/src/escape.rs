@@ -14,7 +14,8 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     let mut escaped = String::with_capacity(text.len() + 16);
     for character in text.chars() {
         if is_unsafe(character) {
-            // All of them are in the Basic Multilingual Plane. Writing to a string cannot fail.
+            // Four digits suffice: all unsafe characters are in the Basic Multilingual Plane.
+            // Writing to a string cannot fail.
             let _ = write!(escaped, "\\u{:04x}", u32::from(character));
         } else {
             escaped.push(character);
@@ -23,6 +24,7 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
+/// Whether a character can control a terminal, is invisible, or changes the direction of text.
 fn is_unsafe(character: char) -> bool {
     character.is_control()
         || matches!(character,

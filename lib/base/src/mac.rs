@@ -13,7 +13,7 @@ impl Mac {
         self.0
     }
 
-    /// Whether it is a multicast address (IEEE 802, clause 8.2), which an interface cannot have.
+    /// Whether this is a multicast address (IEEE 802, clause 8.2), which an interface cannot have.
     pub fn is_multicast(self) -> bool {
         self.0[0] & 1 == 1
     }
@@ -42,16 +42,20 @@ impl FromStr for Mac {
 
     /// Accepts pairs of hex digits separated by `:` or `-`, or groups of four separated by `.`, as Go does.
     fn from_str(text: &str) -> Result<Self, ParseMacError> {
-        let (separator, length) = match text {
-            text if text.contains('.') => ('.', 4),
-            text if text.contains('-') => ('-', 2),
-            _ => (':', 2),
+        const DIGITS: usize = 12;
+        let separator = if text.contains('.') {
+            '.'
+        } else if text.contains('-') {
+            '-'
+        } else {
+            ':'
         };
+        let group_length = if separator == '.' { 4 } else { 2 };
         let is_group = |group: &str| {
-            group.len() == length && group.bytes().all(|digit| digit.is_ascii_hexdigit())
+            group.len() == group_length && group.bytes().all(|digit| digit.is_ascii_hexdigit())
         };
         let groups: Vec<&str> = text.split(separator).collect();
-        if groups.len() * length != 12 || !groups.iter().all(|group| is_group(group)) {
+        if groups.len() * group_length != DIGITS || !groups.iter().all(|group| is_group(group)) {
             return Err(ParseMacError);
         }
         let number = u64::from_str_radix(&groups.concat(), 16).map_err(|_| ParseMacError)?;

@@ -9,9 +9,9 @@
 pub struct Problem {
     /// The affected object: a node, an interface, a file, or a configuration key in quotes.
     pub subject: String,
-    /// What is wrong with it.
+    /// What is wrong with the subject.
     pub cause: String,
-    /// What to do about it, as a command where there is one.
+    /// What the operator can do, as a command where there is one.
     pub remedy: Option<String>,
 }
 
@@ -25,7 +25,7 @@ impl Problem {
         }
     }
 
-    /// The same problem with a remedy.
+    /// Adds a remedy.
     #[must_use]
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self {
@@ -46,7 +46,8 @@ pub enum Fatal {
     Host(#[from] Problem),
 }
 
-/// An error with its causes, without repetitions.
+/// The message of an error, followed by those of its causes, separated by colons. A cause that the text already quotes
+/// is left out.
 pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

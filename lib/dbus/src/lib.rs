@@ -21,6 +21,7 @@ const MAX_MESSAGE_LENGTH: usize = 1 << 27;
 #[derive(Debug)]
 pub struct Bus {
     stream: BufReader<UnixStream>,
+    /// The serial number of the last call, by which its reply is recognised.
     serial: u32,
 }
 
@@ -30,16 +31,11 @@ impl Bus {
     /// # Errors
     /// When the bus refuses the connection or does not reply.
     pub fn connect() -> io::Result<Option<Self>> {
+        let no_bus = [io::ErrorKind::NotFound, io::ErrorKind::ConnectionRefused];
         let stream = match UnixStream::connect(SOCKET) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-                ) =>
-            {
-                return Ok(None);
-            }
-            stream => stream?,
+            Ok(stream) => stream,
+            Err(error) if no_bus.contains(&error.kind()) => return Ok(None),
+            Err(error) => return Err(error),
         };
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
@@ -48,6 +44,7 @@ impl Bus {
             serial: 0,
         };
         bus.authenticate()?;
+        // The bus requires this call before any other. Its reply, the unique name of the connection, is not needed.
         bus.call(Method::of_bus("Hello"), &[])?;
         Ok(Some(bus))
     }
@@ -102,6 +99,7 @@ impl Bus {
         self.stream.get_mut().write_all(bytes)
     }
 
+    /// Reads one message: first the fixed part of its header, which tells the length of the rest.
     fn receive(&mut self) -> io::Result<Message> {
         let mut bytes = vec![0; wire::FIXED_HEADER_LENGTH];
         self.stream.read_exact(&mut bytes)?;

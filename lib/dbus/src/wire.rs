@@ -1,20 +1,39 @@
 //! Encoding and decoding of D-Bus messages (D-Bus specification, "Message Format" and "Marshaling").
+//!
+//! A message consists of a fixed header, an array of header fields, padding, and the body. Each value is aligned to its
+//! size, counted from the start of the message; structures, header fields and the body are aligned to 8 bytes.
 
 /// Length in bytes of the fixed part of the header: byte order, message type, flags, version, body length, serial, and
 /// length of the header fields.
 pub const FIXED_HEADER_LENGTH: usize = 16;
 
+// The types of messages.
 const METHOD_CALL: u8 = 1;
 const METHOD_RETURN: u8 = 2;
 const ERROR: u8 = 3;
-/// Header fields: code and type signature.
-const PATH: (u8, u8) = (1, b'o');
-const INTERFACE: (u8, u8) = (2, b's');
-const MEMBER: (u8, u8) = (3, b's');
+
+// The codes of header fields.
+const PATH: u8 = 1;
+const INTERFACE: u8 = 2;
+const MEMBER: u8 = 3;
 const ERROR_NAME: u8 = 4;
 const REPLY_SERIAL: u8 = 5;
-const DESTINATION: (u8, u8) = (6, b's');
-const SIGNATURE: (u8, u8) = (8, b'g');
+const DESTINATION: u8 = 6;
+const SIGNATURE: u8 = 8;
+
+// The first byte of a message declares its byte order.
+const LITTLE_ENDIAN: u8 = b'l';
+const BIG_ENDIAN: u8 = b'B';
+const NO_FLAGS: u8 = 0;
+const PROTOCOL_VERSION: u8 = 1;
+/// The position of the length of the body in the fixed header.
+const BODY_LENGTH_OFFSET: usize = 4;
+/// The position of the length of the header fields in the fixed header.
+const FIELDS_LENGTH_OFFSET: usize = 12;
+/// The alignment of 32-bit values, and so of strings and arrays, which begin with their length.
+const WORD_ALIGNMENT: usize = 4;
+/// The alignment of structures, header fields and the body.
+const STRUCTURE_ALIGNMENT: usize = 8;
 
 /// A method of an object on the bus.
 #[derive(Clone, Copy, Debug)]
@@ -77,40 +96,55 @@ pub struct Message {
 /// Encodes a method call in little-endian byte order.
 pub fn method_call(serial: u32, method: Method, arguments: &[Argument]) -> Vec<u8> {
     let mut body = Vec::new();
-    arguments
-        .iter()
-        .for_each(|argument| argument.put(&mut body));
-    let mut fields = Vec::new();
-    let strings = [
-        (PATH, method.path),
-        (DESTINATION, method.destination),
-        (INTERFACE, method.interface),
-        (MEMBER, method.member),
-    ];
-    for ((code, signature), value) in strings {
-        align(&mut fields, 8);
-        fields.extend([code, 1, signature, 0]);
-        put_string(&mut fields, value);
+    for argument in arguments {
+        argument.put(&mut body);
     }
-    if !arguments.is_empty() {
-        align(&mut fields, 8);
-        fields.extend([SIGNATURE.0, 1, SIGNATURE.1, 0]);
-        let signature: String = arguments.iter().map(Argument::signature).collect();
-        fields.push(length(signature.len()).to_le_bytes()[0]);
-        fields.extend(signature.bytes());
-        fields.push(0);
-    }
-    let mut message = vec![b'l', METHOD_CALL, 0, 1];
-    for number in [length(body.len()), serial, length(fields.len())] {
-        message.extend(number.to_le_bytes());
-    }
+    let fields = header_fields(method, arguments);
+
+    // The order of the values is the wire format of the fixed header.
+    let mut message = vec![LITTLE_ENDIAN, METHOD_CALL, NO_FLAGS, PROTOCOL_VERSION];
+    message.extend(length(body.len()).to_le_bytes());
+    message.extend(serial.to_le_bytes());
+    message.extend(length(fields.len()).to_le_bytes());
     message.extend(fields);
-    align(&mut message, 8);
+    align(&mut message, STRUCTURE_ALIGNMENT);
     message.extend(body);
     message
 }
 
+/// Encodes the header fields of a call, which name the method and the types of the arguments.
+fn header_fields(method: Method, arguments: &[Argument]) -> Vec<u8> {
+    let mut fields = Vec::new();
+    // The type `o` is an object path, `s` a string, and `g` a signature.
+    let strings = [
+        (PATH, b'o', method.path),
+        (DESTINATION, b's', method.destination),
+        (INTERFACE, b's', method.interface),
+        (MEMBER, b's', method.member),
+    ];
+    for (code, value_type, value) in strings {
+        begin_field(&mut fields, code, value_type);
+        put_string(&mut fields, value);
+    }
+    if !arguments.is_empty() {
+        begin_field(&mut fields, SIGNATURE, b'g');
+        let signature: String = arguments.iter().map(Argument::signature).collect();
+        // Unlike a string, a signature has a length of one byte.
+        fields.push(signature.len() as u8);
+        fields.extend(signature.bytes());
+        fields.push(0);
+    }
+    fields
+}
+
+/// Appends the start of a header field: its code, and the signature of its value (length 1, the type, NUL).
+fn begin_field(fields: &mut Vec<u8>, code: u8, value_type: u8) {
+    align(fields, STRUCTURE_ALIGNMENT);
+    fields.extend([code, 1, value_type, 0]);
+}
+
 impl Argument<'_> {
+    /// The type of the argument in the notation of D-Bus.
     fn signature(&self) -> String {
         match self {
             Self::Bool(_) => "b".into(),
@@ -121,8 +155,9 @@ impl Argument<'_> {
         }
     }
 
+    /// Appends the encoded argument to the body of a message.
     fn put(&self, bytes: &mut Vec<u8>) {
-        align(bytes, 4);
+        align(bytes, WORD_ALIGNMENT);
         match self {
             Self::Bool(value) => bytes.extend(u32::from(*value).to_le_bytes()),
             Self::Integer(value) => bytes.extend(value.to_le_bytes()),
@@ -131,32 +166,37 @@ impl Argument<'_> {
                 bytes.extend(length(value.len()).to_le_bytes());
                 bytes.extend(value);
             }
-            Self::Structures(_, structures) => {
-                // The length of an array does not include the padding before its first element.
-                let position = bytes.len();
-                bytes.extend([0; 4]);
-                align(bytes, 8);
-                let start = bytes.len();
-                for fields in structures {
-                    align(bytes, 8);
-                    fields.iter().for_each(|field| field.put(bytes));
-                }
-                let size = length(bytes.len() - start);
-                bytes[position..position + 4].copy_from_slice(&size.to_le_bytes());
-            }
+            Self::Structures(_, structures) => put_structures(bytes, structures),
         }
     }
 }
 
-/// Number of bytes that follow the fixed part of the header.
+/// Appends an array of structures. Its length in bytes comes first, but is known only at the end.
+fn put_structures(bytes: &mut Vec<u8>, structures: &[Vec<Argument>]) {
+    let length_field = bytes.len()..bytes.len() + size_of::<u32>();
+    bytes.resize(length_field.end, 0);
+    // The length of an array does not include the padding before its first element.
+    align(bytes, STRUCTURE_ALIGNMENT);
+    let start = bytes.len();
+    for fields in structures {
+        align(bytes, STRUCTURE_ALIGNMENT);
+        for field in fields {
+            field.put(bytes);
+        }
+    }
+    let array_length = length(bytes.len() - start);
+    bytes[length_field].copy_from_slice(&array_length.to_le_bytes());
+}
+
+/// Number of bytes that follow the fixed part of the header; `None` if the header is incomplete or the sum overflows.
 pub fn remaining_length(fixed_header: &[u8]) -> Option<usize> {
     let mut reader = Reader::new(fixed_header);
-    reader.skip(4)?;
-    let body = reader.u32()?;
-    reader.skip(4)?;
-    let fields = reader.u32()?;
-    let fields = usize::try_from(fields).ok()?.checked_next_multiple_of(8)?;
-    fields.checked_add(usize::try_from(body).ok()?)
+    reader.position = BODY_LENGTH_OFFSET;
+    let body_length = reader.read_length()?;
+    reader.position = FIELDS_LENGTH_OFFSET;
+    let fields_length = reader.read_length()?;
+    let padded_fields_length = fields_length.checked_next_multiple_of(STRUCTURE_ALIGNMENT)?;
+    padded_fields_length.checked_add(body_length)
 }
 
 impl Message {
@@ -168,24 +208,24 @@ impl Message {
             is_big_endian: reader.is_big_endian,
             ..Self::default()
         };
-        reader.skip(12)?;
-        let end = usize::try_from(reader.u32()?)
-            .ok()?
-            .checked_add(FIXED_HEADER_LENGTH)?;
-        while reader.position < end {
-            reader.align(8);
+        reader.position = FIELDS_LENGTH_OFFSET;
+        let fields_end = reader.read_length()?.checked_add(FIXED_HEADER_LENGTH)?;
+        while reader.position < fields_end {
+            reader.align(STRUCTURE_ALIGNMENT);
             let code = *reader.take(1)?.first()?;
-            match (code, reader.signature()?.as_str()) {
-                (REPLY_SERIAL, "u") => message.reply_to = Some(reader.u32()?),
-                (ERROR_NAME, "s") => message.error_name = reader.string()?,
-                (code, "g") if code == SIGNATURE.0 => message.signature = reader.signature()?,
-                (_, "s" | "o") => reader.string().map(drop)?,
-                (_, "g") => reader.signature().map(drop)?,
-                (_, "u") => reader.u32().map(drop)?,
+            let value_type = reader.read_signature()?;
+            match (code, value_type.as_str()) {
+                (REPLY_SERIAL, "u") => message.reply_to = Some(reader.read_u32()?),
+                (ERROR_NAME, "s") => message.error_name = reader.read_string()?,
+                (SIGNATURE, "g") => message.signature = reader.read_signature()?,
+                // The other fields are read only to skip them.
+                (_, "s" | "o") => reader.read_string().map(drop)?,
+                (_, "g") => reader.read_signature().map(drop)?,
+                (_, "u") => reader.read_u32().map(drop)?,
                 _ => return None,
             }
         }
-        reader.align(8);
+        reader.align(STRUCTURE_ALIGNMENT);
         message.body = bytes.get(reader.position..)?.to_vec();
         Some(message)
     }
@@ -197,15 +237,19 @@ impl Message {
             position: 0,
             is_big_endian: self.is_big_endian,
         };
-        match (self.message_type, self.signature.bytes().next()) {
-            (METHOD_RETURN, Some(b'b')) => Some(Reply::Bool(reader.u32()? != 0)),
-            (METHOD_RETURN, Some(b's' | b'o')) => reader.string().map(Reply::String),
-            (METHOD_RETURN, _) if self.signature == "as" => reader.strings().map(Reply::Strings),
+        // Only the first value of the body is decoded.
+        let first_type = self.signature.bytes().next();
+        match (self.message_type, first_type) {
+            (METHOD_RETURN, Some(b'b')) => Some(Reply::Bool(reader.read_u32()? != 0)),
+            (METHOD_RETURN, Some(b's' | b'o')) => reader.read_string().map(Reply::String),
+            (METHOD_RETURN, _) if self.signature == "as" => {
+                reader.read_strings().map(Reply::Strings)
+            }
             (METHOD_RETURN, _) => Some(Reply::String(String::new())),
-            (ERROR, signature) => Some(Reply::Error {
+            (ERROR, _) => Some(Reply::Error {
                 name: self.error_name,
-                message: match signature {
-                    Some(b's') => reader.string()?,
+                message: match first_type {
+                    Some(b's') => reader.read_string()?,
                     _ => String::new(),
                 },
             }),
@@ -214,7 +258,8 @@ impl Message {
     }
 }
 
-/// Reads values in the sender's byte order.
+/// Reads values in the sender's byte order. Each read advances the position, and returns `None` if the value is cut off
+/// or malformed.
 struct Reader<'a> {
     bytes: &'a [u8],
     position: usize,
@@ -227,7 +272,7 @@ impl<'a> Reader<'a> {
         Self {
             bytes,
             position: 0,
-            is_big_endian: bytes.first() == Some(&b'B'),
+            is_big_endian: bytes.first() == Some(&BIG_ENDIAN),
         }
     }
 
@@ -246,37 +291,43 @@ impl<'a> Reader<'a> {
         self.position = self.position.next_multiple_of(boundary);
     }
 
-    fn u32(&mut self) -> Option<u32> {
-        self.align(4);
-        let bytes = self.take(4)?.try_into().ok()?;
-        Some(match self.is_big_endian {
-            true => u32::from_be_bytes(bytes),
-            false => u32::from_le_bytes(bytes),
-        })
+    fn read_u32(&mut self) -> Option<u32> {
+        self.align(WORD_ALIGNMENT);
+        let bytes = *self.take(size_of::<u32>())?.first_chunk()?;
+        if self.is_big_endian {
+            Some(u32::from_be_bytes(bytes))
+        } else {
+            Some(u32::from_le_bytes(bytes))
+        }
     }
 
-    fn string(&mut self) -> Option<String> {
-        let length = usize::try_from(self.u32()?).ok()?;
-        self.nul_terminated(length)
+    /// Reads the length in bytes with which a string or an array begins.
+    fn read_length(&mut self) -> Option<usize> {
+        usize::try_from(self.read_u32()?).ok()
     }
 
-    fn strings(&mut self) -> Option<Vec<String>> {
-        let length = usize::try_from(self.u32()?).ok()?;
+    fn read_string(&mut self) -> Option<String> {
+        let length = self.read_length()?;
+        self.read_nul_terminated(length)
+    }
+
+    fn read_strings(&mut self) -> Option<Vec<String>> {
+        let length = self.read_length()?;
         let end = self.position.checked_add(length)?;
         let mut strings = Vec::new();
         while self.position < end {
-            strings.push(self.string()?);
+            strings.push(self.read_string()?);
         }
         Some(strings)
     }
 
-    fn signature(&mut self) -> Option<String> {
+    fn read_signature(&mut self) -> Option<String> {
         let length = *self.take(1)?.first()?;
-        self.nul_terminated(length.into())
+        self.read_nul_terminated(length.into())
     }
 
-    /// `length` bytes of UTF-8, followed by a NUL byte that `length` does not count.
-    fn nul_terminated(&mut self, length: usize) -> Option<String> {
+    /// Reads `length` bytes of UTF-8, followed by a NUL byte that `length` does not count.
+    fn read_nul_terminated(&mut self, length: usize) -> Option<String> {
         let text = String::from_utf8(self.take(length)?.to_vec()).ok()?;
         self.skip(1)?;
         Some(text)
@@ -284,16 +335,18 @@ impl<'a> Reader<'a> {
 }
 
 fn put_string(bytes: &mut Vec<u8>, text: &str) {
-    align(bytes, 4);
+    align(bytes, WORD_ALIGNMENT);
     bytes.extend(length(text.len()).to_le_bytes());
     bytes.extend(text.as_bytes());
     bytes.push(0);
 }
 
+/// Pads with zeros up to a multiple of `boundary`.
 fn align(bytes: &mut Vec<u8>, boundary: usize) {
     bytes.resize(bytes.len().next_multiple_of(boundary), 0);
 }
 
+/// A length as it is encoded. One that does not fit saturates, and the bus rejects the message.
 fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -309,8 +362,8 @@ mod tests {
         interface: "org.example.X",
         member: "Do",
     };
-    const STRING_SIGNATURE: [u8; 7] = [SIGNATURE.0, 1, b'g', 0, 1, b's', 0];
-    const BOOL_SIGNATURE: [u8; 7] = [SIGNATURE.0, 1, b'g', 0, 1, b'b', 0];
+    const STRING_SIGNATURE: [u8; 7] = [SIGNATURE, 1, b'g', 0, 1, b's', 0];
+    const BOOL_SIGNATURE: [u8; 7] = [SIGNATURE, 1, b'g', 0, 1, b'b', 0];
 
     #[test]
     fn encoded_call_has_the_declared_length_and_signature() {
@@ -362,7 +415,7 @@ mod tests {
 
     #[test]
     fn arrays_of_strings_are_decoded() {
-        let signature = [SIGNATURE.0, 1, b'g', 0, 2, b'a', b's', 0];
+        let signature = [SIGNATURE, 1, b'g', 0, 2, b'a', b's', 0];
         let body = b"\x0e\0\0\0\x02\0\0\0ok\0\0\x01\0\0\0a\0";
         let message = Message::parse(&reply(false, METHOD_RETURN, &signature, body)).unwrap();
         assert_eq!(

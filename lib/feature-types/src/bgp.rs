@@ -26,16 +26,15 @@ impl FromStr for Community {
     type Err = InvalidCommunity;
 
     fn from_str(text: &str) -> Result<Self, InvalidCommunity> {
-        let parse = || match text.split(':').collect::<Vec<_>>()[..] {
-            [asn, value] => Some(Self::Standard([asn.parse().ok()?, value.parse().ok()?])),
-            [asn, one, two] => Some(Self::Large([
-                asn.parse().ok()?,
-                one.parse().ok()?,
-                two.parse().ok()?,
-            ])),
-            _ => None,
-        };
-        parse().ok_or_else(|| InvalidCommunity(text.to_owned()))
+        let invalid = || InvalidCommunity(text.to_owned());
+        let short = |number: &str| number.parse::<u16>().map_err(|_| invalid());
+        let long = |number: &str| number.parse::<u32>().map_err(|_| invalid());
+        let numbers: Vec<&str> = text.split(':').collect();
+        match numbers[..] {
+            [asn, value] => Ok(Self::Standard([short(asn)?, short(value)?])),
+            [asn, first, second] => Ok(Self::Large([long(asn)?, long(first)?, long(second)?])),
+            _ => Err(invalid()),
+        }
     }
 }
 
@@ -65,7 +64,8 @@ impl fmt::Display for Community {
 /// The maximum number of communities of a route.
 pub const MAX_COMMUNITIES: usize = 64;
 
-/// The state of a session. The connection of the driver has to match it.
+/// The state of a BGP session (RFC 4271, section 8.2.2). "The driver" is the code that does the session's I/O, and
+/// keeps its TCP connection in line with the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -84,7 +84,7 @@ pub enum State {
 }
 
 impl State {
-    /// Whether there has to be a connection.
+    /// Whether the session has a TCP connection in this state.
     pub fn is_connected(self) -> bool {
         matches!(self, Self::OpenSent | Self::OpenConfirm | Self::Established)
     }
@@ -118,7 +118,7 @@ pub enum BfdState {
 }
 
 impl BfdState {
-    /// The state with the number that a packet has in its two bits.
+    /// The state for the value of the two-bit field `Sta` of a packet (RFC 5880, section 4.1).
     pub fn from_number(number: u8) -> Self {
         match number {
             0 => Self::AdminDown,

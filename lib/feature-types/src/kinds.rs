@@ -21,14 +21,14 @@ pub struct Kind {
     pub page_size: u32,
 }
 
-/// Which servers have a kind. On the others, it has no objects.
+/// Which API servers have a kind. On the others, the kind counts as having no objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// All servers.
     Always,
-    /// Those of some versions of Kubernetes.
+    /// The servers of some versions of Kubernetes.
     ByVersion,
-    /// Those with the CustomResourceDefinition of this name.
+    /// The servers that have the CustomResourceDefinition of this name.
     ByDefinition(&'static str),
 }
 
@@ -52,13 +52,13 @@ impl Kind {
         }
     }
 
-    /// Chooses the keys of this model.
+    /// Sets what the keys of the objects consist of.
     #[must_use]
     pub const fn identified_by(self, identity: Identity) -> Self {
         Self { identity, ..self }
     }
 
-    /// A kind that older versions of Kubernetes lack.
+    /// Marks a kind that older versions of Kubernetes lack.
     #[must_use]
     pub const fn optional(self) -> Self {
         Self {
@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// A kind that exists while the CustomResourceDefinition `name` does.
+    /// Marks a kind that exists only while the CustomResourceDefinition `name` does.
     #[must_use]
     pub const fn defined_by(self, name: &'static str) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl Kind {
         Self { page_size, ..self }
     }
 
-    /// The name of the resource in RBAC rules.
+    /// The name of the resource in RBAC rules: the last segment of the path, such as `pods`.
     pub fn plural(&self) -> &'static str {
         self.path.rsplit('/').next().unwrap_or_default()
     }

@@ -15,7 +15,8 @@ pub const TRANSIT_PREFIX: IpNetwork =
 pub const TRANSIT_BITS: u128 = 0xfd68_6564 << 96;
 /// The most electors in a list: five, and one more during a change by hand.
 pub const MAX_ELECTORS: usize = 6;
-/// The number of a list of electors has three parts of this width: forced changes, a random value for the last of them, and the changes since.
+/// The width of each of the three parts of the number of a list of electors. From the highest bits to the lowest, they
+/// are: the count of forced changes, a random value for the last forced change, and the count of changes since then.
 pub const NUMBER_PART_BITS: u32 = 20;
 
 /// What a node publishes about itself. The kernel objects for a peer are derived from it.
@@ -53,21 +54,21 @@ impl TunnelKeys {
 /// The state of the last rotation of the key that this process has driven.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RotationProgress {
-    /// There was none.
+    /// No rotation has been started.
     #[default]
     Idle,
-    /// It is running.
+    /// The rotation is running.
     Running,
-    /// It has stopped, because these nodes did not confirm a step.
+    /// The rotation has stopped, because these nodes did not confirm a step.
     Stalled(Vec<String>),
     /// All nodes have only the new key.
     Done,
 }
 
-/// The forced changes before the list with this number, and the other changes since the last of them.
+/// Splits the number of a list of electors (see [`NUMBER_PART_BITS`]) into the count of forced changes, and the count
+/// of ordinary changes since the last forced one.
 pub fn count_changes(number: u64) -> (u64, u64) {
-    (
-        number >> (2 * NUMBER_PART_BITS),
-        number % (1 << NUMBER_PART_BITS),
-    )
+    let forced = number >> (2 * NUMBER_PART_BITS);
+    let ordinary = number % (1 << NUMBER_PART_BITS);
+    (forced, ordinary)
 }

@@ -38,7 +38,7 @@ pub enum TrafficPolicy {
     Local,
 }
 
-/// In the unit of a Service's size: an estimate of its elements.
+/// The budgets for the size of Services. A Service's size is an estimate of its elements in nftables sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// For the Services of one namespace.
@@ -48,7 +48,8 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Kubernetes supports 150,000 pods. They fit into one namespace with three ports, and into a cluster with 30.
+    /// Kubernetes supports 150,000 pods. That many fit into one namespace with three ports each, and into a cluster
+    /// with 30 ports each.
     fn default() -> Self {
         Self {
             namespace: 500_000,

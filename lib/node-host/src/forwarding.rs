@@ -20,17 +20,33 @@ pub fn interface_key(family: IpFamily, interface: &str) -> String {
     )
 }
 
-/// The sysctl whose value 0 drops packets of the family of `address` that arrive on `interface`.
+/// The sysctl that is 0 and so drops the packets of the family of `address` that arrive on `interface`. `None` if they
+/// are forwarded, or if the sysctl cannot be read.
 pub fn disabled_by(sysctl_dir: &Path, address: IpAddr, interface: &str) -> Option<String> {
     let tree = Tree::new(sysctl_dir);
-    let is = |key: &str, value: &str| tree.get(key).is_ok_and(|found| found == value);
-    let (key, is_forced) = match IpFamily::of(address) {
-        IpFamily::Ipv4 => (interface_key(IpFamily::Ipv4, interface), false),
-        // Since Linux 6.17, an interface can forward without the global setting.
-        IpFamily::Ipv6 => (
-            global_key(IpFamily::Ipv6).to_owned(),
-            is(&format!("net/ipv6/conf/{interface}/force_forwarding"), "1"),
-        ),
-    };
-    (is(&key, "0") && !is_forced).then_some(key)
+    match IpFamily::of(address) {
+        IpFamily::Ipv4 => {
+            let key = interface_key(IpFamily::Ipv4, interface);
+            has_value(&tree, &key, "0").then_some(key)
+        }
+        IpFamily::Ipv6 => {
+            // Since Linux 6.17, an interface can forward without the global setting.
+            let force_key = format!("net/ipv6/conf/{interface}/force_forwarding");
+            let is_forced = has_value(&tree, &force_key, "1");
+            let key = global_key(IpFamily::Ipv6);
+            let is_disabled = has_value(&tree, key, "0") && !is_forced;
+            is_disabled.then(|| key.to_owned())
+        }
+    }
+}
+
+/// False if the sysctl cannot be read, as happens if the kernel is too old for it or its interface is gone.
+fn has_value(tree: &Tree<&Path>, key: &str, expected: &str) -> bool {
+    match tree.get(key) {
+        Ok(value) => value == expected,
+        Err(error) => {
+            tracing::debug!(%error, key, "cannot read a sysctl");
+            false
+        }
+    }
 }

@@ -10,17 +10,25 @@ pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
     link.master == Some(bridge) && link.name != MULTICAST_DEVICE
 }
 
-/// The addresses of this host, without those of Heddle's own links. Empty if they cannot be read.
+/// The addresses of this host, without those of Heddle's own links. Empty if they cannot be read: callers then trust
+/// the stored identity of the node, as they do before the host has an address.
 pub fn host_addresses() -> Vec<IpAddr> {
-    let read = || -> netlink::Result<_> {
-        let mut handle = Handle::new()?;
-        let mut own = handle.links()?;
-        own.retain(|link| {
-            is_overlay_device(&link.name) || link.alias.as_deref() == Some(BRIDGE_ALIAS)
-        });
-        let mut addresses = handle.addresses(None)?;
-        addresses.retain(|address| own.iter().all(|link| link.index != address.index));
-        Ok(addresses.iter().map(|it| it.network.ip()).collect())
-    };
-    read().unwrap_or_default()
+    read_host_addresses().unwrap_or_else(|error| {
+        tracing::warn!("cannot read the addresses of this host: {error}");
+        Vec::new()
+    })
+}
+
+fn read_host_addresses() -> netlink::Result<Vec<IpAddr>> {
+    let mut handle = Handle::new()?;
+    let mut own_links = handle.links()?;
+    own_links.retain(|link| {
+        is_overlay_device(&link.name) || link.alias.as_deref() == Some(BRIDGE_ALIAS)
+    });
+    let mut addresses = handle.addresses(None)?;
+    addresses.retain(|address| own_links.iter().all(|link| link.index != address.index));
+    Ok(addresses
+        .iter()
+        .map(|address| address.network.ip())
+        .collect())
 }

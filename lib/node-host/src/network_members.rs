@@ -13,7 +13,7 @@ pub const FILE: &str = "network-members.json";
 /// The addresses in each network of the local containers with several interfaces, on all nodes. The default network is left out.
 pub type NetworkMembers = BTreeMap<String, BTreeSet<IpAddr>>;
 
-/// A missing file has no networks.
+/// Reads the file. A missing file has no networks.
 ///
 /// # Errors
 /// If the file cannot be read or is damaged.
@@ -25,7 +25,7 @@ pub fn read(run_dir: &Path) -> io::Result<NetworkMembers> {
 /// Replaces the file, or removes it if there are no networks.
 ///
 /// # Errors
-/// Those of the file system.
+/// If the file cannot be written or removed.
 pub fn write(run_dir: &Path, members: &NetworkMembers) -> io::Result<()> {
     let path = run_dir.join(FILE);
     if members.is_empty() {

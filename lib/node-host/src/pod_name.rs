@@ -11,12 +11,13 @@ pub struct PodName<'a> {
     /// The pod, container or job.
     name: &'a str,
     group: Option<&'a str>,
-    /// The allocation of a job. All of them have the same name, whereas Kubernetes' sandboxes of the same name are one pod.
+    /// The allocation of a Nomad job, which only the comparison of names uses. All allocations of a job have the same
+    /// name but are different pods, whereas Kubernetes' sandboxes of the same name are one pod.
     allocation: Option<&'a str>,
 }
 
 impl<'a> PodName<'a> {
-    /// `None` if the runtime has passed no name.
+    /// The name in the arguments of an attachment; `None` if the runtime has passed no name.
     pub fn of(attachment: &'a RuntimeConf) -> Option<Self> {
         let value = |key: &str| {
             let mut args = attachment.args.iter();
@@ -52,20 +53,24 @@ impl<'a> PodName<'a> {
         }
     }
 
-    /// Whether `text` is this name, in which namespace and group are optional.
+    /// Whether `text` is this name, with or without the namespace, and with or without the group.
     pub fn matches(&self, text: &str) -> bool {
-        let short = self
+        let after_namespace = self
             .namespace
             .and_then(|namespace| text.strip_prefix(namespace)?.strip_prefix('/'));
-        let mut rests = [Some(text), short]
-            .into_iter()
-            .filter_map(|text| text?.strip_prefix(self.name));
-        rests.any(|rest| {
-            rest.is_empty()
-                || self
-                    .group
-                    .is_some_and(|group| rest.strip_prefix('.') == Some(group))
-        })
+        self.matches_unqualified(text)
+            || after_namespace.is_some_and(|rest| self.matches_unqualified(rest))
+    }
+
+    /// Whether `text` is `NAME`, `JOB` or `JOB.GROUP`.
+    fn matches_unqualified(&self, text: &str) -> bool {
+        let Some(after_name) = text.strip_prefix(self.name) else {
+            return false;
+        };
+        match after_name.strip_prefix('.') {
+            Some(group) => self.group == Some(group),
+            None => after_name.is_empty(),
+        }
     }
 }
 

@@ -40,7 +40,7 @@ impl PortMapping {
             .collect()
     }
 
-    /// An element of the capability's list.
+    /// The mapping as an element of the capability's list.
     pub fn to_argument(self) -> Value {
         json!({
             "hostIP": self.host_ip.map(|address| address.to_string()).unwrap_or_default(),
@@ -50,7 +50,8 @@ impl PortMapping {
         })
     }
 
-    /// containerd writes the keys in another case than the specification.
+    /// Reads an element of the capability's list; `None` if a port or the protocol is missing or invalid. Keys match in
+    /// any case, because containerd writes them in another case than the specification.
     fn parse(argument: &Value) -> Option<Self> {
         let field = |name: &str| {
             let mut fields = argument.as_object()?.iter();
@@ -60,6 +61,7 @@ impl PortMapping {
         };
         let text = |name| field(name).and_then(Value::as_str);
         Some(Self {
+            // Runtimes write the empty string for all addresses of the node.
             host_ip: text("hostIP").and_then(|address| address.parse().ok()),
             host_port: u16::deserialize(field("hostPort")?).ok()?,
             container_port: u16::deserialize(field("containerPort")?).ok()?,

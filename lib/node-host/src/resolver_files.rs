@@ -18,13 +18,16 @@ impl ChosenServers {
     /// The name of the file in `run_dir`.
     pub const FILE: &str = "name-servers";
 
-    /// Ignores words that are no addresses.
+    /// Parses the content of [`Self::FILE`]. Words that are no addresses are skipped, as in resolv.conf.
     pub fn parse(text: &str) -> Self {
-        let entry = |line| {
-            let mut addresses = words(line).filter_map(|word| word.parse().ok());
-            Some((addresses.next()?, addresses.collect()))
-        };
-        Self(text.lines().filter_map(entry).collect())
+        let mut servers = BTreeMap::new();
+        for line in text.lines() {
+            let mut addresses = words(line).filter_map(|word| word.parse::<IpAddr>().ok());
+            if let Some(container) = addresses.next() {
+                servers.insert(container, addresses.collect());
+            }
+        }
+        Self(servers)
     }
 }
 
@@ -32,16 +35,17 @@ impl fmt::Display for ChosenServers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (container, servers) in &self.0 {
             write!(f, "{container}")?;
-            servers
-                .iter()
-                .try_for_each(|server| write!(f, " {server}"))?;
+            for server in servers {
+                write!(f, " {server}")?;
+            }
             writeln!(f)?;
         }
         Ok(())
     }
 }
 
-/// The servers of resolv.conf(5), which are the local one by default. Other lines do not matter, even invalid ones.
+/// The name servers in the text of a resolv.conf(5); 127.0.0.1 if it has none. Other lines do not matter, even invalid
+/// ones.
 pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     let server = |line| match words(line).collect::<Vec<_>>()[..] {
         ["nameserver", address, ..] => parse_server(address),
@@ -54,12 +58,18 @@ pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
+/// Parses `ADDRESS` or `IPV6_ADDRESS%SCOPE`; `None` if it is invalid, so that the line is skipped as by the C library.
 fn parse_server(text: &str) -> Option<SocketAddr> {
     let Some((address, scope)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, DNS_PORT));
     };
-    let index = if_nametoindex(scope).ok().or_else(|| scope.parse().ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, index).into())
+    let interface_index = match if_nametoindex(scope) {
+        Ok(index) => index,
+        // A scope that is not the name of an interface may be its index.
+        Err(_) => scope.parse().ok()?,
+    };
+    let flow_info = 0;
+    Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, flow_info, interface_index).into())
 }
 
 /// The words of a line, without its comment.

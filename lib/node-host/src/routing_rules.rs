@@ -29,7 +29,8 @@ pub fn list(handle: &mut Handle) -> netlink::Result<Vec<DestinationRule>> {
     }
 }
 
-/// What takes all packets to `network` before one of the `rules` selects the main table.
+/// The rule and the route that take all packets to `network` before one of the `rules` selects the main table; `None`
+/// if the packets reach the main table. `rules` are in the order of their priority.
 ///
 /// # Errors
 /// The kernel's error.
@@ -57,6 +58,7 @@ pub fn diversion(
             .into_iter()
             .filter(|route| covers(route.dst))
             .max_by_key(|route| route.dst.prefix());
+        // `suppress_prefixlength` makes the kernel ignore a short route and continue with the next rule.
         let is_suppressed = |route: &Route| {
             rule.suppressed_prefix
                 .is_some_and(|length| u32::from(route.dst.prefix()) <= length)

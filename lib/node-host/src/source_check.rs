@@ -28,7 +28,8 @@ pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>
     Ok(counts.collect())
 }
 
-/// Whether ordinary packets with this source pass a bridge port.
+/// Whether ordinary packets with this source MAC and address pass a bridge port. Makes the lookups that the table's
+/// rules make.
 ///
 /// # Errors
 /// The kernel's error.
@@ -39,18 +40,28 @@ pub fn accepts(nft: &mut Handle, port: &str, mac: Mac, source: IpAddr) -> netlin
         "sources6"
     };
     let mut has = |set, key| nft.element(TABLE, set, &key).map(|found| found.is_some());
-    if !has("source_ports", Key::interface(port))?
-        || has(set, Key::interface_source(port, mac, source))?
-    {
+    let is_checked = has("source_ports", Key::interface(port))?;
+    if !is_checked {
         return Ok(true);
     }
-    if !has("source_macs", Key::interface_mac(port, mac))? {
+    let is_own_source = has(set, Key::interface_source(port, mac, source))?;
+    if is_own_source {
+        return Ok(true);
+    }
+    let is_allowed_mac = has("source_macs", Key::interface_mac(port, mac))?;
+    if !is_allowed_mac {
         return Ok(false);
     }
+    is_exempt(nft, port, source)
+}
+
+/// Whether an address is in one of the ranges that an exemption allows on a bridge port.
+fn is_exempt(nft: &mut Handle, port: &str, source: IpAddr) -> netlink::Result<bool> {
     let ranges = nft.element(TABLE, "source_ranges", &Key::interface(port))?;
     let Some(Value::Jump(chain)) = ranges.and_then(|element| element.value) else {
         return Ok(false);
     };
+    // The port's chain has a rule for each range, with the range as its comment. Other rules allow no range.
     let rules = nft.rule_handles(TABLE, &chain)?.into_iter();
     let mut ranges = rules.filter_map(|rule| rule.comment?.parse::<IpNetwork>().ok());
     Ok(ranges.any(|range| range.contains(source)))
