@@ -1,4 +1,6 @@
 //! How a new attachment waits until the daemon has put the rules of its networks in force.
+//!
+//! ADD sends an [`Admission`] to the daemon's socket, and continues when the daemon has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +23,11 @@ pub const UNAVAILABLE: &str = "other networks than \"heddle\" need \"names = tru
 /// How long a restarting daemon is waited for.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+// The HTTP statuses of the daemon's responses.
+const NO_CONTENT: u16 = 204;
+const CONFLICT: u16 = 409;
+const SERVICE_UNAVAILABLE: u16 = 503;
+
 /// The local addresses to which the kernel's rules may give other networks than the default one, each with the nodes that have not
 /// acknowledged these networks. The next owner of such an address needs an admission, so that it inherits no network.
 pub type RuledAddresses = BTreeMap<IpAddr, BTreeSet<String>>;
@@ -30,11 +37,11 @@ pub type RuledAddresses = BTreeMap<IpAddr, BTreeSet<String>>;
 pub struct Admission {
     /// The leased addresses.
     pub addresses: Vec<IpAddr>,
-    /// The daemon checks that it has read the same ones.
+    /// The networks of the attachment. The daemon checks that it has read the same ones beside the leases.
     pub networks: Networks,
 }
 
-/// Reads [`FILE`].
+/// Reads [`FILE`], which is beside the daemon's `socket`. A missing file has no addresses.
 ///
 /// # Errors
 /// Code 5 if it exists and cannot be read.
@@ -51,15 +58,15 @@ pub fn ruled_addresses(socket: &Path) -> Result<RuledAddresses> {
 }
 
 impl Admission {
-    /// Returns when the rules are in force.
+    /// Asks the daemon to admit the attachment, and returns when the rules for its networks are in force.
     ///
     /// # Errors
     /// Code 7 if the daemon refuses the attachment, code 11 if it does not run or cannot write the rules.
     pub fn request(&self, socket: &Path) -> Result<()> {
         let cause = match daemon::post(socket, PATH, &json!(self), PATIENCE) {
-            Ok((204, _)) => return Ok(()),
-            Ok((409, sentence)) => return Err(Error::invalid_config(sentence)),
-            Ok((503, cause)) => cause,
+            Ok((NO_CONTENT, _)) => return Ok(()),
+            Ok((CONFLICT, refusal)) => return Err(Error::invalid_config(refusal)),
+            Ok((SERVICE_UNAVAILABLE, cause)) => cause,
             Ok(_) => "the heddle daemon has another version".to_owned(),
             Err(NoResponse::Absent(error)) => {
                 format!("no daemon answers at {}: {error}", socket.display())

@@ -44,7 +44,10 @@ impl CniArgs {
         let mut found = BTreeMap::new();
         let mut unknown = Vec::new();
         let mut ignore_unknown = false;
-        for pair in self.0.split(';').filter(|_| !self.0.is_empty()) {
+        if self.0.is_empty() {
+            return Ok(found);
+        }
+        for pair in self.0.split(';') {
             let (key, value) = pair
                 .split_once('=')
                 .filter(|(_, value)| !value.contains('='))

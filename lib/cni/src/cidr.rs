@@ -13,19 +13,15 @@ pub struct InvalidCidr(pub String);
 /// # Errors
 /// [`InvalidCidr`] with `text`.
 pub fn parse_cidr(text: &str) -> Result<IpNetwork, InvalidCidr> {
-    let network = match text.split_once('/') {
-        Some((address, prefix))
-            if !prefix.is_empty() && prefix.bytes().all(|b| b.is_ascii_digit()) =>
-        {
-            address
-                .parse()
-                .ok()
-                .zip(prefix.parse().ok())
-                .and_then(|(address, prefix)| IpNetwork::new(address, prefix).ok())
-        }
-        _ => None,
-    };
-    network.ok_or_else(|| InvalidCidr(text.to_owned()))
+    let invalid = || InvalidCidr(text.to_owned());
+    let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
+    // Rust would also accept a leading plus sign.
+    if !prefix.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(invalid());
+    }
+    let address = address.parse().map_err(|_| invalid())?;
+    let prefix = prefix.parse().map_err(|_| invalid())?;
+    IpNetwork::new(address, prefix).map_err(|_| invalid())
 }
 
 #[cfg(test)]

@@ -29,31 +29,8 @@ impl NetConf {
     pub(crate) fn new(doc: Value, versions: &[Version], command: Command) -> Result<Self> {
         let name: String = parse_path(&doc, &["name"])?.unwrap_or_default();
         names::check_network_name(&name)?;
-        let version: String = parse_path(&doc, &["cniVersion"])?.unwrap_or_default();
-        let version = version
-            .parse()
-            .ok()
-            .filter(|v| versions.contains(v))
-            .ok_or_else(|| {
-                let versions: Vec<_> = versions.iter().map(|v| v.as_str()).collect();
-                Error::new(Code::IncompatibleVersion, "incompatible CNI versions").details(format!(
-                    "config is {version:?}, plugin supports {}",
-                    quoted(&versions)
-                ))
-            })?;
-        let prev_result = doc
-            .as_object()
-            .and_then(|object| go_json::find_key(object, "prevResult"))
-            .map(|(_, prev)| AddResult::from_json(prev, version))
-            .transpose();
-        let prev_result = match prev_result {
-            Err(e) if matches!(command, Command::Add | Command::Check) => {
-                return Err(Error::invalid_config(format!(
-                    "could not parse prevResult: {e}"
-                )));
-            }
-            prev_result => prev_result.unwrap_or_default(),
-        };
+        let version = supported_version(&doc, versions)?;
+        let prev_result = prev_result(&doc, version, command)?;
         let valid_attachments = match command {
             Command::Gc => valid_attachments(&doc)?,
             _ => None,
@@ -85,7 +62,7 @@ impl NetConf {
         parse_path(&self.raw, path).map(Option::unwrap_or_default)
     }
 
-    /// Removes keys of the plugin.
+    /// Removes top-level keys from the unparsed configuration, so that [`NetConf::parse`] does not see them.
     pub(crate) fn remove_keys(&mut self, keys: &[String]) {
         if let Some(object) = self.raw.as_object_mut() {
             object.retain(|key, _| !keys.contains(key));
@@ -106,16 +83,48 @@ pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
             format!("error unmarshall network config: {why}"),
         )
     };
-    files::reject_byte_order_mark(stdin).map_err(|e| invalid(e.to_string()))?;
-    match serde_json::from_slice(stdin)
-        .map_err(|e| invalid(files::explain_json_error(stdin, &e)))?
-    {
+    files::reject_byte_order_mark(stdin).map_err(|error| invalid(error.to_string()))?;
+    let doc: Value = serde_json::from_slice(stdin)
+        .map_err(|error| invalid(files::explain_json_error(stdin, &error)))?;
+    match doc {
         Value::Null => Ok(Value::Object(Map::new())),
-        doc @ Value::Object(_) => Ok(doc),
+        Value::Object(_) => Ok(doc),
         _ => Err(invalid("expected a JSON object".into())),
     }
 }
 
+/// `cniVersion`; code 1 if it is unknown or not among `supported`.
+fn supported_version(doc: &Value, supported: &[Version]) -> Result<Version> {
+    let text: String = parse_path(doc, &["cniVersion"])?.unwrap_or_default();
+    if let Ok(version) = text.parse::<Version>()
+        && supported.contains(&version)
+    {
+        return Ok(version);
+    }
+    let names: Vec<_> = supported.iter().map(|version| version.as_str()).collect();
+    let details = format!("config is {text:?}, plugin supports {}", quoted(&names));
+    Err(Error::new(Code::IncompatibleVersion, "incompatible CNI versions").details(details))
+}
+
+/// `prevResult`, if the configuration has it. An invalid one is an error only for ADD and CHECK.
+fn prev_result(doc: &Value, version: Version, command: Command) -> Result<Option<AddResult>> {
+    let found = doc
+        .as_object()
+        .and_then(|object| go_json::find_key(object, "prevResult"));
+    let Some((_, value)) = found else {
+        return Ok(None);
+    };
+    match AddResult::from_json(value, version) {
+        Ok(result) => Ok(Some(result)),
+        Err(error) if matches!(command, Command::Add | Command::Check) => Err(
+            Error::invalid_config(format!("could not parse prevResult: {error}")),
+        ),
+        // DEL must succeed without the result, and GC and STATUS do not use it.
+        Err(_) => Ok(None),
+    }
+}
+
+/// The attachments that GC must keep, under either of the two keys that runtimes use; `None` if both are absent.
 fn valid_attachments(doc: &Value) -> Result<Option<Vec<Attachment>>> {
     #[derive(Deserialize)]
     struct Wire {
@@ -135,16 +144,16 @@ fn valid_attachments(doc: &Value) -> Result<Option<Vec<Attachment>>> {
     Ok(None)
 }
 
+/// Deserializes the value at `path`; `None` if it is absent, code 7 if it has the wrong type.
 fn parse_path<T: DeserializeOwned>(doc: &Value, path: &[&str]) -> Result<Option<T>> {
     go_json::from_path(doc, path).map_err(|e| Error::invalid_config(e.to_string()))
 }
 
-/// `cniVersion`, if it is a known version.
+/// The version in which to format the reply: `cniVersion`, if it is present and known. [`NetConf::new`] reports an
+/// invalid one.
 pub(crate) fn version(doc: &Value) -> Option<Version> {
-    parse_path::<String>(doc, &["cniVersion"])
-        .ok()??
-        .parse()
-        .ok()
+    let text: Option<String> = parse_path(doc, &["cniVersion"]).ok()?;
+    text?.parse().ok()
 }
 
 #[cfg(test)]

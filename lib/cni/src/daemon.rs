@@ -23,7 +23,7 @@ pub enum NoResponse {
     /// Nobody listens on the socket, or the connection has broken.
     #[error("no daemon answers: {0}")]
     Absent(io::Error),
-    /// The connection is open.
+    /// The daemon has accepted the connection, but has not responded in time.
     #[error("the daemon hangs or is overloaded")]
     Silent,
 }
@@ -44,18 +44,22 @@ pub fn post(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    // The time begins with the first failure.
+    // The deadline is computed when it is first read, which is after the first failure.
     let deadline = LazyCell::new(|| Instant::now() + patience);
     loop {
         match exchange(socket, &request, patience * OVERLOAD_FACTOR) {
             Ok(response) => return Ok(response),
+            // An expired timeout of a socket is reported as `WouldBlock`.
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(NoResponse::Silent),
+            // The daemon may be restarting. If it stays away, the error of the last attempt is returned.
             Err(_) if Instant::now() < *deadline => thread::sleep(RETRY_DELAY),
             Err(error) => return Err(NoResponse::Absent(error)),
         }
     }
 }
 
+/// Sends one request on a new connection, and returns the HTTP status and the body. `limit` applies to each read and
+/// write.
 fn exchange(socket: &Path, request: &str, limit: Duration) -> io::Result<(u16, String)> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(limit))?;
@@ -63,10 +67,11 @@ fn exchange(socket: &Path, request: &str, limit: Duration) -> io::Result<(u16, S
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.take(MAX_RESPONSE).read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let status =
-        status.ok_or_else(|| io::Error::other("the connection was closed without a response"))?;
+    let incomplete = || io::Error::other("the connection was closed without a response");
+    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(incomplete)?;
+    // The head begins as in `HTTP/1.1 204 No Content`.
+    let status = head.split(' ').nth(1).ok_or_else(incomplete)?;
+    let status = status.parse().map_err(|_| incomplete())?;
     Ok((status, body.to_owned()))
 }
 

@@ -19,7 +19,7 @@ pub fn find(call: &Call, plugin_type: &str) -> Result<PathBuf> {
 /// ADD of the delegate.
 ///
 /// # Errors
-/// That of the delegate; code 6 if it succeeds but does not print a valid result.
+/// The delegate's error; code 6 if it succeeds but does not print a valid result.
 pub fn add(call: &Call, plugin_type: &str) -> Result<AddResult> {
     invocation(call, plugin_type, Command::Add).add(call.conf.version)
 }
@@ -27,37 +27,39 @@ pub fn add(call: &Call, plugin_type: &str) -> Result<AddResult> {
 /// DEL of the delegate.
 ///
 /// # Errors
-/// That of the delegate.
+/// The delegate's error.
 pub fn del(call: &Call, plugin_type: &str) -> Result<()> {
-    invocation(call, plugin_type, Command::Del).run().map(drop)
+    run_without_result(call, plugin_type, Command::Del)
 }
 
 /// CHECK of the delegate.
 ///
 /// # Errors
-/// That of the delegate.
+/// The delegate's error.
 pub fn check(call: &Call, plugin_type: &str) -> Result<()> {
-    invocation(call, plugin_type, Command::Check)
-        .run()
-        .map(drop)
+    run_without_result(call, plugin_type, Command::Check)
 }
 
 /// GC of the delegate.
 ///
 /// # Errors
-/// That of the delegate.
+/// The delegate's error.
 pub fn gc(call: &Call, plugin_type: &str) -> Result<()> {
-    invocation(call, plugin_type, Command::Gc).run().map(drop)
+    run_without_result(call, plugin_type, Command::Gc)
 }
 
 /// STATUS of the delegate.
 ///
 /// # Errors
-/// That of the delegate.
+/// The delegate's error.
 pub fn status(call: &Call, plugin_type: &str) -> Result<()> {
-    invocation(call, plugin_type, Command::Status)
-        .run()
-        .map(drop)
+    run_without_result(call, plugin_type, Command::Status)
+}
+
+/// Delegates a command that prints nothing if it succeeds.
+fn run_without_result(call: &Call, plugin_type: &str, command: Command) -> Result<()> {
+    invocation(call, plugin_type, command).run()?;
+    Ok(())
 }
 
 fn invocation<'a>(call: &'a Call, plugin_type: &'a str, command: Command) -> Invocation<'a> {

@@ -135,15 +135,13 @@ pub(crate) fn validate(
             netns.display()
         )));
     }
-    let path = env.path.as_ref().map(env::split_paths);
+    let directories = env.path.iter().flat_map(env::split_paths);
     Ok(Call {
         command,
         attachment,
         netns,
         args: CniArgs::new(text(&env.args)),
-        path: path
-            .into_iter()
-            .flatten()
+        path: directories
             .filter(|dir| !dir.as_os_str().is_empty())
             .collect(),
         netns_override,
@@ -154,13 +152,18 @@ pub(crate) fn validate(
 /// Whether `netns` is the network namespace of this process. The reference checks this after the plugin has run, which leaves
 /// the host partially configured.
 fn is_own_netns(netns: &Path) -> bool {
-    let identity = |path: &Path| fs::metadata(path).ok().map(|m| (m.dev(), m.ino()));
-    identity(netns).is_some_and(|theirs| {
-        identity(Path::new("/proc/self/ns/net")).is_some_and(|own| own == theirs)
-    })
+    // A missing namespace is not ours: DEL must accept it, and ADD fails when it opens the path.
+    let Ok(given) = fs::metadata(netns) else {
+        return false;
+    };
+    // Without /proc, the mistake cannot be detected, which is no reason to refuse the call.
+    let Ok(own) = fs::metadata("/proc/self/ns/net") else {
+        return false;
+    };
+    given.dev() == own.dev() && given.ino() == own.ino()
 }
 
-/// Invalid UTF-8 becomes U+FFFD, which the checks of names reject.
+/// The value of a variable; empty if it is not set. Invalid UTF-8 becomes U+FFFD, which the checks of names reject.
 fn text(value: &Option<OsString>) -> String {
     value
         .as_ref()

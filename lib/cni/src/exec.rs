@@ -1,7 +1,9 @@
 //! Executes plugins, for delegation and for the runtime.
+//!
+//! An [`Invocation`] finds the executable in `CNI_PATH`, passes the parameters in its environment and the configuration
+//! on its stdin, and parses its stdout as a result or as an error.
 
 use std::env;
-use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Output, Stdio};
@@ -17,7 +19,10 @@ use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, go_jso
 const BUSY_FIRST_DELAY: Duration = Duration::from_millis(10);
 /// Number of retries: about five seconds in total, as in the reference.
 const BUSY_RETRIES: u32 = 9;
+/// The number of characters of a plugin's output that an error quotes.
+const EXCERPT_LENGTH: usize = 500;
 
+/// The parameters of one execution of a plugin.
 #[derive(Debug)]
 pub(crate) struct Invocation<'a> {
     pub(crate) plugin_type: &'a str,
@@ -52,7 +57,7 @@ pub(crate) fn find(plugin_type: &str, path: &[PathBuf]) -> Result<PathBuf> {
     }
     path.iter()
         .map(|dir| dir.join(plugin_type))
-        .find(|file| fs::metadata(file).is_ok_and(|m| m.is_file()))
+        .find(|file| file.is_file())
         .ok_or_else(|| {
             let dirs: Vec<_> = path.iter().map(|dir| dir.to_string_lossy()).collect();
             Error::invalid_config(format!(
@@ -90,7 +95,7 @@ impl Invocation<'_> {
             status,
             stdout,
             stderr,
-        } = self.output(&program).map_err(|e| {
+        } = self.execute(&program).map_err(|e| {
             Error::new(
                 Code::Io,
                 format!("cannot run plugin {}: {e}", program.display()),
@@ -118,20 +123,24 @@ impl Invocation<'_> {
         }))
     }
 
-    fn output(&self, program: &Path) -> io::Result<Output> {
+    /// Starts the program, writes the configuration to its stdin, and waits for its exit.
+    fn execute(&self, program: &Path) -> io::Result<Output> {
         let mut child = self.spawn(program)?;
         let conf = self.conf.to_string();
         let stdin = child.stdin.take();
         thread::scope(|scope| {
             // In a separate thread: the plugin may fill the pipe of its stdout before it has read all of its stdin.
             thread::Builder::new().spawn_scoped(scope, move || {
-                // A plugin may exit without reading its configuration.
-                let _ = stdin.map(|mut stdin| stdin.write_all(conf.as_bytes()));
+                if let Some(mut stdin) = stdin {
+                    // The write fails if the plugin exits without reading. Its exit status and output tell the outcome.
+                    let _ = stdin.write_all(conf.as_bytes());
+                }
             })?;
             child.wait_with_output()
         })
     }
 
+    /// Starts the program with the variables of the protocol. Retries while an installer is writing the file.
     fn spawn(&self, program: &Path) -> io::Result<Child> {
         let path = env::join_paths(self.path).map_err(io::Error::other)?;
         #[allow(
@@ -173,6 +182,7 @@ fn parse_error(stdout: &[u8]) -> Result<Error> {
     }
     let doc: Value = serde_json::from_slice(stdout).map_err(|e| invalid(e.to_string()))?;
     let wire: Wire = go_json::from_value(&doc).map_err(|e| invalid(e.to_string()))?;
+    // The code is 0 if the document has none.
     let code = match wire.code {
         0 => Code::Internal,
         code => Code::from(code),
@@ -180,9 +190,9 @@ fn parse_error(stdout: &[u8]) -> Result<Error> {
     Ok(Error::new(code, wire.msg).details(wire.details))
 }
 
-/// The first 500 characters of the output, quoted.
+/// The start of a plugin's output, quoted.
 fn excerpt(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
-    let short: String = text.trim_end().chars().take(500).collect();
+    let short: String = text.trim_end().chars().take(EXCERPT_LENGTH).collect();
     format!("{short:?}")
 }

@@ -21,6 +21,9 @@ pub use self::read::{
     reject_byte_order_mark,
 };
 
+/// The bits of a file mode for users other than the owner and the group.
+const OTHER_USERS: u32 = 0o007;
+
 /// Which content a replaced file can have after a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
@@ -53,37 +56,49 @@ pub fn replace_with(
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let temporary = temporary(path);
-    let written = create(&temporary, mode)
-        .and_then(|mut file| {
-            write(&mut file)?;
-            match durability {
-                Durability::None => Ok(()),
-                Durability::Fsync => file.sync_all(),
-            }
-        })
-        .and_then(|()| fs::rename(&temporary, path));
-    if written.is_err() {
+    let replaced =
+        write_new(&temporary, mode, durability, write).and_then(|()| fs::rename(&temporary, path));
+    if let Err(error) = replaced {
+        // The first error is the one to report. The next replacement removes a temporary file that is left.
         let _ = fs::remove_file(&temporary);
+        return Err(error);
     }
-    written?;
-    match (durability, path.parent()) {
-        (Durability::Fsync, Some(directory)) => File::open(directory)?.sync_all(),
-        _ => Ok(()),
+    if durability == Durability::Fsync
+        && let Some(directory) = path.parent()
+    {
+        File::open(directory)?.sync_all()?;
     }
+    Ok(())
 }
 
+/// Creates a file, lets `write` fill it, and closes it.
+fn write_new(
+    path: &Path,
+    mode: u32,
+    durability: Durability,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut file = create(path, mode)?;
+    write(&mut file)?;
+    if durability == Durability::Fsync {
+        file.sync_all()?;
+    }
+    Ok(())
+}
+
+/// The metadata of a regular file; an error for a directory or a special file.
 fn require_regular(file: &File) -> io::Result<fs::Metadata> {
     let metadata = file.metadata()?;
     if metadata.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    match metadata.is_file() {
-        true => Ok(metadata),
-        false => Err(io::Error::new(
+    if !metadata.is_file() {
+        return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             "it is not a regular file",
-        )),
+        ));
     }
+    Ok(metadata)
 }
 
 /// Opens a file for `flock(2)`; creates it with `mode` if it does not exist. The directory must exist.
@@ -94,24 +109,22 @@ fn require_regular(file: &File) -> io::Result<fs::Metadata> {
 /// # Errors
 /// If the file cannot be opened, or is not a regular file.
 pub fn open_lock(path: &Path, mode: u32) -> io::Result<File> {
-    let open = |is_writable: bool| {
-        OpenOptions::new()
-            .read(true)
-            .write(is_writable)
-            .create(is_writable)
-            .truncate(false)
-            .mode(mode)
-            .custom_flags((OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW).bits())
-            .open(path)
-    };
-    let file = match open(true) {
+    let mut read_only = OpenOptions::new();
+    read_only
+        .read(true)
+        .mode(mode)
+        .custom_flags((OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW).bits());
+    let mut writable = read_only.clone();
+    writable.write(true).create(true).truncate(false);
+    let file = match writable.open(path) {
         // Locks also work on a read-only file system.
-        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open(false)?,
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => read_only.open(path)?,
         opened => opened?,
     };
     let metadata = require_regular(&file)?;
+    let excess_permissions = metadata.mode() & OTHER_USERS & !mode;
     // Through a hard link, this would change the mode of another file.
-    if metadata.nlink() == 1 && metadata.mode() & 0o007 & !mode != 0 {
+    if metadata.nlink() == 1 && excess_permissions != 0 {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
     Ok(file)
@@ -140,6 +153,7 @@ pub fn is_missing(error: &io::Error) -> bool {
     )
 }
 
+/// The path `.NAME.tmp` beside `path`, to which its replacement is written.
 fn temporary(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.tmp"))
@@ -173,13 +187,16 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
 /// `PermissionDenied`, with the path of the link and its owner.
 pub fn reject_foreign_links(directory: &Path) -> io::Result<()> {
     for path in directory.ancestors() {
+        // A missing part of the path is no link, and one that cannot be examined cannot be followed either.
         let Ok(metadata) = path.symlink_metadata() else {
             continue;
         };
-        let is_foreign = || -> io::Result<bool> {
-            Ok(metadata.uid() != 0 && metadata.uid() != fs::metadata("/proc/self")?.uid())
-        };
-        if metadata.is_symlink() && is_foreign()? {
+        let belongs_to_root = metadata.uid() == 0;
+        if !metadata.is_symlink() || belongs_to_root {
+            continue;
+        }
+        let own_user = fs::metadata("/proc/self")?.uid();
+        if metadata.uid() != own_user {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 format!(

@@ -22,26 +22,33 @@ pub fn gained_keys(
     attachment: &Attachment,
     plugin: &Value,
 ) -> Vec<String> {
-    let list = cache::configuration(cache_dir, network, attachment);
-    list.map(|list| missing_in(&list, plugin))
-        .unwrap_or_default()
+    match cache::configuration(cache_dir, network, attachment) {
+        Some(list) => missing_in(&list, plugin),
+        None => Vec::new(),
+    }
 }
 
-/// None if `list` has no plugin of this type: the call is delegated by another plugin then, or the plugin itself is new.
+/// The keys of `plugin` that no plugin of the same type has in `list`, the configuration of ADD. Empty if `list` has no
+/// plugin of this type: the call is delegated by another plugin then, or the plugin itself is new.
 fn missing_in(list: &Value, plugin: &Value) -> Vec<String> {
-    let entries = list["plugins"].as_array().map(Vec::as_slice);
-    let entries: Vec<&Map<String, Value>> = entries
-        .unwrap_or(std::slice::from_ref(list))
+    let listed_plugins = match list["plugins"].as_array() {
+        Some(plugins) => plugins.as_slice(),
+        // The configuration is that of a single plugin.
+        None => std::slice::from_ref(list),
+    };
+    let of_same_type: Vec<&Map<String, Value>> = listed_plugins
         .iter()
-        .filter(|entry| entry["type"] == plugin["type"])
+        .filter(|listed| listed["type"] == plugin["type"])
         .filter_map(Value::as_object)
         .collect();
-    if entries.is_empty() {
+    if of_same_type.is_empty() {
         return Vec::new();
     }
     let is_known = |key: &str| {
-        let mut entries = entries.iter();
-        RUNTIME_KEYS.contains(&key) || entries.any(|entry| go_json::find_key(entry, key).is_some())
+        RUNTIME_KEYS.contains(&key)
+            || of_same_type
+                .iter()
+                .any(|listed| go_json::find_key(listed, key).is_some())
     };
     let keys = plugin.as_object().into_iter().flat_map(Map::keys);
     keys.filter(|key| !is_known(key)).cloned().collect()

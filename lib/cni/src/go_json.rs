@@ -19,6 +19,10 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
+/// The number of characters of a value that an error quotes.
+const MAX_QUOTED_LENGTH: usize = 64;
+
+/// Deserializes a whole value.
 pub(crate) fn from_value<'de, T: Deserialize<'de>>(value: &'de Value) -> Result<T, DecodeError> {
     T::deserialize(GoValue(value))
 }
@@ -45,13 +49,16 @@ pub(crate) fn find_key<'a>(
     object: &'a Map<String, Value>,
     key: &str,
 ) -> Option<(&'a str, &'a Value)> {
-    match object.get_key_value(key) {
-        Some((k, v)) if !v.is_null() => Some((k, v)),
-        _ => object
-            .iter()
-            .rfind(|(k, v)| k.eq_ignore_ascii_case(key) && !v.is_null())
-            .map(|(k, v)| (k.as_str(), v)),
+    if let Some((exact_key, value)) = object.get_key_value(key)
+        && !value.is_null()
+    {
+        return Some((exact_key, value));
     }
+    // Of several keys that differ only in case, the last one counts.
+    object
+        .iter()
+        .rfind(|(other, value)| other.eq_ignore_ascii_case(key) && !value.is_null())
+        .map(|(other, value)| (other.as_str(), value))
 }
 
 /// A value of the wrong type, or a missing key.
@@ -59,7 +66,7 @@ pub(crate) fn find_key<'a>(
 pub(crate) struct DecodeError {
     /// Keys and indices (`[n]`), innermost first.
     path: Vec<String>,
-    /// The JSON of the value, truncated to 64 characters; `None` if a key is missing.
+    /// The JSON of the value, possibly truncated; `None` if a key is missing.
     value: Option<String>,
     msg: String,
 }
@@ -73,11 +80,12 @@ impl DecodeError {
         }
     }
 
-    /// Adds the key or index `segment`, under which the error occurred in `value`.
+    /// Adds the key or index `segment`, under which the error occurred in `value`, to the path. The first call is for
+    /// the innermost value, which the message quotes.
     fn at(mut self, segment: impl Into<String>, value: &Value) -> Self {
         if self.path.is_empty() {
             let mut text = value.to_string();
-            if let Some((end, _)) = text.char_indices().nth(64) {
+            if let Some((end, _)) = text.char_indices().nth(MAX_QUOTED_LENGTH) {
                 text.truncate(end);
                 text.push('…');
             }
@@ -140,6 +148,7 @@ impl de::Error for DecodeError {
     }
 }
 
+/// A JSON value as a deserializer with the rules of Go.
 #[derive(Clone, Copy)]
 struct GoValue<'de>(&'de Value);
 
@@ -233,15 +242,19 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        let entries = match self.0 {
+        let members = match self.0 {
             Value::Null => Vec::new(),
             Value::Object(object) => object
                 .iter()
-                .map(|(k, v)| (k.as_str(), k.as_str(), v))
+                .map(|(key, value)| Member {
+                    field: key,
+                    key,
+                    value,
+                })
                 .collect(),
             _ => return Err(DecodeError::new("expected an object")),
         };
-        visitor.visit_map(Entries::new(entries))
+        visitor.visit_map(Members::new(members))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -250,15 +263,18 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        let entries = match self.0 {
+        let members = match self.0 {
             Value::Null => Vec::new(),
             Value::Object(object) => fields
                 .iter()
-                .filter_map(|field| find_key(object, field).map(|(k, v)| (*field, k, v)))
+                .filter_map(|&field| {
+                    let (key, value) = find_key(object, field)?;
+                    Some(Member { field, key, value })
+                })
                 .collect(),
             _ => return Err(DecodeError::new("expected an object")),
         };
-        visitor.visit_map(Entries::new(entries))
+        visitor.visit_map(Members::new(members))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -278,6 +294,7 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
     }
 }
 
+/// The elements of a list, for serde.
 struct Items<'de> {
     items: &'de [Value],
     next: usize,
@@ -305,29 +322,39 @@ impl<'de> SeqAccess<'de> for Items<'de> {
     }
 }
 
-/// Entries of an object: the name of the field, the actual key, the value.
-struct Entries<'de> {
-    entries: std::vec::IntoIter<(&'de str, &'de str, &'de Value)>,
+/// A key of an object, with its value.
+struct Member<'de> {
+    /// The key as the target type spells it.
+    field: &'de str,
+    /// The key as the document spells it, for errors.
+    key: &'de str,
+    value: &'de Value,
+}
+
+/// The members of an object, for serde, which asks for each key and then for its value.
+struct Members<'de> {
+    members: std::vec::IntoIter<Member<'de>>,
+    /// The key and the value of the member whose key serde has just read.
     current: Option<(&'de str, &'de Value)>,
 }
 
-impl<'de> Entries<'de> {
-    fn new(entries: Vec<(&'de str, &'de str, &'de Value)>) -> Self {
-        Entries {
-            entries: entries.into_iter(),
+impl<'de> Members<'de> {
+    fn new(members: Vec<Member<'de>>) -> Self {
+        Members {
+            members: members.into_iter(),
             current: None,
         }
     }
 }
 
-impl<'de> MapAccess<'de> for Entries<'de> {
+impl<'de> MapAccess<'de> for Members<'de> {
     type Error = DecodeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, DecodeError> {
-        let Some((field, key, value)) = self.entries.next() else {
+        let Some(Member { field, key, value }) = self.members.next() else {
             return Ok(None);
         };
         self.current = Some((key, value));

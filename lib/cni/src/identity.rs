@@ -17,6 +17,10 @@ pub const ALIAS_MAX: usize = 255;
 /// (`NFT_USERDATA_MAXLEN`); `nft` limits it to 128 including the terminating zero.
 pub const COMMENT_MAX: usize = 127;
 
+// Bits in the first byte of a MAC address.
+const MULTICAST_BIT: u8 = 0b01;
+const LOCALLY_ADMINISTERED_BIT: u8 = 0b10;
+
 /// The name of the attachment's host link: `veth` and 11 hex digits, in total 15 bytes, the maximum of the kernel.
 pub fn host_link_name(attachment: &Attachment) -> String {
     let input = format!("{}\n{}", attachment.container_id, attachment.ifname);
@@ -37,11 +41,12 @@ pub fn mac_of_address(network: &str, address: IpAddr) -> [u8; 6] {
     derived_mac(&format!("{network}\n{address}"))
 }
 
+/// A locally administered unicast MAC address from the SHA-256 of `input`.
 fn derived_mac(input: &str) -> [u8; 6] {
     let digest = Sha256::digest(input.as_bytes());
     let mut mac = [0; 6];
     mac.copy_from_slice(&digest[..6]);
-    mac[0] = (mac[0] | 0b10) & !0b1;
+    mac[0] = (mac[0] | LOCALLY_ADMINISTERED_BIT) & !MULTICAST_BIT;
     mac
 }
 
@@ -76,7 +81,9 @@ pub fn belongs_to(label: &str, network: &str) -> bool {
 /// The network and the attachment of a [`label`]; `None` if it is not one, or if it contains hashes.
 pub fn parse_label(label: &str) -> Option<(String, Attachment)> {
     let mut parts = label.strip_prefix("heddle/")?.split('/');
-    let (network, container_id, ifname) = (parts.next()?, parts.next()?, parts.next()?);
+    let network = parts.next()?;
+    let container_id = parts.next()?;
+    let ifname = parts.next()?;
     if network.starts_with('#') {
         return None;
     }
@@ -89,17 +96,15 @@ pub fn parse_label(label: &str) -> Option<(String, Attachment)> {
 
 /// Whether two labels are those of attachments of the same container. Each of them may contain hashes.
 pub fn same_container(label: &str, other: &str) -> bool {
-    let id = |label: &str| {
-        label
-            .strip_prefix("heddle/")?
-            .split('/')
-            .nth(1)
-            .map(str::to_owned)
-    };
-    match (id(label), id(other)) {
-        (Some(one), Some(two)) => one == two || hashed(&one) == two || one == hashed(&two),
+    match (container_part(label), container_part(other)) {
+        (Some(one), Some(two)) => one == two || hashed(one) == two || one == hashed(two),
         _ => false,
     }
+}
+
+/// The container id in a [`label`], or its hash.
+fn container_part(label: &str) -> Option<&str> {
+    label.strip_prefix("heddle/")?.split('/').nth(1)
 }
 
 /// Whether two labels are those of the same attachment, in networks of any name. Each of them may contain hashes.
@@ -108,6 +113,7 @@ pub fn same_attachment(label: &str, other: &str) -> bool {
     same_container(label, other) && ifname(label) == ifname(other)
 }
 
+/// The short form of a network or a container id in a [`label`].
 fn hashed(part: &str) -> String {
     format!("#{}", digest(part, 16))
 }

@@ -22,7 +22,7 @@ pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
 fn open_with_metadata(path: &Path, options: &mut OpenOptions) -> io::Result<(File, Metadata)> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = options.custom_flags(flags.bits()).open(path);
-    // A symbolic link; a socket, or a FIFO without a reader.
+    // `ELOOP` means a symbolic link. `ENXIO` means a socket, or a FIFO without a reader.
     let file = file.map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::ELOOP | Errno::ENXIO) => not_own(),
         _ => error,
@@ -36,19 +36,25 @@ fn open_with_metadata(path: &Path, options: &mut OpenOptions) -> io::Result<(Fil
 /// # Errors
 /// If the file cannot be opened or created.
 pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io::Result<File> {
-    let opened =
-        open_with_metadata(path, options.create(true).mode(mode)).and_then(|(file, metadata)| {
-            // A hard link may have been removed between open(2) and the count of the links.
-            let named = path.symlink_metadata()?;
-            let is_own = named.nlink() == 1 && named.ino() == metadata.ino();
-            is_own.then_some(file).ok_or_else(not_own)
-        });
-    match opened {
+    match open_and_verify_name(path, options.create(true).mode(mode)) {
+        // A link or a special file is in the way.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             files::create(path, mode)?;
             open(path, options)
         }
         opened => opened,
+    }
+}
+
+/// As [`open`], and checks that `path` is still the only name of the open file: a hard link may have been removed
+/// between open(2) and the count of the links.
+fn open_and_verify_name(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    let (file, opened) = open_with_metadata(path, options)?;
+    let named = path.symlink_metadata()?;
+    if named.nlink() == 1 && named.ino() == opened.ino() {
+        Ok(file)
+    } else {
+        Err(not_own())
     }
 }
 
@@ -65,6 +71,7 @@ pub fn require_own(file: &File) -> io::Result<Metadata> {
     }
 }
 
+/// The error for a link or a special file.
 fn not_own() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidInput,

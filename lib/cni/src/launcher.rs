@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Linux before 5.1 reads no more of the line.
 const MAX_LENGTH: u8 = 127;
 
-/// The launcher for a program. `None` if the kernel would split or cut the path.
+/// The content of the launcher for a program. `None` if the kernel would split or cut the path.
 pub fn text(program: &Path) -> Option<String> {
     let path = program.to_str()?;
     let text = format!("#!{path}\n");
@@ -16,13 +16,15 @@ pub fn text(program: &Path) -> Option<String> {
     fits.then_some(text)
 }
 
-/// The program that a file runs, if the file is a launcher.
+/// The program that a file runs, if the file is a launcher. A file that cannot be read as text, such as a compiled
+/// plugin, is not one: the caller then uses the file itself.
 pub fn program(file: &Path) -> Option<PathBuf> {
     let mut start = File::open(file).ok()?.take(MAX_LENGTH.into());
     let mut content = String::new();
     start.read_to_string(&mut content).ok()?;
     let program = Path::new(content.strip_prefix("#!")?.strip_suffix('\n')?);
-    text(program).map(|_| program.to_owned())
+    let is_valid = text(program).is_some();
+    is_valid.then(|| program.to_owned())
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use crate::{AddResult, Code, Error, Result, format_json, warn};
 /// Searched for plugins after the directory of this program.
 const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
 
-/// It has an entry for each link of this network namespace, whereas `/sys` may be that of another one.
+/// A directory with an entry for each link of this network namespace. `/sys` may be that of another namespace.
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
 /// How long a container waits for the node, within the 90 s that systemd allows for the start of a unit.
@@ -41,9 +41,16 @@ pub fn run(args: &[String]) -> ExitCode {
         Ok(Some(document)) => (document, ExitCode::SUCCESS),
         Err(error) => (json!({"error": error.to_string()}), ExitCode::FAILURE),
     };
-    write_stdout(&format_json(&document)).map_or(ExitCode::FAILURE, |()| code)
+    match write_stdout(&format_json(&document)) {
+        Ok(()) => code,
+        Err(error) => {
+            warn(format_args!("cannot write the result to stdout: {error}"));
+            ExitCode::FAILURE
+        }
+    }
 }
 
+/// Runs the command in `args`, and returns the document to print, if the command has one.
 fn execute(args: &[String]) -> Result<Option<Value>> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {
@@ -68,25 +75,16 @@ fn read_stdin() -> Result<Value> {
     serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))
 }
 
+/// The command `setup`: runs ADD of the conflist's plugins, and returns the result in netavark's format.
 fn setup(request: &Request) -> Result<Value> {
     wait_for_first_status(&load(&request.conflist)?);
-    // The daemon may have written another one meanwhile.
+    // The daemon may have written another conflist during the wait.
     let list = load(&request.conflist)?;
-    let (runtime, mut conf) = (runtime(), request.runtime_conf(&list.name)?);
+    let runtime = runtime();
+    let mut conf = request.runtime_conf(&list.name)?;
     siblings::adapt(&runtime, &list, &mut conf);
-    // netavark omits the teardown if the namespace is gone, and podman starts the container again with the same id.
-    if !matches!(runtime.cached_result(&list, &conf), Ok(None)) {
-        let without_netns = RuntimeConf {
-            netns: None,
-            ..conf.clone()
-        };
-        runtime.del(&list, &without_netns)?;
-    }
-    let mut result = match add(&runtime, &list, &conf) {
-        // A removed container without teardown may have the address or a port.
-        Err(_) if delete_orphans(&runtime, &list) > 0 => add(&runtime, &list, &conf),
-        result => result,
-    }?;
+    delete_previous_attachment(&runtime, &list, &conf)?;
+    let mut result = add_despite_orphans(&runtime, &list, &conf)?;
     if let Some(server) = siblings::name_server(&conf)
         && result.ips.iter().any(|ip| ip.address.is_ipv4())
     {
@@ -95,9 +93,47 @@ fn setup(request: &Request) -> Result<Value> {
     Ok(status(&result))
 }
 
+/// Runs DEL if the cache still has this attachment. netavark omits the teardown if the namespace is gone, and podman
+/// starts the container again with the same id.
+fn delete_previous_attachment(
+    runtime: &Runtime,
+    list: &Conflist,
+    conf: &RuntimeConf,
+) -> Result<()> {
+    // An invalid cached result also shows that there was an ADD.
+    let is_new = matches!(runtime.cached_result(list, conf), Ok(None));
+    if is_new {
+        return Ok(());
+    }
+    let without_netns = RuntimeConf {
+        netns: None,
+        ..conf.clone()
+    };
+    runtime.del(list, &without_netns)
+}
+
+/// Runs ADD. If that fails, deletes the attachments of containers that were removed without a teardown, which may have
+/// the address or a port, and tries once more.
+fn add_despite_orphans(
+    runtime: &Runtime,
+    list: &Conflist,
+    conf: &RuntimeConf,
+) -> Result<AddResult> {
+    let error = match add(runtime, list, conf) {
+        Ok(result) => return Ok(result),
+        Err(error) => error,
+    };
+    let deleted = delete_orphans(runtime, list);
+    if deleted == 0 {
+        return Err(error);
+    }
+    add(runtime, list, conf)
+}
+
 /// Waits until the daemon has reported for the first time since the boot that the node is ready. systemd starts podman's units at the same
 /// time as the daemon, and podman does not repeat a failed setup. After the timeout, ADD names the cause.
 fn wait_for_first_status(list: &Conflist) {
+    // This cannot fail: `list` was parsed from these bytes.
     let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
     let Some(file) = conf["plugins"][0]["statusFile"].as_str() else {
         return;
@@ -108,7 +144,7 @@ fn wait_for_first_status(list: &Conflist) {
     }
 }
 
-/// No teardown follows a failed setup, so this reverts it.
+/// Runs ADD, and reverts it by DEL if it fails, because no teardown follows a failed setup.
 fn add(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Result<AddResult> {
     runtime.add(list, conf).inspect_err(|_| {
         if let Err(error) = runtime.del(list, conf) {
@@ -117,42 +153,62 @@ fn add(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Result<AddResu
     })
 }
 
-/// Deletes the attachments that have lost their namespace and a host link, and returns their number. A missing path alone proves
-/// nothing: it may exist in another mount namespace.
+/// Deletes the attachments of containers that were removed without a teardown, and returns their number.
 fn delete_orphans(runtime: &Runtime, list: &Conflist) -> usize {
-    let is_orphan = |conf: &RuntimeConf| {
-        let result = runtime.cached_result(list, conf).unwrap_or_default();
-        let mut interfaces = result.into_iter().flat_map(|result| result.interfaces);
-        conf.netns.as_ref().is_some_and(|netns| !netns.exists())
-            && interfaces.any(|it| it.sandbox.is_none() && !Path::new(LINKS).join(it.name).exists())
-    };
-    let orphans = runtime
-        .attachments(&list.name)
-        .into_iter()
-        .filter(is_orphan);
-    orphans
-        .filter(|conf| runtime.del(list, conf).is_ok())
-        .count()
+    let mut deleted = 0;
+    for conf in runtime.attachments(&list.name) {
+        if !is_orphan(runtime, list, &conf) {
+            continue;
+        }
+        match runtime.del(list, &conf) {
+            Ok(()) => deleted += 1,
+            Err(error) => warn(format_args!(
+                "cannot delete the attachment of the removed container {}: {error}",
+                conf.attachment.container_id
+            )),
+        }
+    }
+    deleted
 }
 
-/// The daemon withdraws the conflist while the node must not assign addresses; the copy in the cache remains.
+/// Whether an attachment has lost both its namespace and a host link. A missing path alone proves nothing: it may exist
+/// in another mount namespace.
+fn is_orphan(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> bool {
+    // Without a valid result, the host links are unknown, so the attachment is kept.
+    let Ok(Some(result)) = runtime.cached_result(list, conf) else {
+        return false;
+    };
+    let has_lost_netns = conf.netns.as_ref().is_some_and(|netns| !netns.exists());
+    let mut host_links = result
+        .interfaces
+        .iter()
+        .filter(|interface| interface.sandbox.is_none());
+    has_lost_netns && host_links.any(|link| !Path::new(LINKS).join(&link.name).exists())
+}
+
+/// The command `teardown`: runs DEL of the conflist's plugins.
 fn teardown(request: &Request) -> Result<()> {
     let runtime = runtime();
-    let list = Conflist::load(&request.conflist).ok();
-    let list = list.or_else(|| cache::conflist(&runtime.cache_dir, &request.attachment));
-    // Without both, no setup has succeeded.
-    list.map_or(Ok(()), |list| {
-        let conf = request.runtime_conf(&list.name)?;
-        runtime.del(&list, &conf)?;
-        if let Err(error) = siblings::hand_over_ports(&runtime, &list, &conf) {
-            warn(format_args!(
-                "cannot publish the ports through the container's other network: {error}"
-            ));
-        }
-        Ok(())
-    })
+    let list = match Conflist::load(&request.conflist) {
+        Ok(list) => Some(list),
+        // The daemon withdraws the conflist while the node must not assign addresses. The cache has a copy from ADD.
+        Err(_) => cache::conflist(&runtime.cache_dir, &request.attachment),
+    };
+    // Without a copy in the cache, no setup has succeeded, so there is nothing to delete.
+    let Some(list) = list else {
+        return Ok(());
+    };
+    let conf = request.runtime_conf(&list.name)?;
+    runtime.del(&list, &conf)?;
+    if let Err(error) = siblings::hand_over_ports(&runtime, &list, &conf) {
+        warn(format_args!(
+            "cannot publish the ports through the container's other network: {error}"
+        ));
+    }
+    Ok(())
 }
 
+/// Loads a conflist; code 50 with a remedy if it does not exist.
 fn load(conflist: &Path) -> Result<Conflist> {
     if conflist.exists() {
         return Conflist::load(conflist);
@@ -166,7 +222,9 @@ fn load(conflist: &Path) -> Result<Conflist> {
     ))
 }
 
+/// A runtime that looks for plugins beside this program, and then in [`PLUGIN_DIRS`].
 fn runtime() -> Runtime {
+    // If the path of this program is unknown, the standard directories remain, and a missing plugin is reported.
     let program = std::env::current_exe().ok();
     let own = program.as_deref().and_then(Path::parent);
     let dirs = own.into_iter().chain(PLUGIN_DIRS.map(Path::new));

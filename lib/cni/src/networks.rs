@@ -40,7 +40,7 @@ pub struct Networks(BTreeMap<String, Access>);
 /// Why a network or a list of them is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNetworks {
-    /// With the start of the name.
+    /// A name is invalid. The value is the name, shortened if it is very long.
     #[error(
         "{0:?} is not the name of a network: use 1 to {MAX_NAME} letters, digits, hyphens and underscores, and begin with a letter or a digit"
     )]
@@ -48,7 +48,7 @@ pub enum InvalidNetworks {
     /// The default network is to be internal.
     #[error("the network \"{DEFAULT}\" cannot be internal: choose another name")]
     InternalDefault,
-    /// With their number.
+    /// The list has this number of networks, which is too high.
     #[error(
         "a container can be in at most {MAX_PER_CONTAINER} networks, not in {0}: remove some of them"
     )]
@@ -56,7 +56,7 @@ pub enum InvalidNetworks {
 }
 
 impl Access {
-    /// For the flag `internal` of Docker and podman.
+    /// The access for the flag `internal` of Docker and podman.
     pub fn of_flag(is_internal: bool) -> Self {
         if is_internal {
             Self::Internal
@@ -106,12 +106,12 @@ impl Networks {
         }
     }
 
-    /// Sorted by name.
+    /// The networks with their access, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Access)> + Clone {
         self.0.iter().map(|(name, access)| (name.as_str(), *access))
     }
 
-    /// Sorted.
+    /// The names of the networks, sorted.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &str> + Clone {
         self.0.keys().map(String::as_str)
     }
@@ -138,13 +138,15 @@ impl Default for Networks {
     }
 }
 
-/// For valid names. A repeated network is internal if one of its mentions is.
+/// Collects networks whose names are valid. A repeated network is internal if one of its mentions is.
 impl<'a> FromIterator<(&'a str, Access)> for Networks {
     fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
         let mut all = BTreeMap::new();
         for (name, access) in networks {
             let known = all.entry(name.to_owned()).or_insert(access);
-            *known = access.min(*known);
+            if access == Access::Internal {
+                *known = Access::Internal;
+            }
         }
         Self(all)
     }

@@ -1,6 +1,10 @@
 //! The runtime side: executes the chain of plugins of a network, with the semantics of libcni 1.3 (`libcni/api.go`).
 //!
 //! Errors have the code of the plugin that failed.
+//!
+//! For each plugin of a [`Conflist`], the [`Runtime`] derives the plugin's configuration from the list, the
+//! attachment's [`RuntimeConf`] and the previous result, and executes the plugin. ADD stores its result in the cache,
+//! where CHECK, DEL and GC find it.
 
 pub(crate) mod cache;
 mod conflist;
@@ -79,7 +83,12 @@ impl Runtime {
         } else {
             Command::Del
         };
-        let declares = |plugin: &&PluginConf| plugin.capabilities.iter().any(|it| it == capability);
+        let declares = |plugin: &&PluginConf| {
+            plugin
+                .capabilities
+                .iter()
+                .any(|declared| declared == capability)
+        };
         for plugin in list.plugins.iter().filter(declares) {
             let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
             self.invocation(plugin, command, rt, &conf, &args(rt))
@@ -134,6 +143,7 @@ impl Runtime {
     /// The first error.
     pub fn del(&self, list: &Conflist, rt: &RuntimeConf) -> Result<()> {
         let result = if list.version >= Version::V0_4_0 {
+            // An invalid cached result must not prevent DEL, which the plugins can do without it.
             self.cached_result(list, rt).unwrap_or_default()
         } else {
             None
@@ -159,37 +169,52 @@ impl Runtime {
         if list.disable_gc {
             return Ok(());
         }
+        let mut errors = self.delete_stale(list, valid);
+        if list.version >= Command::Gc.min_version() {
+            errors.extend(self.gc_plugins(list, valid));
+        }
+        let Some(first) = errors.first() else {
+            return Ok(());
+        };
+        let messages: Vec<_> = errors.iter().map(|error| error.msg.as_str()).collect();
+        Err(Error::new(first.code, messages.join("\n")))
+    }
+
+    /// DEL of each cached attachment that is not in `valid`. Continues after a failure, and returns the errors.
+    fn delete_stale(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Vec<Error> {
         let mut errors = Vec::new();
         for rt in self.attachments(&list.name) {
             if valid.is_some_and(|valid| valid.contains(&rt.attachment)) {
                 continue;
             }
-            if let Err(e) = self.del(list, &rt) {
+            if let Err(error) = self.del(list, &rt) {
                 let Attachment {
                     container_id,
                     ifname,
                 } = &rt.attachment;
-                errors.push((
-                    e.code,
-                    format!("failed to delete stale attachment {container_id} {ifname}: {e}"),
-                ));
+                let message =
+                    format!("failed to delete stale attachment {container_id} {ifname}: {error}");
+                errors.push(Error::new(error.code, message));
             }
         }
-        if list.version >= Command::Gc.min_version() {
-            for plugin in &list.plugins {
-                let conf = plugin.for_gc(list, valid);
-                let rt = RuntimeConf::default();
-                if let Err(e) = self.invocation(plugin, Command::Gc, &rt, &conf, "").run() {
-                    let plugin_type = &plugin.plugin_type;
-                    errors.push((e.code, format!("failed to GC plugin {plugin_type}: {e}")));
-                }
+        errors
+    }
+
+    /// GC of each plugin. Continues after a failure, and returns the errors.
+    fn gc_plugins(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Vec<Error> {
+        let mut errors = Vec::new();
+        let no_attachment = RuntimeConf::default();
+        for plugin in &list.plugins {
+            let conf = plugin.for_gc(list, valid);
+            let outcome = self
+                .invocation(plugin, Command::Gc, &no_attachment, &conf, "")
+                .run();
+            if let Err(error) = outcome {
+                let message = format!("failed to GC plugin {}: {error}", plugin.plugin_type);
+                errors.push(Error::new(error.code, message));
             }
         }
-        let Some((code, _)) = errors.first() else {
-            return Ok(());
-        };
-        let msgs: Vec<_> = errors.iter().map(|(_, msg)| msg.as_str()).collect();
-        Err(Error::new(*code, msgs.join("\n")))
+        errors
     }
 
     /// STATUS of all plugins in order; nothing before 1.1.0.
@@ -214,14 +239,16 @@ impl Runtime {
         cache::attachments(&self.cache_dir, network)
     }
 
-    /// All cached attachments to `network`, each with its result. Unreadable files are ignored.
+    /// All cached attachments to `network`, each with its result.
     pub fn results(&self, network: &str) -> Vec<(RuntimeConf, AddResult)> {
-        let with_result = |conf: RuntimeConf| {
-            let result = cache::read(&self.cache_dir, network, &conf.attachment).ok()??;
-            Some((conf, result))
-        };
-        let attachments = self.attachments(network).into_iter();
-        attachments.filter_map(with_result).collect()
+        let mut results = Vec::new();
+        for conf in self.attachments(network) {
+            // As in libcni, an invalid file is skipped: it must not hide the other attachments.
+            if let Ok(Some(result)) = cache::read(&self.cache_dir, network, &conf.attachment) {
+                results.push((conf, result));
+            }
+        }
+        results
     }
 
     /// The result that [`Runtime::add`] has cached; `None` if there is none.
@@ -255,7 +282,7 @@ impl Runtime {
 /// The calls of all plugins for each attachment in the cache, in the form of [`Call::recorded`]. Invalid files are ignored.
 pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
     let mut calls = Vec::new();
-    for (list, rt, result) in cache::entries(cache_dir) {
+    for cache::CachedAdd { list, rt, result } in cache::all_adds(cache_dir) {
         for plugin in &list.plugins {
             let call = plugin.for_attachment(&list, None, &rt).and_then(|conf| {
                 Call::recorded(
@@ -265,8 +292,10 @@ pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
                     result.clone(),
                 )
             });
-            // The plugin has rejected such a configuration, too.
-            calls.extend(call.ok());
+            // The plugin itself has rejected an invalid configuration, so it has created nothing for this call.
+            if let Ok(call) = call {
+                calls.push(call);
+            }
         }
     }
     calls
@@ -274,10 +303,15 @@ pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
 
 /// The value of `CNI_ARGS`.
 fn args(rt: &RuntimeConf) -> String {
-    let pairs: Vec<_> = rt.args.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    let pairs: Vec<_> = rt
+        .args
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     pairs.join(";")
 }
 
+/// Prefixes a plugin's error with the plugin and `what` it was to do, as libcni does.
 fn failed(plugin: &PluginConf, what: &str, error: &Error) -> Error {
     Error::new(
         error.code,

@@ -1,4 +1,7 @@
 //! The plugin side: processes one call and prints one JSON document.
+//!
+//! [`run`] reads the environment and stdin of the process. [`serve`] validates them, calls the method of the [`Plugin`]
+//! for the command, and formats the outcome as a [`Reply`], which [`run`] prints.
 
 use std::fmt;
 use std::fs::File;
@@ -53,6 +56,7 @@ pub fn run(plugin: &dyn Plugin) -> ExitCode {
     #[cfg(panic = "abort")]
     std::panic::set_hook(Box::new(|info| {
         let error = Error::new(Code::Internal, format!("internal error: {info}"));
+        // The process is about to abort, so its exit status reports the failure even if this write fails.
         let _ = write_stdout(&format_json(&error.to_json(Version::LATEST)));
     }));
 
@@ -73,19 +77,25 @@ pub fn run(plugin: &dyn Plugin) -> ExitCode {
                 command: Some(Command::Del.as_str().into()),
                 ..env
             };
-            serve(plugin, &undo, &stdin);
+            let undone = serve(plugin, &undo, &stdin);
+            if !undone.success {
+                let error = String::from_utf8_lossy(&undone.stdout);
+                warn(format_args!("reverting ADD failed as well: {error}"));
+            }
         }
-        let _ = writeln!(io::stderr(), "cannot write the result to stdout: {why}");
+        warn(format_args!("cannot write the result to stdout: {why}"));
         return ExitCode::FAILURE;
     }
     match io::stderr().write_all(reply.stderr.as_bytes()) {
         Ok(()) if reply.success => ExitCode::SUCCESS,
+        // If stderr cannot be written, only the exit status is left to report that.
         _ => ExitCode::FAILURE,
     }
 }
 
 /// Prints a warning to stderr. Unlike `eprintln!`, it does not panic if that fails: the log may be on a full disk.
 pub fn warn(message: impl fmt::Display) {
+    // There is no other place to report the failure: stdout belongs to the protocol.
     let _ = writeln!(io::stderr(), "{message}");
 }
 
@@ -110,7 +120,8 @@ fn read_stdin(env: &Env, stdin: &mut Vec<u8>) -> io::Result<()> {
 /// Processes one call with this environment and stdin. Unlike [`run`], it does not use those of the process.
 pub fn serve(plugin: &dyn Plugin, env: &Env, stdin: &[u8]) -> Reply {
     let doc = conf::decode(stdin);
-    let version = doc.as_ref().map(conf::version).ok().flatten();
+    // `validate` reports an undecodable configuration. VERSION and a call without a command need none.
+    let version = doc.as_ref().ok().and_then(conf::version);
     let outcome = match env.command() {
         None => return about_reply(plugin),
         Some(Ok(Command::Version)) => return version_reply(plugin, version),
@@ -128,6 +139,8 @@ pub fn serve(plugin: &dyn Plugin, env: &Env, stdin: &[u8]) -> Reply {
     }
 }
 
+/// As [`dispatch`], and turns a panic into an error with code 999. A program that aborts on a panic uses the hook of
+/// [`run`] instead.
 fn dispatch_catching_panics(plugin: &dyn Plugin, call: &Call) -> Result<Option<Value>> {
     catch_unwind(AssertUnwindSafe(|| dispatch(plugin, call))).unwrap_or_else(|cause| {
         let cause = cause
@@ -142,29 +155,37 @@ fn dispatch_catching_panics(plugin: &dyn Plugin, call: &Call) -> Result<Option<V
     })
 }
 
+/// Calls the plugin's method for the command, and returns the document to print. Only ADD has one.
 fn dispatch(plugin: &dyn Plugin, call: &Call) -> Result<Option<Value>> {
     match call.command {
-        Command::Add => {
-            // A result that cannot be represented in the requested version is a failed ADD, which must be reverted.
-            let doc = plugin.add(call)?.to_json(call.conf.version);
-            return match doc.map_err(|e| (e, plugin.del(call))) {
-                Ok(doc) => Ok(Some(doc)),
-                Err((e, Ok(()))) => Err(e),
-                Err((e, Err(undo))) => {
-                    Err(e.details(format!("reverting ADD failed as well: {undo}")))
-                }
-            };
-        }
+        Command::Add => return add(plugin, call).map(Some),
         Command::Del => plugin.del(call)?,
         Command::Check => plugin.check(&without_gained_keys(call))?,
+        // Without the list of valid attachments, nothing is known to be stale.
         Command::Gc if call.conf.valid_attachments.is_none() => {}
         Command::Gc => plugin.gc(call)?,
         Command::Status => plugin.status(call)?,
+        // `serve` has answered VERSION itself.
         Command::Version => {}
     }
     Ok(None)
 }
 
+/// Runs ADD and formats its result. A result that cannot be represented in the requested version is a failed ADD, which
+/// is reverted.
+fn add(plugin: &dyn Plugin, call: &Call) -> Result<Value> {
+    let result = plugin.add(call)?;
+    let error = match result.to_json(call.conf.version) {
+        Ok(doc) => return Ok(doc),
+        Err(error) => error,
+    };
+    match plugin.del(call) {
+        Ok(()) => Err(error),
+        Err(undo) => Err(error.details(format!("reverting ADD failed as well: {undo}"))),
+    }
+}
+
+/// A copy of the call whose configuration lacks the keys that were added after ADD, which CHECK must ignore.
 fn without_gained_keys(call: &Call) -> Call {
     let conf = &call.conf;
     let gained = gained_keys(CACHE_DIR.as_ref(), &conf.name, &call.attachment, conf.raw());
@@ -176,7 +197,11 @@ fn without_gained_keys(call: &Call) -> Call {
 /// The reply to VERSION, on one line as in the reference. `cniVersion` is that of the request (specification, section 2,
 /// "VERSION"), or the newest version if the request has none.
 fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
-    let versions: Vec<_> = plugin.versions().iter().map(|v| v.as_str()).collect();
+    let versions: Vec<_> = plugin
+        .versions()
+        .iter()
+        .map(|version| version.as_str())
+        .collect();
     let doc = json!({
         "cniVersion": version.unwrap_or(Version::LATEST).as_str(),
         "supportedVersions": versions,
@@ -190,7 +215,11 @@ fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
 
 /// The reply without a command: information for the user, and success (reference: `pkg/skel`).
 fn about_reply(plugin: &dyn Plugin) -> Reply {
-    let versions: Vec<_> = plugin.versions().iter().map(|v| v.as_str()).collect();
+    let versions: Vec<_> = plugin
+        .versions()
+        .iter()
+        .map(|version| version.as_str())
+        .collect();
     Reply {
         stderr: format!(
             "{}\nCNI protocol versions supported: {}\n",

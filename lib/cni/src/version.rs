@@ -67,7 +67,7 @@ impl FromStr for Version {
         Version::ALL
             .iter()
             .copied()
-            .find(|v| v.as_str() == s)
+            .find(|version| version.as_str() == s)
             .ok_or_else(|| UnknownVersion(s.to_owned()))
     }
 }

@@ -15,10 +15,12 @@ pub fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::symlink_metadata(path) {
         Err(error) if is_missing(&error) => return Ok(None),
         Ok(metadata) if metadata.is_file() && metadata.len() == 0 => return Ok(None),
+        // After any other error, the rename is tried, and reports its own.
         _ => {}
     }
     let mut kept = with_suffix(path, ".damaged");
     let mut number = 1;
+    // Find the first unused name. A name that cannot be examined makes the rename fail.
     while fs::symlink_metadata(&kept).is_ok() {
         number += 1;
         kept = with_suffix(path, &format!(".damaged.{number}"));

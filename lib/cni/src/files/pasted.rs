@@ -12,12 +12,12 @@ pub struct Lookalike {
 }
 
 impl Lookalike {
-    /// The first one in a text.
+    /// The first such character in a text.
     pub fn find(text: &str) -> Option<Self> {
         text.chars().find_map(Self::of)
     }
 
-    /// `None` for all other characters.
+    /// Classifies a character; `None` if it is not a lookalike.
     pub fn of(character: char) -> Option<Self> {
         const SPACE: &str = "replace it by an ordinary space";
         let (name, remedy) = match character {
@@ -54,9 +54,11 @@ impl fmt::Display for Lookalike {
 /// The message of a JSON parser, with the cause if the parser has stopped at a [`Lookalike`] or a comment.
 pub fn explain_json_error(json: &[u8], error: &serde_json::Error) -> String {
     // Column 0 stands for the line break at the end of the previous line.
-    let number = error
-        .line()
-        .saturating_sub(usize::from(error.column() == 0));
+    let number = if error.column() == 0 {
+        error.line().saturating_sub(1)
+    } else {
+        error.line()
+    };
     let mut lines = json.split(|byte| *byte == b'\n');
     let line = lines.nth(number.saturating_sub(1)).unwrap_or_default();
     // The column counts bytes from 1.

@@ -40,9 +40,11 @@ impl Limit {
         self.mebibytes() << 20
     }
 
-    fn exceeded(self, by: &str) -> io::Error {
-        let (bytes, mebibytes) = (self.bytes(), self.mebibytes());
-        let message = format!("{by}, the maximum is {bytes} ({mebibytes} MiB)");
+    /// The error for an input that is too long. `finding` is the start of its message.
+    fn exceeded(self, finding: &str) -> io::Error {
+        let bytes = self.bytes();
+        let mebibytes = self.mebibytes();
+        let message = format!("{finding}, the maximum is {bytes} ({mebibytes} MiB)");
         io::Error::new(ErrorKind::FileTooLarge, message)
     }
 }
@@ -103,7 +105,8 @@ pub fn read_text_up_to(path: &Path, limit: Limit) -> io::Result<String> {
 /// # Errors
 /// If the stream cannot be read, or is too long.
 pub fn read_stream(stream: impl Read, limit: Limit, bytes: &mut Vec<u8>) -> io::Result<()> {
-    if stream.take(limit.bytes() + 1).read_to_end(bytes)? as u64 > limit.bytes() {
+    let length = stream.take(limit.bytes() + 1).read_to_end(bytes)?;
+    if length as u64 > limit.bytes() {
         return Err(limit.exceeded("it is too long"));
     }
     Ok(())
@@ -127,6 +130,7 @@ pub fn reject_byte_order_mark(bytes: &[u8]) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::InvalidData, message))
 }
 
+/// Reads a regular file, which is opened with the additional `flags`.
 fn read_regular(path: &Path, flags: OFlag, limit: Limit) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new()
         .read(true)
@@ -136,8 +140,9 @@ fn read_regular(path: &Path, flags: OFlag, limit: Limit) -> io::Result<Vec<u8>> 
     if length > limit.bytes() {
         return Err(limit.exceeded(&format!("the file has {length} bytes")));
     }
-    // The file may still grow, and those in /proc report no length.
-    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
+    // The length is only a hint: the file may still grow, and files in /proc report none. The additional byte lets the
+    // read find the end without a reallocation.
+    let mut bytes = Vec::with_capacity(length as usize + 1);
     read_stream(file, limit, &mut bytes)?;
     Ok(bytes)
 }

@@ -1,4 +1,7 @@
-//! A network of podman with this driver. A conflist determines addresses, routes and DNS, and its name whom a container reaches.
+//! The definition of a podman network that has this driver, as podman stores it in JSON.
+//!
+//! The option `conflist` names the conflist, which determines addresses, routes and DNS. The option `name` is the
+//! network of the cluster, which determines whom a container reaches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -42,33 +45,43 @@ pub fn create(mut network: Value) -> Result<Value> {
         return Err(Error::invalid_config("a network must be a JSON object"));
     }
     for (key, option) in UNSUPPORTED {
-        if ![Value::Null, json!(false), json!(""), json!([])].contains(&network[key]) {
+        let empty_values = [Value::Null, json!(false), json!(""), json!([])];
+        if !empty_values.contains(&network[key]) {
             return Err(Error::invalid_config(format!(
                 "the driver {DRIVER} does not support {option}, because the conflist configures the network: remove the option"
             )));
         }
     }
     let path = conflist(&network)?;
-    if network["name"].as_str().is_some_and(|name| name != DRIVER) && !is_foreign(&path) {
+    // The name in podman is the default for the name in the cluster.
+    if let Some(name) = network["name"].as_str()
+        && name != DRIVER
+        && !is_foreign(&path)
+    {
         let mut options = options(&network)?;
         options
             .entry(NAME_OPTION.to_owned())
-            .or_insert_with(|| network["name"].as_str().unwrap_or_default().to_owned());
+            .or_insert_with(|| name.to_owned());
         network["options"] = json!(options);
     }
+    // Reject an invalid name here, instead of at the start of each container.
     networks(&network)?;
     Ok(without_services_of_podman(network))
 }
 
-/// Whether a conflist is that of the user, for which no daemon isolates networks.
+/// Whether a conflist is the user's own, for which no daemon isolates networks. Only the daemon's has a `statusFile`.
 fn is_foreign(conflist: &Path) -> bool {
-    let list = files::read_text(conflist)
-        .ok()
-        .and_then(|text| serde_json::from_str(&text).ok());
-    list.is_some_and(|list: Value| list["plugins"][0]["statusFile"].is_null())
+    // The daemon may not have written its conflist yet. `setup` reports one that stays unreadable or invalid.
+    let Ok(text) = files::read_text(conflist) else {
+        return false;
+    };
+    let Ok(list) = serde_json::from_str::<Value>(&text) else {
+        return false;
+    };
+    list["plugins"][0]["statusFile"].is_null()
 }
 
-/// The network of the cluster for which this one stands.
+/// The network of the cluster for which a network of podman stands.
 pub fn networks(network: &Value) -> Result<Networks> {
     let access = Access::of_flag(network["internal"] == true);
     match options(network)?.get(NAME_OPTION) {
@@ -82,6 +95,7 @@ pub fn networks(network: &Value) -> Result<Networks> {
     }
 }
 
+/// The values of `podman network create --opt`; code 7 for an unknown option.
 fn options(network: &Value) -> Result<BTreeMap<String, String>> {
     let options: BTreeMap<String, String> = go_json::from_path(network, &["options"])
         .map_err(|error| Error::invalid_config(error.to_string()))?
@@ -97,7 +111,7 @@ fn options(network: &Value) -> Result<BTreeMap<String, String>> {
     }
 }
 
-/// podman must neither assign addresses nor start aardvark-dns.
+/// Turns off podman's own IPAM and DNS for a network: podman must neither assign addresses nor start aardvark-dns.
 fn without_services_of_podman(mut network: Value) -> Value {
     network["ipam_options"] = json!({"driver": "none"});
     network["dns_enabled"] = json!(false);

@@ -24,12 +24,13 @@ pub struct Request {
     pub conflist: PathBuf,
     networks: Networks,
     netns: PathBuf,
-    raw: Raw,
+    raw: RawRequest,
 }
 
+/// The fields of the request as netavark writes them, before validation.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Raw {
+struct RawRequest {
     container_id: String,
     container_name: String,
     port_mappings: Vec<PortRange>,
@@ -58,10 +59,11 @@ struct PortRange {
 }
 
 impl Request {
+    /// Validates the JSON of a request for the network namespace at the path `netns`.
     pub fn new(document: &Value, netns: &str) -> Result<Self> {
-        let raw: Raw = go_json::from_value(document)
+        let raw: RawRequest = go_json::from_value(document)
             .map_err(|error| Error::invalid_config(error.to_string()))?;
-        // Both are part of the name of the cached result.
+        // The container id and the interface name become part of the file name of the cached result.
         names::check_container_id(&raw.container_id)?;
         names::check_interface_name(&raw.network_options.interface_name)?;
         Ok(Self {
@@ -92,11 +94,12 @@ impl Request {
         })
     }
 
+    /// The pairs of `CNI_ARGS`: the container's name, its networks, and the requested addresses and MAC.
     fn args(&self) -> Result<Vec<(String, String)>> {
         let is_valid =
             |value: &str| value.len() <= MAX_ARG_LENGTH && !value.contains([';', '=', '\0']);
         let mut args = vec![("IgnoreUnknown".to_owned(), "1".to_owned())];
-        // A container works without a name.
+        // A name that `CNI_ARGS` cannot carry is left out: the container works without it.
         if is_valid(&self.raw.container_name) {
             args.push(("K8S_POD_NAME".into(), self.raw.container_name.clone()));
         }
@@ -122,11 +125,11 @@ impl Request {
         Ok(args)
     }
 
-    /// CNI has one mapping for each port and protocol. `portmap` validates them.
+    /// Expands podman's port ranges to the mappings of CNI, one for each port and protocol. `portmap` validates them.
     fn port_mappings(&self) -> Result<Vec<Value>> {
         let mut mappings = Vec::new();
         for ports in &self.raw.port_mappings {
-            // Each mapping has a copy of them.
+            // Each mapping has a copy of these texts, so long ones would exhaust the memory.
             for (key, value) in [("host_ip", &ports.host_ip), ("protocol", &ports.protocol)] {
                 if value.len() > MAX_ARG_LENGTH {
                     return Err(Error::invalid_config(format!(

@@ -1,5 +1,7 @@
-//! The attachments of a container in several networks. netavark passes its published ports to each of them, but only one can have them. And
-//! each needs a name server of its own: see [`NAME_SERVERS`].
+//! Coordinates the attachments of a container in several networks, its "siblings".
+//!
+//! netavark passes the container's published ports to each attachment, but only one can have them. Each attachment also
+//! needs a name server of its own: see [`NAME_SERVERS`].
 
 use super::request::PORTS;
 use crate::Result;
@@ -9,30 +11,39 @@ use crate::runtime::{Conflist, Runtime, RuntimeConf, cache};
 /// The argument in which an attachment keeps its name server.
 const NAME_SERVER: &str = "HEDDLE_NAME_SERVER";
 
-/// Adapts a new attachment to the others of its container.
+/// Adapts a new attachment to the others of its container: drops the ports if a sibling publishes them, and assigns a
+/// name server if a sibling already has the gateway addresses as its servers.
 pub fn adapt(runtime: &Runtime, list: &Conflist, conf: &mut RuntimeConf) {
     let siblings = siblings(runtime, list, conf);
     if siblings.iter().any(has_ports) {
         conf.capability_args.remove(PORTS);
     }
-    if siblings
+    let uses_networks = names_networks(conf) || siblings.iter().any(names_networks);
+    let are_gateways_taken = siblings
         .iter()
-        .chain([&*conf])
-        .any(|one| argument(one, networks::ARGUMENT).is_some())
-        && siblings.iter().any(|other| name_server(other).is_none())
+        .any(|sibling| name_server(sibling).is_none());
+    if uses_networks
+        && are_gateways_taken
+        && let Some(server) = free_name_server(&siblings)
     {
-        let mut servers = NAME_SERVERS.iter().map(|address| address.to_string());
-        let free = servers.find(|server| {
-            siblings
-                .iter()
-                .all(|other| name_server(other) != Some(server))
-        });
-        conf.args
-            .extend(free.map(|server| (NAME_SERVER.to_owned(), server)));
+        conf.args.push((NAME_SERVER.to_owned(), server));
     }
 }
 
-/// The server that replaces the gateway addresses.
+/// The first of [`NAME_SERVERS`] that no sibling has.
+fn free_name_server(siblings: &[RuntimeConf]) -> Option<String> {
+    let is_taken = |server: &String| {
+        siblings
+            .iter()
+            .any(|sibling| name_server(sibling) == Some(server))
+    };
+    NAME_SERVERS
+        .iter()
+        .map(|address| address.to_string())
+        .find(|server| !is_taken(server))
+}
+
+/// The name server that [`adapt`] has assigned to an attachment, in place of the gateway addresses.
 pub fn name_server(conf: &RuntimeConf) -> Option<&String> {
     argument(conf, NAME_SERVER)
 }
@@ -43,18 +54,22 @@ pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf
         return Ok(());
     };
     let siblings = siblings(runtime, list, deleted);
-    if !siblings.iter().any(has_ports)
-        && let Some(mut heir) = siblings.into_iter().find(|conf| !is_internal(conf))
-        && let Some(result) = runtime.cached_result(list, &heir)?
-    {
-        heir.capability_args.insert(PORTS.to_owned(), ports.clone());
-        runtime.update_cache(list, &heir, &result)?;
-        runtime.apply_capability(list, &heir, PORTS)?;
+    if siblings.iter().any(has_ports) {
+        return Ok(());
     }
-    Ok(())
+    let Some(mut heir) = siblings.into_iter().find(|conf| !is_internal(conf)) else {
+        return Ok(());
+    };
+    let Some(result) = runtime.cached_result(list, &heir)? else {
+        return Ok(());
+    };
+    heir.capability_args.insert(PORTS.to_owned(), ports.clone());
+    runtime.update_cache(list, &heir, &result)?;
+    runtime.apply_capability(list, &heir, PORTS)
 }
 
-/// The other attachments in the same namespace. Those of the container's previous start have another one.
+/// The container's other attachments in the same network namespace. The attachments of its previous start have another
+/// namespace.
 fn siblings(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Vec<RuntimeConf> {
     let mut all = cache::attachments_of(
         &runtime.cache_dir,
@@ -69,11 +84,22 @@ fn has_ports(conf: &RuntimeConf) -> bool {
     conf.capability_args.contains_key(PORTS)
 }
 
-fn is_internal(conf: &RuntimeConf) -> bool {
-    argument(conf, networks::ARGUMENT)
-        .is_some_and(|list| list.parse().is_ok_and(|list: Networks| list.are_internal()))
+/// Whether an attachment is in other networks than the default one.
+fn names_networks(conf: &RuntimeConf) -> bool {
+    argument(conf, networks::ARGUMENT).is_some()
 }
 
+/// Whether all networks of an attachment are internal, so that it cannot publish ports.
+fn is_internal(conf: &RuntimeConf) -> bool {
+    let Some(list) = argument(conf, networks::ARGUMENT) else {
+        return false;
+    };
+    // The list of a cached attachment is valid: `setup` has written it from parsed networks.
+    list.parse::<Networks>()
+        .is_ok_and(|networks| networks.are_internal())
+}
+
+/// The value of a key in the attachment's `CNI_ARGS`.
 fn argument<'a>(conf: &'a RuntimeConf, key: &str) -> Option<&'a String> {
     conf.args
         .iter()

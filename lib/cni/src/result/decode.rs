@@ -1,4 +1,7 @@
 //! Deserializes results of all versions: `prevResult`, the output of a delegate, and cached results.
+//!
+//! The JSON is read into the `Wire…` types, which have the keys and the zero values of Go, and then converted to an
+//! [`AddResult`].
 
 use std::net::IpAddr;
 
@@ -42,14 +45,15 @@ impl AddResult {
 /// The format of 0.1.0 and 0.2.0: one address per family.
 #[derive(Deserialize)]
 struct FamilyResult {
-    ip4: Option<Family>,
-    ip6: Option<Family>,
+    ip4: Option<WireFamily>,
+    ip6: Option<WireFamily>,
     #[serde(default)]
     dns: WireDns,
 }
 
+/// The value of `ip4` or `ip6`.
 #[derive(Deserialize)]
-struct Family {
+struct WireFamily {
     ip: Cidr,
     #[serde(default)]
     gateway: Address,
@@ -95,7 +99,13 @@ impl ListResult {
             .iter()
             .position(|interface| interface.sandbox.is_some());
         let count = interfaces.len();
-        let valid_index = |index: usize| Some(index).filter(|index| *index < count).or(container);
+        let valid_index = |index: usize| {
+            if index < count {
+                Some(index)
+            } else {
+                container
+            }
+        };
         AddResult {
             interfaces,
             ips: self
@@ -200,6 +210,7 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
+/// An address with a prefix length, parsed as strictly as by Go.
 #[derive(Debug)]
 struct Cidr(IpNetwork);
 

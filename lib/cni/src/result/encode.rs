@@ -1,5 +1,6 @@
 //! Serializes results in the format of each version.
 
+use ipnetwork::IpNetwork;
 use serde_json::{Map, Value, json};
 
 use super::{AddResult, Dns, Interface, IpConfig, Route};
@@ -28,10 +29,14 @@ impl AddResult {
 
     /// `interfaces`, `ips` and `routes`, as in 0.3.0 and later; empty lists are omitted.
     fn insert_lists(&self, doc: &mut Map<String, Value>, version: Version) -> Result<()> {
-        let interfaces: Vec<_> = self.interfaces.iter().map(|i| i.to_json(version)).collect();
+        let interfaces: Vec<_> = self
+            .interfaces
+            .iter()
+            .map(|interface| interface.to_json(version))
+            .collect();
         let mut ips = Vec::with_capacity(self.ips.len());
         for ip in &self.ips {
-            if let Some(index) = ip.interface.filter(|i| *i >= interfaces.len()) {
+            if let Some(index) = ip.interface.filter(|index| *index >= interfaces.len()) {
                 return Err(Error::new(
                     Code::Internal,
                     format!(
@@ -54,8 +59,8 @@ impl AddResult {
 
     /// `ip4` and `ip6`, as in 0.1.0 and 0.2.0: one address per family with its routes, no interfaces.
     fn insert_families(&self, doc: &mut Map<String, Value>, version: Version) -> Result<()> {
-        for (key, v4) in [("ip4", true), ("ip6", false)] {
-            let mut ips = self.ips.iter().filter(|ip| ip.address.is_ipv4() == v4);
+        for key in ["ip4", "ip6"] {
+            let mut ips = self.ips.iter().filter(|ip| family_key(ip.address) == key);
             let Some(ip) = ips.next() else { continue };
             if ips.next().is_some() {
                 return Err(Error::new(
@@ -67,14 +72,14 @@ impl AddResult {
             }
             let mut family = Map::new();
             family.insert("ip".into(), ip.address.to_string().into());
-            insert(&mut family, "gateway", ip.gateway.map(|gw| gw.to_string()));
+            insert_if_present(&mut family, "gateway", ip.gateway.map(|gw| gw.to_string()));
             let routes: Vec<_> = self
                 .routes
                 .iter()
-                .filter(|r| r.dst.is_ipv4() == v4)
-                .map(|r| match r.gw {
-                    Some(gw) => json!({"dst": r.dst.to_string(), "gw": gw.to_string()}),
-                    None => json!({"dst": r.dst.to_string()}),
+                .filter(|route| family_key(route.dst) == key)
+                .map(|route| match route.gw {
+                    Some(gw) => json!({"dst": route.dst.to_string(), "gw": gw.to_string()}),
+                    None => json!({"dst": route.dst.to_string()}),
                 })
                 .collect();
             if !routes.is_empty() {
@@ -99,12 +104,12 @@ impl Interface {
     fn to_json(&self, version: Version) -> Value {
         let mut doc = Map::new();
         doc.insert("name".into(), self.name.as_str().into());
-        insert(&mut doc, "mac", self.mac.as_deref());
-        insert(&mut doc, "sandbox", self.sandbox.as_deref());
+        insert_if_present(&mut doc, "mac", self.mac.as_deref());
+        insert_if_present(&mut doc, "sandbox", self.sandbox.as_deref());
         if version >= Version::V1_0_0 {
-            insert(&mut doc, "mtu", self.mtu);
-            insert(&mut doc, "socketPath", self.socket_path.as_deref());
-            insert(&mut doc, "pciID", self.pci_id.as_deref());
+            insert_if_present(&mut doc, "mtu", self.mtu);
+            insert_if_present(&mut doc, "socketPath", self.socket_path.as_deref());
+            insert_if_present(&mut doc, "pciID", self.pci_id.as_deref());
         }
         doc.into()
     }
@@ -118,24 +123,24 @@ impl IpConfig {
             doc.insert("version".into(), family.into());
         }
         doc.insert("address".into(), self.address.to_string().into());
-        insert(&mut doc, "gateway", self.gateway.map(|gw| gw.to_string()));
-        insert(&mut doc, "interface", self.interface);
+        insert_if_present(&mut doc, "gateway", self.gateway.map(|gw| gw.to_string()));
+        insert_if_present(&mut doc, "interface", self.interface);
         doc.into()
     }
 }
 
 impl Route {
-    /// All attributes in all versions. They were added in 1.1.0, but must not get lost in a chain of plugins that uses an older
-    /// version, and other readers ignore them.
+    /// The route with all its attributes, in every version. Most attributes were added in 1.1.0, but must not get lost
+    /// in a chain of plugins that uses an older version, and other readers ignore them.
     fn to_json(&self) -> Value {
         let mut doc = Map::new();
         doc.insert("dst".into(), self.dst.to_string().into());
-        insert(&mut doc, "gw", self.gw.map(|gw| gw.to_string()));
-        insert(&mut doc, "mtu", self.mtu);
-        insert(&mut doc, "advmss", self.advmss);
-        insert(&mut doc, "priority", self.priority);
-        insert(&mut doc, "table", self.table);
-        insert(&mut doc, "scope", self.scope);
+        insert_if_present(&mut doc, "gw", self.gw.map(|gw| gw.to_string()));
+        insert_if_present(&mut doc, "mtu", self.mtu);
+        insert_if_present(&mut doc, "advmss", self.advmss);
+        insert_if_present(&mut doc, "priority", self.priority);
+        insert_if_present(&mut doc, "table", self.table);
+        insert_if_present(&mut doc, "scope", self.scope);
         doc.into()
     }
 }
@@ -143,19 +148,26 @@ impl Route {
 impl Dns {
     fn to_json(&self) -> Map<String, Value> {
         let mut doc = Map::new();
-        insert(&mut doc, "domain", self.domain.as_deref());
+        insert_if_present(&mut doc, "domain", self.domain.as_deref());
         for (key, list) in [
             ("nameservers", &self.nameservers),
             ("search", &self.search),
             ("options", &self.options),
         ] {
-            insert(&mut doc, key, (!list.is_empty()).then(|| list.clone()));
+            if !list.is_empty() {
+                doc.insert(key.into(), list.clone().into());
+            }
         }
         doc
     }
 }
 
-fn insert(doc: &mut Map<String, Value>, key: &str, value: Option<impl Into<Value>>) {
+/// The key under which the formats 0.1.0 and 0.2.0 have the address family of `network`.
+fn family_key(network: IpNetwork) -> &'static str {
+    if network.is_ipv4() { "ip4" } else { "ip6" }
+}
+
+fn insert_if_present(doc: &mut Map<String, Value>, key: &str, value: Option<impl Into<Value>>) {
     if let Some(value) = value {
         doc.insert(key.into(), value.into());
     }

@@ -3,6 +3,9 @@
 //! `<cache dir>/results/<network>-<container id>-<ifname>` (mode 0600, directories 0700) contains one JSON object of kind
 //! `cniCacheV1` (`cachedInfo` in `libcni/api.go`). Unlike libcni, files are replaced atomically and synced before ADD
 //! returns, so that a power failure does not leave an empty file.
+//!
+//! As in libcni, a file that cannot be read counts as absent, and listings skip invalid files. The directory is shared
+//! with other runtimes, which add and remove files at any time, and one bad file must not block the other attachments.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -23,7 +26,7 @@ const KIND: &str = "cniCacheV1";
 /// The content of a file. The fields are in the order of libcni.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Entry {
+struct CacheFile {
     kind: String,
     container_id: String,
     /// The configuration list, encoded in base64.
@@ -39,13 +42,21 @@ struct Entry {
     result: Value,
 }
 
+/// What the cache records about the ADD of an attachment.
+pub(super) struct CachedAdd {
+    pub list: Conflist,
+    pub rt: RuntimeConf,
+    pub result: AddResult,
+}
+
+/// Stores the configuration, the parameters and the result of an attachment; code 5 if the file cannot be written.
 pub(super) fn write(
     cache_dir: &Path,
     list: &Conflist,
     rt: &RuntimeConf,
     result: &AddResult,
 ) -> Result<()> {
-    let entry = Entry {
+    let cached = CacheFile {
         kind: KIND.into(),
         container_id: rt.attachment.container_id.clone(),
         config: STANDARD.encode(&list.bytes),
@@ -61,25 +72,25 @@ pub(super) fn write(
         result: result.to_json(list.version)?,
     };
     let file = path(cache_dir, &list.name, &rt.attachment);
-    serde_json::to_vec(&entry)
-        .map_err(io::Error::from)
-        .and_then(|bytes| {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(cache_dir.join("results"))?;
-            files::replace(&file, &bytes, 0o600, Durability::Fsync)
-        })
-        .map_err(|e| {
-            Error::new(
-                Code::Io,
-                format!(
-                    "failed to set network {:?} cached result: cannot write {}: {e}",
-                    list.name,
-                    file.display()
-                ),
-            )
-        })
+    write_file(cache_dir, &file, &cached).map_err(|e| {
+        Error::new(
+            Code::Io,
+            format!(
+                "failed to set network {:?} cached result: cannot write {}: {e}",
+                list.name,
+                file.display()
+            ),
+        )
+    })
+}
+
+fn write_file(cache_dir: &Path, file: &Path, content: &CacheFile) -> io::Result<()> {
+    let bytes = serde_json::to_vec(content)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(cache_dir.join("results"))?;
+    files::replace(file, &bytes, 0o600, Durability::Fsync)
 }
 
 /// The cached result of an attachment; `None` if there is none, code 6 if it is invalid.
@@ -89,6 +100,7 @@ pub(super) fn read(
     attachment: &Attachment,
 ) -> Result<Option<AddResult>> {
     let file = path(cache_dir, network, attachment);
+    // As in libcni, an unreadable file counts as absent: the plugins then run without `prevResult`.
     let Ok(bytes) = files::read_own(&file) else {
         return Ok(None);
     };
@@ -103,52 +115,76 @@ pub(super) fn read(
     })
 }
 
-/// The configuration with which an attachment was added; `None` if it is not cached.
+/// The configuration with which an attachment was added; `None` if it is not cached, or if the copy is invalid and so
+/// of no use.
 pub(crate) fn configuration(
     cache_dir: &Path,
     network: &str,
     attachment: &Attachment,
 ) -> Option<Value> {
-    let entry = read_entry(&path(cache_dir, network, attachment))?;
-    serde_json::from_slice(&STANDARD.decode(entry.config).ok()?).ok()
+    let cached = read_file(&path(cache_dir, network, attachment))?;
+    let bytes = STANDARD.decode(cached.config).ok()?;
+    serde_json::from_slice(&bytes).ok()
 }
 
-/// As [`configuration`], if the name of the network is unknown.
+/// As [`configuration`], if the name of the network is unknown: searches all files for the attachment.
 pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conflist> {
-    let files = fs::read_dir(cache_dir.join("results")).ok()?.flatten();
-    let mut entries = files.filter_map(|file| read_entry(&file.path()));
-    let entry = entries.find(|entry| {
-        entry.container_id == attachment.container_id && entry.if_name == attachment.ifname
-    })?;
-    Conflist::parse(&STANDARD.decode(entry.config).ok()?).ok()
+    let cached = list_files(cache_dir)
+        .filter_map(|file| read_file(&file.path()))
+        .find(|cached| {
+            cached.container_id == attachment.container_id && cached.if_name == attachment.ifname
+        })?;
+    parse_conflist(&cached)
 }
 
-/// The configuration, the parameters and the result of each attachment to any network. Unreadable files are ignored.
-pub(super) fn entries(cache_dir: &Path) -> Vec<(Conflist, RuntimeConf, AddResult)> {
-    let parse = |file: fs::DirEntry| {
-        let bytes = files::read_own(&file.path()).ok()?;
-        let entry: Entry = go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()?;
-        let list = Conflist::parse(&STANDARD.decode(entry.config).ok()?).ok()?;
-        let rt = parse_attachment(&bytes, &list.name)?;
-        Some((list, rt, parse_result(&bytes).ok()?))
-    };
-    let files = fs::read_dir(cache_dir.join("results"))
-        .into_iter()
-        .flatten();
-    files.flatten().filter_map(parse).collect()
+/// The ADD of each attachment to any network.
+pub(super) fn all_adds(cache_dir: &Path) -> Vec<CachedAdd> {
+    list_files(cache_dir)
+        .filter_map(|file| read_add(&file.path()))
+        .collect()
 }
 
-fn read_entry(file: &Path) -> Option<Entry> {
+/// The files of the cache. The directory does not exist before the first ADD, and as in libcni, one that cannot be read
+/// counts as empty.
+fn list_files(cache_dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    let directory = fs::read_dir(cache_dir.join("results")).ok();
+    directory.into_iter().flatten().filter_map(io::Result::ok)
+}
+
+/// The ADD that a file records; `None` if the file is unreadable or invalid, so that the listing skips it.
+fn read_add(file: &Path) -> Option<CachedAdd> {
     let bytes = files::read_own(file).ok()?;
-    go_json::from_value(&serde_json::from_slice(&bytes).ok()?).ok()
+    let list = parse_conflist(&parse_file(&bytes)?)?;
+    let rt = parse_attachment(&bytes, &list.name)?;
+    let result = parse_result(&bytes).ok()?;
+    Some(CachedAdd { list, rt, result })
+}
+
+/// `None` if the file is missing, unreadable or invalid, all of which count as not cached.
+fn read_file(file: &Path) -> Option<CacheFile> {
+    let bytes = files::read_own(file).ok()?;
+    parse_file(&bytes)
+}
+
+/// `None` if the content is invalid, which counts as not cached.
+fn parse_file(bytes: &[u8]) -> Option<CacheFile> {
+    let doc: Value = serde_json::from_slice(bytes).ok()?;
+    go_json::from_value(&doc).ok()
+}
+
+/// The copy of the conflist in a file; `None` if it is invalid, which counts as not cached.
+fn parse_conflist(cached: &CacheFile) -> Option<Conflist> {
+    let bytes = STANDARD.decode(&cached.config).ok()?;
+    Conflist::parse(&bytes).ok()
 }
 
 /// The result in a file. Before `cniCacheV1`, files contained only the result.
 pub(crate) fn parse_result(bytes: &[u8]) -> Result<AddResult> {
     let doc: Value =
         serde_json::from_slice(bytes).map_err(|e| Error::new(Code::Decode, e.to_string()))?;
-    let result = match go_json::from_value::<Entry>(&doc) {
-        Ok(entry) if entry.kind == KIND => entry.result,
+    let result = match go_json::from_value::<CacheFile>(&doc) {
+        Ok(cached) if cached.kind == KIND => cached.result,
+        // Anything else is read as a bare result, which reports what is wrong with it.
         _ => doc,
     };
     AddResult::from_json(&result, Version::V0_1_0)
@@ -164,53 +200,58 @@ pub(super) fn attachments(cache_dir: &Path, network: &str) -> Vec<RuntimeConf> {
     attachments_in(cache_dir, network, "")
 }
 
-/// Those of one container. The files of others are not read.
+/// The cached attachments of one container to `network`. The files of other containers are not read.
 pub(crate) fn attachments_of(
     cache_dir: &Path,
     network: &str,
     container_id: &str,
 ) -> Vec<RuntimeConf> {
     let mut found = attachments_in(cache_dir, network, &format!("{network}-{container_id}-"));
+    // The prefix also matches longer ids that continue with a hyphen.
     found.retain(|conf| conf.attachment.container_id == container_id);
     found
 }
 
+/// The attachments to `network` in the files whose names start with `file_prefix`, sorted by file name.
 fn attachments_in(cache_dir: &Path, network: &str, file_prefix: &str) -> Vec<RuntimeConf> {
-    let Ok(dir) = fs::read_dir(cache_dir.join("results")) else {
-        return Vec::new();
-    };
-    let mut files: Vec<PathBuf> = dir
-        .flatten()
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(file_prefix))
-        .map(|entry| entry.path())
+    let mut files: Vec<PathBuf> = list_files(cache_dir)
+        .filter(|file| file.file_name().to_string_lossy().starts_with(file_prefix))
+        .map(|file| file.path())
         .collect();
     files.sort();
-    files
-        .iter()
-        .filter_map(|file| parse_attachment(&files::read_own(file).ok()?, network))
-        .collect()
+    let mut attachments = Vec::new();
+    for file in &files {
+        // A concurrent DEL may have removed the file. As in libcni, any unreadable file is skipped.
+        let Ok(bytes) = files::read_own(file) else {
+            continue;
+        };
+        if let Some(attachment) = parse_attachment(&bytes, network) {
+            attachments.push(attachment);
+        }
+    }
+    attachments
 }
 
 /// The attachment in a file; `None` if the file is invalid or belongs to another network.
 pub(crate) fn parse_attachment(bytes: &[u8], network: &str) -> Option<RuntimeConf> {
-    let doc: Value = serde_json::from_slice(bytes).ok()?;
-    let entry: Entry = go_json::from_value(&doc).ok()?;
+    let cached = parse_file(bytes)?;
     // An invalid name could refer to a file outside the directory.
-    let is_valid = entry.kind == KIND
-        && entry.network_name == network
-        && names::check_container_id(&entry.container_id).is_ok()
-        && names::check_interface_name(&entry.if_name).is_ok();
+    let is_valid = cached.kind == KIND
+        && cached.network_name == network
+        && names::check_container_id(&cached.container_id).is_ok()
+        && names::check_interface_name(&cached.if_name).is_ok();
     is_valid.then(|| RuntimeConf {
         attachment: Attachment {
-            container_id: entry.container_id,
-            ifname: entry.if_name,
+            container_id: cached.container_id,
+            ifname: cached.if_name,
         },
-        netns: Some(PathBuf::from(entry.netns)).filter(|n| !n.as_os_str().is_empty()),
-        args: entry.cni_args,
-        capability_args: entry.capability_args,
+        netns: Some(PathBuf::from(cached.netns)).filter(|netns| !netns.as_os_str().is_empty()),
+        args: cached.cni_args,
+        capability_args: cached.capability_args,
     })
 }
 
+/// The file of an attachment.
 pub(crate) fn path(cache_dir: &Path, network: &str, attachment: &Attachment) -> PathBuf {
     let Attachment {
         container_id,

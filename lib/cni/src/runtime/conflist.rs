@@ -61,16 +61,15 @@ impl Conflist {
                 return Ok(list);
             }
         }
-        Err(Error::invalid_config(
-            if lists.is_empty() && singles.is_empty() {
-                format!("no net configurations found in {}", dir.display())
-            } else {
-                format!(
-                    "no net configuration with name {name:?} in {}",
-                    dir.display()
-                )
-            },
-        ))
+        let message = if lists.is_empty() && singles.is_empty() {
+            format!("no net configurations found in {}", dir.display())
+        } else {
+            format!(
+                "no net configuration with name {name:?} in {}",
+                dir.display()
+            )
+        };
+        Err(Error::invalid_config(message))
     }
 
     /// Loads `file`, and further plugins from the directory next to it that has the name of the network.
@@ -165,7 +164,8 @@ impl PluginConf {
             plugin_type,
             capabilities: capabilities
                 .into_iter()
-                .filter_map(|(capability, on)| on.then_some(capability))
+                .filter(|(_, is_declared)| *is_declared)
+                .map(|(capability, _)| capability)
                 .collect(),
             conf,
         })
@@ -217,7 +217,7 @@ impl PluginConf {
         if let Some(valid) = valid {
             let valid: Value = valid
                 .iter()
-                .map(|a| json!({"containerID": a.container_id, "ifname": a.ifname}))
+                .map(|kept| json!({"containerID": kept.container_id, "ifname": kept.ifname}))
                 .collect();
             conf["cni.dev/valid-attachments"] = valid.clone();
             conf["cni.dev/attachments"] = valid;
@@ -226,18 +226,24 @@ impl PluginConf {
     }
 }
 
-/// The newest supported version in `cniVersion` and `cniVersions`. Unknown versions are for newer runtimes.
+/// The newest supported version in `cniVersion` and `cniVersions`.
 fn version(doc: &Value) -> Result<Version> {
-    let mut versions: Vec<String> = field(doc, "cniVersions")?;
+    let listed: Vec<String> = field(doc, "cniVersions")?;
     let single: String = field(doc, "cniVersion")?;
-    versions.push(single.clone());
-    let newest = versions
+    // Versions that do not parse are meant for newer runtimes.
+    let newest = listed
         .iter()
-        .filter(|v| !v.is_empty())
-        .filter_map(|v| v.parse().ok())
+        .chain([&single])
+        .filter(|text| !text.is_empty())
+        .filter_map(|text| text.parse::<Version>().ok())
         .max();
-    let unknown = |error: UnknownVersion| Error::new(Code::IncompatibleVersion, error.to_string());
-    newest.map_or_else(|| single.parse().map_err(unknown), Ok)
+    if let Some(newest) = newest {
+        return Ok(newest);
+    }
+    // `cniVersion` is absent, which means 0.1.0, or unknown.
+    single
+        .parse()
+        .map_err(|error: UnknownVersion| Error::new(Code::IncompatibleVersion, error.to_string()))
 }
 
 /// A boolean; the strings `true` and `false` are accepted as well.
@@ -256,6 +262,7 @@ fn flag(doc: &Value, key: &str) -> Result<bool> {
     }
 }
 
+/// The value of a key; `T::default()` if it is absent, code 7 if it has the wrong type.
 fn field<T: DeserializeOwned + Default>(doc: &Value, key: &str) -> Result<T> {
     go_json::from_path(doc, &[key])
         .map(Option::unwrap_or_default)
@@ -265,19 +272,21 @@ fn field<T: DeserializeOwned + Default>(doc: &Value, key: &str) -> Result<T> {
 /// The files in `dir` with one of the extensions, sorted by name; none if the directory does not exist.
 fn files(dir: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.and_then(|entries| entries.collect::<io::Result<Vec<_>>>()),
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(unreadable(dir, &error)),
     };
-    let mut files: Vec<_> = entries
-        .map_err(|e| unreadable(dir, &e))?
-        .into_iter()
-        .filter(|entry| !entry.file_type().is_ok_and(|kind| kind.is_dir()))
-        .map(|entry| entry.path())
-        .filter(|path| {
-            let extension = path.extension().unwrap_or_default();
-            extensions.iter().any(|e| extension == *e)
-        })
-        .collect();
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry.map_err(|error| unreadable(dir, &error))?;
+        // An entry of unknown type counts as a file, and reading it reports the error.
+        let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let path = entry.path();
+        let extension = path.extension().unwrap_or_default();
+        if !is_directory && extensions.iter().any(|wanted| extension == *wanted) {
+            files.push(path);
+        }
+    }
     files.sort();
     Ok(files)
 }
@@ -286,7 +295,7 @@ fn read(file: &Path) -> Result<Vec<u8>> {
     crate::files::read(file).map_err(|e| unreadable(file, &e))
 }
 
-/// Rejects a byte order mark, because container runtimes do.
+/// Parses JSON; code 6 if it is invalid. Rejects a byte order mark, because container runtimes do.
 fn decode(bytes: &[u8]) -> Result<Value> {
     crate::files::reject_byte_order_mark(bytes)
         .map_err(|e| Error::new(Code::Decode, e.to_string()))?;
@@ -298,6 +307,7 @@ fn unreadable(path: &Path, e: &io::Error) -> Error {
     Error::new(Code::Io, format!("error reading {}: {e}", path.display()))
 }
 
+/// Adds the path of a file to an error in its content.
 fn in_file(file: &Path, e: &Error) -> Error {
     Error::new(
         e.code,
