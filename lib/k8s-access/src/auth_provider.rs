@@ -18,8 +18,8 @@ pub async fn issue(provider: &AuthProvider, supervision: Supervision) -> Result<
     let issued = match provider.config.get("id-token") {
         Some(token) => Some(Issued::token(token, None)),
         None if provider.name == "gcp" => match stored(provider) {
+            Some(token) => Some(token),
             None => run_command(provider, supervision).await,
-            stored => stored,
         },
         None => None,
     };
@@ -29,6 +29,8 @@ pub async fn issue(provider: &AuthProvider, supervision: Supervision) -> Result<
     })
 }
 
+/// The token of the provider `gcp` in the kubeconfig. `None` if it expires soon, or if its expiry is missing or
+/// invalid: the command then issues a new one.
 fn stored(provider: &AuthProvider) -> Option<Issued> {
     let token = provider.config.get("access-token")?;
     let expiry: Timestamp = provider.config.get("expiry")?.parse().ok()?;
@@ -36,6 +38,8 @@ fn stored(provider: &AuthProvider) -> Option<Issued> {
     is_valid.then(|| Issued::token(token, Some(expiry)))
 }
 
+/// Runs the command of the provider `gcp`. `None` if it is not configured, fails, or prints no token; [`issue`] reports
+/// that.
 async fn run_command(provider: &AuthProvider, supervision: Supervision) -> Option<Issued> {
     let setting = |key: &str| provider.config.get(key).map(String::as_str);
     let words = |key: &str| setting(key).unwrap_or_default().split_whitespace();
@@ -47,9 +51,20 @@ async fn run_command(provider: &AuthProvider, supervision: Supervision) -> Optio
     }
     command.args(words("cmd-args"));
     command.stdin(Stdio::null()).stderr(Stdio::null());
-    let output = subprocess::output(command, supervision).await.ok()?;
-    let document: Value = serde_json::from_slice(&output).ok()?;
-    let expiry = match setting("expiry-key") {
+    match subprocess::output(command, supervision).await {
+        Ok(output) => parse_output(&output, token_key, setting("expiry-key")),
+        Err(error) => {
+            tracing::debug!(%error, "the command of the auth-provider supplies no token");
+            None
+        }
+    }
+}
+
+/// The token in the JSON that the command has printed; the keys are JSONPaths. The parsers' errors are not passed on,
+/// because they can quote the secret output.
+fn parse_output(output: &[u8], token_key: &str, expiry_key: Option<&str>) -> Option<Issued> {
+    let document: Value = serde_json::from_slice(output).ok()?;
+    let expiry = match expiry_key {
         Some(key) => Some(text_at(&document, key)?.parse().ok()?),
         None => None,
     };
@@ -60,6 +75,7 @@ async fn run_command(provider: &AuthProvider, supervision: Supervision) -> Optio
 fn text_at<'a>(document: &'a Value, path: &str) -> Option<&'a str> {
     let path = path.trim_matches(['"', '{', '}']).trim_start_matches('$');
     let steps = path.split(['.', '[', ']', '\'']);
+    // `.credential.tokens[0]` becomes the JSON pointer `/credential/tokens/0`.
     let pointer: String = steps
         .filter(|step| !step.is_empty())
         .flat_map(|step| ["/", step])

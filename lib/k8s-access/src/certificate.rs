@@ -1,4 +1,6 @@
-//! The client certificate. It is not parsed, because rustls refuses one of X.509 version 1, which the API server accepts.
+//! Holds the client certificate, which the credentials renew and each TLS handshake reads.
+//!
+//! The certificate is not parsed, because rustls refuses one of X.509 version 1, which the API server accepts.
 
 use std::sync::Arc;
 
@@ -19,16 +21,17 @@ const KEY: &str = "client-key";
 
 /// The certificate for the next handshake. Clones share it, so that a renewal reaches the dialers of all servers.
 #[derive(Clone, Debug, Default)]
-pub struct ClientCertificate(Arc<Mutex<Current>>);
+pub struct ClientCertificate(Arc<Mutex<CurrentCertificate>>);
 
 #[derive(Debug, Default)]
-struct Current {
+struct CurrentCertificate {
     certified: Option<Arc<CertifiedKey>>,
     generation: u64,
 }
 
 impl ClientCertificate {
-    /// Changes with the certificate. A connection keeps the certificate of its handshake, so it must not get later requests.
+    /// A counter that increases with each change of the certificate. A connection keeps the certificate of its
+    /// handshake, so one of an older generation must not get new requests.
     pub fn generation(&self) -> u64 {
         self.0.lock().generation
     }
@@ -53,8 +56,11 @@ impl ClientCertificate {
         self.set(&chain, &key.unwrap_or_default())
     }
 
-    /// Both arguments are PEM. After an error, the former certificate stays.
+    /// Replaces the certificate, unless it is unchanged. Both arguments are PEM. After an error, the former certificate
+    /// stays.
     pub(crate) fn set(&self, chain: &[u8], key: &[u8]) -> Result<(), Problem> {
+        // The chain ends at a malformed section. The parser's error is not passed on: it can quote a line of a key that
+        // is in the same file.
         let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
             .map_while(Result::ok)
             .collect();
@@ -63,11 +69,11 @@ impl ClientCertificate {
                 .with_remedy("use the format PEM"));
         }
         let mut current = self.0.lock();
-        if current
+        let is_unchanged = current
             .certified
             .as_ref()
-            .is_some_and(|old| old.cert == chain)
-        {
+            .is_some_and(|old| old.cert == chain);
+        if is_unchanged {
             return Ok(());
         }
         let certified = x509::client_certificate(chain, key).map_err(|error| match error {
@@ -85,6 +91,7 @@ impl ClientCertificate {
         Ok(())
     }
 
+    /// Makes later handshakes present no certificate.
     pub(crate) fn clear(&self) {
         let mut current = self.0.lock();
         if current.certified.is_some() {

@@ -30,7 +30,7 @@ pub struct Config {
     pub disable_compression: bool,
     /// The credentials.
     pub user: User,
-    /// Empty until [`crate::Credentials`] has loaded that of `user`.
+    /// The client certificate. Empty until [`crate::Credentials`] has loaded that of `user`.
     pub certificate: ClientCertificate,
 }
 
@@ -71,7 +71,8 @@ impl Config {
         })
     }
 
-    /// Leaves only the impersonated user. client-go reads no credentials for a server without TLS.
+    /// Removes all credentials, and keeps only the settings for impersonation. client-go reads no credentials for a
+    /// server without TLS.
     pub fn remove_credentials(&mut self) {
         let user = std::mem::take(&mut self.user);
         self.user = User {

@@ -1,4 +1,5 @@
-//! Runs the program in `exec` of a kubeconfig. Its arguments, environment and output can be secret, so no message contains them.
+//! Runs a credential plugin: the program in `exec` of a kubeconfig. Its arguments, environment and output can be
+//! secret, so no message contains them.
 
 use std::io::{self, IsTerminal};
 use std::process::{Command, Stdio};
@@ -17,6 +18,7 @@ struct ExecCredential {
     status: Issued,
 }
 
+/// The credentials from one run of a plugin or an `auth-provider`: the `status` of an `ExecCredential`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Issued {
@@ -38,6 +40,7 @@ impl Issued {
     }
 }
 
+/// Runs the plugin, and returns the credentials that it prints.
 pub async fn run(plugin: &CredentialPlugin, supervision: Supervision) -> Result<Issued, Problem> {
     let program = plugin.command.as_deref().unwrap_or_default();
     let subject = format!("the credential plugin {program:?}");
@@ -50,18 +53,23 @@ pub async fn run(plugin: &CredentialPlugin, supervision: Supervision) -> Result<
         };
         Problem::new(&subject, error).with_remedy(remedy.trim())
     })?;
-    let credentials = documents::parse::<ExecCredential>(&output).unwrap_or_default();
-    let first = credentials.into_iter().next();
-    first
-        .map(|credential| credential.status)
-        .ok_or_else(|| Problem::new(subject, "its output is no ExecCredential with a status"))
+    // The parser's error is not passed on, because it can quote the secret output.
+    let invalid = || Problem::new(&subject, "its output is no ExecCredential with a status");
+    let credentials = documents::parse::<ExecCredential>(&output).map_err(|_| invalid())?;
+    let first = credentials.into_iter().next().ok_or_else(invalid)?;
+    Ok(first.status)
 }
 
+/// The command line and the environment of the plugin. It gets stdin only if a person can answer its questions.
 fn command(program: &str, plugin: &CredentialPlugin, supervision: Supervision) -> Command {
     let is_interactive = supervision == Supervision::Person
         && plugin.interactive_mode != Some(InteractiveMode::Never)
         && io::stdin().is_terminal();
-    let request = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": {"interactive": is_interactive, "cluster": plugin.cluster}});
+    let request = json!({
+        "apiVersion": plugin.api_version,
+        "kind": "ExecCredential",
+        "spec": {"interactive": is_interactive, "cluster": plugin.cluster},
+    });
     #[allow(clippy::disallowed_methods, reason = "the kubeconfig asks for it")]
     let mut command = Command::new(program);
     command.args(plugin.args.iter().flatten());

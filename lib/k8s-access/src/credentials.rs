@@ -17,10 +17,10 @@ use crate::{documents, kubeconfig};
 
 /// The credentials of one client. Clones share them. The default is an anonymous user.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials(Arc<Mutex<State>>);
+pub struct Credentials(Arc<Mutex<CredentialState>>);
 
 #[derive(Default)]
-struct State {
+struct CredentialState {
     identity: Identity,
     supervision: Supervision,
     origin: Option<Origin>,
@@ -43,7 +43,7 @@ impl Credentials {
     /// # Errors
     /// If a file cannot be read, or a value is invalid.
     pub fn load(config: &Config) -> Result<Self, Problem> {
-        State::load(config).map(Self::from)
+        CredentialState::load(config).map(Self::from)
     }
 
     /// As [`Self::load`], and later the user in the kubeconfig at `path`, as long as the file names `server`.
@@ -51,7 +51,7 @@ impl Credentials {
     /// # Errors
     /// As for [`Self::load`].
     pub fn following(config: &Config, path: &Path, server: Uri) -> Result<Self, Problem> {
-        let mut state = State::load(config)?;
+        let mut state = CredentialState::load(config)?;
         state.origin = Some(Origin {
             path: path.to_owned(),
             server,
@@ -62,12 +62,12 @@ impl Credentials {
 
     /// As [`Self::load`], for a command that a person may have started.
     pub(crate) fn of_command(config: &Config) -> Result<Self, Problem> {
-        let mut state = State::load(config)?;
+        let mut state = CredentialState::load(config)?;
         state.supervision = Supervision::of_command();
         Ok(state.into())
     }
 
-    /// Whether requests wait for the credential plugin.
+    /// Whether requests wait for the credential plugin: only its run holds the lock for long.
     pub fn are_being_issued(&self) -> bool {
         self.0.try_lock().is_err()
     }
@@ -75,6 +75,7 @@ impl Credentials {
     /// The credentials for the next request. One plugin runs at a time, and its run outlasts a request that gives up.
     pub(crate) async fn refresh(&self) -> Result<Presentation, Problem> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
+        // In a task of its own, so that dropping this future does not kill the plugin.
         let refresh = tokio::spawn(async move { state.refresh().await });
         refresh
             .await
@@ -82,13 +83,13 @@ impl Credentials {
     }
 }
 
-impl From<State> for Credentials {
-    fn from(state: State) -> Self {
+impl From<CredentialState> for Credentials {
+    fn from(state: CredentialState) -> Self {
         Self(Arc::new(Mutex::new(state)))
     }
 }
 
-impl State {
+impl CredentialState {
     fn load(config: &Config) -> Result<Self, Problem> {
         Ok(Self {
             identity: Identity::load(config.user.clone(), config.certificate.clone())?,
@@ -96,6 +97,8 @@ impl State {
         })
     }
 
+    /// Reads the files again, and returns the credentials for a request. An unusable file is logged once, and the
+    /// former credentials stay.
     async fn refresh(&mut self) -> Result<Presentation, Problem> {
         let kubeconfig = self.reload_kubeconfig();
         let files = self.identity.reload_files();
@@ -109,6 +112,8 @@ impl State {
         self.identity.present(self.supervision).await
     }
 
+    /// Replaces the identity if the followed kubeconfig has changed. A pipe, which can be read only once, and a missing
+    /// file are skipped.
     fn reload_kubeconfig(&mut self) -> Result<(), Problem> {
         let Some(origin) = self.origin.as_mut().filter(|origin| origin.path.is_file()) else {
             return Ok(());
@@ -133,8 +138,10 @@ impl State {
 }
 
 /// Shows no secret.
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for CredentialState {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("State").finish_non_exhaustive()
+        formatter
+            .debug_struct("CredentialState")
+            .finish_non_exhaustive()
     }
 }

@@ -25,7 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ALPN_HTTP2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// The way to the server of `config`. TLS is only set up if it is used, because that needs certificate authorities.
+/// Returns the function that opens streams to the server of `config`. TLS is only set up if it is used, because that
+/// needs certificate authorities.
 pub fn new(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     offering(&[ALPN_HTTP2, ALPN_HTTP1], config, proxy)
 }
@@ -35,19 +36,21 @@ pub(super) fn http1(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxEr
     offering(&[ALPN_HTTP1], config, proxy)
 }
 
+/// As [`new`], with the `protocols` that the TLS handshake offers by ALPN.
 fn offering(protocols: &[&[u8]], config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     let url = &config.url;
-    let server_tls = (url.scheme() == Some(&Scheme::HTTPS))
-        .then(|| {
-            let name = config.tls_server_name.as_deref().unwrap_or(host(url));
-            Tls::new(config, name, protocols)
-        })
-        .transpose()?;
-    let proxy_tls = proxy
-        .as_ref()
-        .filter(|proxy| proxy.protocol == ProxyProtocol::Https)
-        .map(|proxy| Tls::new(config, host(&proxy.address), &[ALPN_HTTP1]))
-        .transpose()?;
+    let server_tls = if url.scheme() == Some(&Scheme::HTTPS) {
+        let name = config.tls_server_name.as_deref().unwrap_or(host(url));
+        Some(Tls::new(config, name, protocols)?)
+    } else {
+        None
+    };
+    let proxy_tls = match &proxy {
+        Some(proxy) if proxy.protocol == ProxyProtocol::Https => {
+            Some(Tls::new(config, host(&proxy.address), &[ALPN_HTTP1])?)
+        }
+        _ => None,
+    };
     let dialer = Arc::new(Dialer {
         server: format!("http://{}:{}", url.host().unwrap_or_default(), port(url)).parse()?,
         server_tls,
@@ -68,7 +71,7 @@ struct Dialer {
 impl Dialer {
     async fn dial(self: Arc<Self>) -> Result<Link, BoxError> {
         let link = match &self.proxy {
-            Some(proxy) => self.through(proxy).await.map_err(|error| {
+            Some(proxy) => self.connect_through(proxy).await.map_err(|error| {
                 let address = proxy.address.authority().map_or("", |name| name.as_str());
                 format!("proxy {address}: {}", error_chain(&*error))
             })?,
@@ -80,11 +83,13 @@ impl Dialer {
         }
     }
 
-    async fn through(&self, proxy: &Proxy) -> Result<Link, BoxError> {
+    /// Opens a stream to the server through a proxy. TLS with the server is left to the caller.
+    async fn connect_through(&self, proxy: &Proxy) -> Result<Link, BoxError> {
         let mut stream = connect(&proxy.address).await?;
         if let Some(tls) = &self.proxy_tls {
             stream = tls.handshake(stream).await?.stream;
         }
+        // An HTTP proxy forwards plain requests itself. Everything else needs a tunnel.
         if proxy.protocol != ProxyProtocol::Socks5 && self.server_tls.is_none() {
             let protocol = Protocol::Http1Proxy(proxy.authorization());
             return Ok(Link::new(stream, protocol));
@@ -100,6 +105,7 @@ fn tunnel(
     stream: Box<dyn Stream>,
     server: Uri,
 ) -> BoxFuture<'static, Result<TokioIo<Box<dyn Stream>>, BoxError>> {
+    // hyper's proxy clients open their connection by a connector. This one hands out the open stream, once.
     let mut stream = Some(TokioIo::new(stream));
     let connected = service_fn(move |_: Uri| {
         std::future::ready(stream.take().ok_or("the connection is in use"))
@@ -119,6 +125,7 @@ fn tunnel(
     }
 }
 
+/// Opens a TCP connection to the host and port of `address`.
 async fn connect(address: &Uri) -> Result<Box<dyn Stream>, BoxError> {
     let mut connector = HttpConnector::new();
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -127,6 +134,7 @@ async fn connect(address: &Uri) -> Result<Box<dyn Stream>, BoxError> {
     Ok(Box::new(stream.into_inner()))
 }
 
+/// The settings for TLS with one server or proxy.
 struct Tls {
     connector: TlsConnector,
     name: ServerName<'static>,
@@ -149,7 +157,8 @@ impl Tls {
 
     async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Link, BoxError> {
         let stream = self.connector.connect(self.name.clone(), stream).await?;
-        let protocol = if stream.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2) {
+        let (_, session) = stream.get_ref();
+        let protocol = if session.alpn_protocol() == Some(ALPN_HTTP2) {
             Protocol::Http2
         } else {
             Protocol::Http1

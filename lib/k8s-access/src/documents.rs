@@ -1,4 +1,5 @@
-//! YAML and JSON as kubectl reads them.
+//! Reads YAML and JSON as kubectl does: [`load`] reads the bytes of a file, and [`parse`] decodes the documents in
+//! them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,25 +12,30 @@ use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 const MAX_SIZE: usize = 16 << 20;
 const MAX_DOCUMENTS: usize = 100_000;
 const MAX_NODES: usize = 2_000_000;
-/// The errors about spaces that kubectl does not require, and that are no part of a value.
+/// Parts of the parser's messages about missing spaces that kubectl does not require, and that are no part of a value.
 const MISSING_SPACE: [&str; 2] = [
     "indentation in multiline quoted scalar",
     "comments must be separated",
 ];
 
+/// The number of spaces that are inserted for one of the errors in [`MISSING_SPACE`]: more than any usual indentation.
+const INSERTED_SPACES: usize = 64;
+/// Each insertion parses the text again. This limits the bytes of all attempts together.
+const MAX_PARSED_BYTES: usize = 2 * MAX_SIZE;
+
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read the file: {0}")]
     Read(#[from] io::Error),
-    /// It exceeds the size limit.
+    /// The file exceeds the size limit.
     #[error("the file is larger than {} MiB: pass only what is needed", MAX_SIZE >> 20)]
     TooLarge,
-    /// It is not text.
+    /// The file is not text.
     #[error("the file is neither UTF-8 nor UTF-16: save it as UTF-8")]
     Encoding,
-    /// It cannot be parsed, in this line. The message can quote the file.
+    /// The file cannot be parsed: the number of the line, and the parser's message, which can quote the file.
     #[error("the file is neither YAML nor JSON: {1}")]
     Syntax(usize, String),
 }
@@ -52,40 +58,47 @@ pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
 /// The documents of a file. Of equal keys, the last one counts.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, Error> {
     // Joined files have several byte order marks.
-    let mut text = decode(bytes)?.replace("\n\u{feff}", "\n");
+    let text = decode(bytes)?.replace("\n\u{feff}", "\n");
     // jq prints several objects without a separator, which is not YAML.
-    if let Ok(documents) = serde_json::Deserializer::from_str(&text)
+    let as_json: serde_json::Result<Vec<T>> = serde_json::Deserializer::from_str(&text)
         .into_iter()
-        .collect()
-    {
-        return Ok(documents);
-    }
-    let mut parsed = 0;
+        .collect();
+    // A single JSON document is also YAML, so the YAML parser reports the mistakes of both formats.
+    as_json.or_else(|_| parse_lenient_yaml(text))
+}
+
+/// Parses YAML, and tolerates two violations of the standard that kubectl accepts: a continued line of a quoted text
+/// that is not indented, and a comment without a space before it.
+///
+/// The parser has no option for them, and only its message identifies them. So this function inserts spaces where the
+/// parser has stopped, which changes no value, and parses again.
+fn parse_lenient_yaml<T: DeserializeOwned>(mut text: String) -> Result<Vec<T>, Error> {
+    let mut parsed_bytes = 0;
     loop {
-        parsed += text.len();
+        parsed_bytes += text.len();
         let error = match parse_yaml(&text) {
             Ok(documents) => return Ok(documents),
             Err(error) => error,
         };
-        let (line, column) = error.location().map_or((0, 0), |place| {
-            (place.line() as usize, place.column() as usize)
-        });
+        let location = error.location();
+        let line = location.as_ref().map_or(0, |place| place.line() as usize);
+        let column = location.as_ref().map_or(0, |place| place.column() as usize);
         let message = error.to_string();
-        if parsed > 2 * MAX_SIZE || !MISSING_SPACE.iter().any(|part| message.contains(part)) {
+        let lacks_space = MISSING_SPACE.iter().any(|part| message.contains(part));
+        if !lacks_space || parsed_bytes > MAX_PARSED_BYTES {
             return Err(Error::Syntax(line, message));
         }
-        let start: usize = text
-            .split_inclusive('\n')
-            .take(line.saturating_sub(1))
-            .map(str::len)
-            .sum();
-        let offset: usize = text[start..]
-            .chars()
-            .take(column.saturating_sub(1))
-            .map(char::len_utf8)
-            .sum();
-        text.insert_str(start + offset, &" ".repeat(64));
+        let position = byte_position(&text, line, column);
+        text.insert_str(position, &" ".repeat(INSERTED_SPACES));
     }
+}
+
+/// The index in `text` of the character at a line and a column, both counted from 1.
+fn byte_position(text: &str, line: usize, column: usize) -> usize {
+    let previous_lines = text.split_inclusive('\n').take(line.saturating_sub(1));
+    let line_start: usize = previous_lines.map(str::len).sum();
+    let previous_characters = text[line_start..].chars().take(column.saturating_sub(1));
+    line_start + previous_characters.map(char::len_utf8).sum::<usize>()
 }
 
 fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Box<serde_saphyr::Error>> {
@@ -106,15 +119,22 @@ fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Box<serde_saphy
 
 /// The text without a byte order mark. PowerShell redirects output as UTF-16.
 fn decode(bytes: &[u8]) -> Result<String, Error> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<_> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
-    text.ok_or(Error::Encoding)
+    match bytes {
+        // The byte order marks of UTF-16LE, UTF-16BE and UTF-8. A text without one is UTF-8.
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
+            String::from_utf8(rest.to_vec()).map_err(|_| Error::Encoding)
+        }
+    }
+}
+
+/// `to_unit` combines two bytes in the byte order of the text.
+fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, Error> {
+    let (pairs, odd_byte) = bytes.as_chunks();
+    if !odd_byte.is_empty() {
+        return Err(Error::Encoding);
+    }
+    let units: Vec<u16> = pairs.iter().copied().map(to_unit).collect();
+    String::from_utf16(&units).map_err(|_| Error::Encoding)
 }

@@ -1,4 +1,8 @@
 //! What one user of a kubeconfig presents: a password, a token, a certificate, or the result of a credential plugin or an `auth-provider`.
+//!
+//! A credential plugin or an `auth-provider` is called an issuer. [`Identity::load`] reads the static credentials.
+//! Before each request, [`Identity::reload_files`] picks up renewed files, and [`Identity::present`] runs the issuer if
+//! necessary and returns the headers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,9 +34,10 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
+/// The current credentials of one user.
 #[derive(Default)]
 pub struct Identity {
-    /// Has only the source of credentials that takes precedence.
+    /// The user's settings, without the sources of credentials over which another one takes precedence.
     user: User,
     certificate: ClientCertificate,
     impersonation: HeaderMap,
@@ -40,8 +45,14 @@ pub struct Identity {
     /// The end of the issued credentials; `None` before the first ones.
     expiry: Option<Timestamp>,
     rejection: Rejection,
-    /// The error of the issuer's last run, and the time of the next run.
-    failure: Option<(Problem, Instant)>,
+    /// Set after the issuer has failed.
+    failure: Option<IssuerFailure>,
+}
+
+/// A failed run of the issuer. Requests get its problem until `retry_at`.
+struct IssuerFailure {
+    problem: Problem,
+    retry_at: Instant,
 }
 
 /// The credentials for one request, besides the certificate.
@@ -92,10 +103,15 @@ impl Identity {
         // A pipe can be read only once.
         let is_regular = |file: &String| Path::new(file).is_file();
         let user = &self.user;
-        if let Some(file) = user.token_file.as_ref().filter(|file| is_regular(file))
-            && let Ok(Some(header)) = bearer_of_file(file.as_ref())
+        if let Some(file) = &user.token_file
+            && is_regular(file)
         {
-            self.authorization = Some(header);
+            match bearer_of_file(file.as_ref()) {
+                Ok(Some(header)) => self.authorization = Some(header),
+                Ok(None) => {}
+                // The file may be in the middle of a rotation. If the former token expires, the server rejects it.
+                Err(problem) => tracing::debug!("the former token stays: {problem}"),
+            }
         }
         let mut files = user.client_certificate.iter().chain(&user.client_key);
         if user.exec.is_none() && files.all(is_regular) {
@@ -104,18 +120,21 @@ impl Identity {
         Ok(())
     }
 
-    /// Runs the issuer first, if its credentials are missing, rejected or about to expire.
+    /// The headers for a request. Runs the issuer first, if its credentials are missing, rejected or about to expire.
     pub async fn present(&mut self, supervision: Supervision) -> Result<Presentation, Problem> {
-        if let Some((problem, retry)) = &self.failure
-            && Instant::now() < *retry
+        if let Some(failure) = &self.failure
+            && Instant::now() < failure.retry_at
         {
-            return Err(problem.clone());
+            return Err(failure.problem.clone());
         }
         let is_valid = |expiry: Timestamp| expiry.duration_since(Timestamp::now()) >= MARGIN;
         if self.rejection.is_recorded() || !self.expiry.is_some_and(is_valid) {
             let issued = self.issue(supervision).await;
             if let Err(problem) = issued {
-                self.failure = Some((problem.clone(), Instant::now() + RETRY_DELAY));
+                self.failure = Some(IssuerFailure {
+                    problem: problem.clone(),
+                    retry_at: Instant::now() + RETRY_DELAY,
+                });
                 return Err(problem);
             }
         }
@@ -129,7 +148,7 @@ impl Identity {
         })
     }
 
-    /// Does nothing for a user without an issuer.
+    /// Runs the issuer, and stores its token and certificate. Does nothing for a user without an issuer.
     async fn issue(&mut self, supervision: Supervision) -> Result<(), Problem> {
         let issued = match (&self.user.auth_provider, &self.user.exec) {
             (Some(provider), _) => auth_provider::issue(provider, supervision).await?,
@@ -176,16 +195,18 @@ fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
     }
 }
 
+/// The header `Authorization` for the token in a file; `None` if the file is empty.
 fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
     let content = documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
     bearer(&String::from_utf8_lossy(&content))
 }
 
+/// The header `Authorization` for a token, without a byte order mark and surrounding white space.
 fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
     authorization("Bearer", token.trim_start_matches('\u{feff}').trim())
 }
 
-/// `None` for an empty token.
+/// The value of the header `Authorization`; `None` for an empty token.
 fn authorization(scheme: &str, token: &str) -> Result<Option<HeaderValue>, Problem> {
     let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
         Problem::new(
@@ -198,6 +219,7 @@ fn authorization(scheme: &str, token: &str) -> Result<Option<HeaderValue>, Probl
     Ok((!token.is_empty()).then_some(value))
 }
 
+/// The headers by which the user acts as another one (`kubectl --as`).
 fn impersonation(user: &User) -> Result<HeaderMap, hyper::http::Error> {
     let mut headers = HeaderMap::new();
     let mut append = |name: &str, values: &[String]| -> Result<(), hyper::http::Error> {

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use secrecy::ExposeSecret;
 use serde_json::Value;
 
+use self::format::Cluster;
 pub(crate) use self::format::{AuthProvider, CredentialPlugin, InteractiveMode};
 pub use self::format::{Kubeconfig, User};
 use crate::documents::{self, Error};
@@ -18,47 +19,41 @@ use crate::documents::{self, Error};
 /// The subject of problems with the content of a kubeconfig.
 pub(crate) const SUBJECT: &str = "kubeconfig";
 
-/// Reads a file. An empty text counts as absent, and paths are relative to the file.
+/// Reads a file. An empty value counts as absent, and paths are relative to the file.
 pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
-    let parts = documents::load(path)
-        .and_then(|bytes| {
-            documents::parse::<Kubeconfig>(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
-        })
-        .map_err(|error| match error {
-            Error::Syntax(line, _) => Problem::new(
-                path.display(),
-                format!("line {line} is not valid in a kubeconfig"),
-            )
-            .with_remedy("`kubectl config view` names the mistake"),
-            error => Problem::new(path.display(), error),
-        })?;
+    let parts = read_documents(path).map_err(|error| match error {
+        // The parser's message is left out, because it can quote a secret.
+        Error::Syntax(line, _) => Problem::new(
+            path.display(),
+            format!("line {line} is not valid in a kubeconfig"),
+        )
+        .with_remedy("`kubectl config view` names the mistake"),
+        error => Problem::new(path.display(), error),
+    })?;
     let mut file = merge(parts);
     let directory = path.parent().unwrap_or(path);
-    for cluster in file
-        .clusters
-        .iter_mut()
-        .filter_map(|named| named.cluster.as_mut())
-    {
-        locate(&mut cluster.certificate_authority, directory);
-        for text in [
-            &mut cluster.certificate_authority_data,
-            &mut cluster.tls_server_name,
-            &mut cluster.server,
-        ] {
-            *text = text.as_deref().and_then(without_spaces);
+    for named in &mut file.clusters {
+        if let Some(cluster) = &mut named.cluster {
+            normalise_cluster(cluster, directory);
         }
     }
-    for user in file
-        .users
-        .iter_mut()
-        .filter_map(|named| named.user.as_mut())
-    {
-        normalise_user(user, directory);
+    for named in &mut file.users {
+        if let Some(user) = &mut named.user {
+            normalise_user(user, directory);
+        }
     }
     Ok(file)
 }
 
-/// kubectl converts the file to JSON first, which leaves one of equal keys, and reads `null` as absent.
+/// The YAML documents of a file, each of which is a kubeconfig.
+fn read_documents(path: &Path) -> Result<Vec<Kubeconfig>, Error> {
+    let bytes = documents::load(path)?;
+    documents::parse(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
+}
+
+/// The second attempt to parse a file, in the way of kubectl: it converts the file to JSON first, which leaves one of
+/// equal keys, and reads `null` as absent. If this fails too, the caller reports the error of the first attempt, which
+/// has a line number.
 fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
     fn remove_nulls(value: &mut Value) {
         match value {
@@ -75,7 +70,7 @@ fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
     serde_json::from_value(parts).ok()
 }
 
-/// The first value of each name counts.
+/// Combines kubeconfigs. The first current context counts, and lookups find the first entry of each name.
 pub(crate) fn merge(files: Vec<Kubeconfig>) -> Kubeconfig {
     let mut merged = Kubeconfig::default();
     for file in files {
@@ -89,25 +84,31 @@ pub(crate) fn merge(files: Vec<Kubeconfig>) -> Kubeconfig {
     merged
 }
 
+/// Resolves the path of the certificate authority, and removes white space and empty values.
+fn normalise_cluster(cluster: &mut Cluster, directory: &Path) {
+    resolve_path(&mut cluster.certificate_authority, directory);
+    for text in [
+        &mut cluster.certificate_authority_data,
+        &mut cluster.tls_server_name,
+        &mut cluster.server,
+    ] {
+        *text = text.as_deref().and_then(without_spaces);
+    }
+}
+
+/// Resolves the paths of a user, and removes empty values and the white space in base64.
 fn normalise_user(user: &mut User, directory: &Path) {
-    let program = user
-        .exec
-        .as_mut()
-        .map(|plugin| &mut plugin.command)
-        .filter(|program| {
-            program
-                .as_ref()
-                .is_some_and(|name| name.contains(is_separator))
-        });
-    for file in [
-        &mut user.client_certificate,
-        &mut user.client_key,
-        &mut user.token_file,
-    ]
-    .into_iter()
-    .chain(program)
+    resolve_path(&mut user.client_certificate, directory);
+    resolve_path(&mut user.client_key, directory);
+    resolve_path(&mut user.token_file, directory);
+    // A command without a separator is looked up in `PATH`.
+    if let Some(plugin) = &mut user.exec
+        && plugin
+            .command
+            .as_ref()
+            .is_some_and(|name| name.contains(is_separator))
     {
-        locate(file, directory);
+        resolve_path(&mut plugin.command, directory);
     }
     for text in [
         &mut user.username,
@@ -128,13 +129,15 @@ fn normalise_user(user: &mut User, directory: &Path) {
         .map(Into::into);
 }
 
-fn locate(file: &mut Option<String>, directory: &Path) {
+/// Prefixes a relative path with `directory`, that of the kubeconfig. Removes an empty path.
+fn resolve_path(file: &mut Option<String>, directory: &Path) {
     *file = file
         .take()
         .filter(|file| !file.is_empty())
         .map(|file| directory.join(file).to_string_lossy().into_owned());
 }
 
+/// The text without any white space; `None` if nothing is left.
 fn without_spaces(text: &str) -> Option<String> {
     Some(text.split_whitespace().collect::<String>()).filter(|text| !text.is_empty())
 }
@@ -157,6 +160,7 @@ pub(crate) fn data_or_file(
     }
 }
 
+/// Attributes an error to the kubeconfig.
 pub(crate) fn invalid(error: &dyn std::error::Error) -> Problem {
     Problem::new(SUBJECT, error_chain(error))
 }

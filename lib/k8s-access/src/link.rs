@@ -24,13 +24,13 @@ pub struct Link {
 }
 
 impl Link {
-    /// Combines both.
+    /// A link on which `protocol` is to be spoken.
     pub fn new(stream: Box<dyn Stream>, protocol: Protocol) -> Self {
         Self { stream, protocol }
     }
 }
 
-/// TCP, with any layers.
+/// A TCP connection, possibly inside a proxy's tunnel or TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -46,7 +46,8 @@ pub enum Protocol {
     Http1Proxy(Option<HeaderValue>),
 }
 
-/// The connection is closed when the response has been read or dropped. A server without TLS gets no credentials.
+/// Sends one request with an absolute URI by HTTP/1.1. The connection is closed when the response has been read or
+/// dropped. A server without TLS gets no credentials.
 pub async fn send_http1(
     link: Link,
     mut request: Request<Full<Bytes>>,
@@ -61,13 +62,15 @@ pub async fn send_http1(
             .insert(HOST, authority.as_str().try_into()?);
     }
     if let Protocol::Http1Proxy(credentials) = link.protocol {
-        request
-            .headers_mut()
-            .extend(credentials.map(|value| (PROXY_AUTHORIZATION, value)));
+        if let Some(value) = credentials {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, value);
+        }
     } else if let Some(origin_form) = uri.path_and_query() {
+        // Only a proxy gets the absolute URI (RFC 9112, section 3.2).
         *request.uri_mut() = Uri::from(origin_form.clone());
     }
     let (mut sender, connection) = http1::handshake(TokioIo::new(link.stream)).await?;
+    // The task does the I/O. Its errors also reach the request or the body of the response.
     tokio::spawn(connection.with_upgrades());
     Ok(sender.send_request(request).await?)
 }

@@ -18,7 +18,7 @@ pub struct Proxy {
     pub(crate) protocol: ProxyProtocol,
     /// `http://HOST:PORT`, whatever the protocol is.
     pub(crate) address: Uri,
-    pub(crate) credentials: Option<Credentials>,
+    pub(crate) credentials: Option<ProxyCredentials>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,29 @@ pub(super) enum ProxyProtocol {
 }
 
 #[derive(Clone)]
-pub(super) struct Credentials {
+pub(super) struct ProxyCredentials {
     pub user: String,
     pub password: String,
+}
+
+/// An environment variable that is set.
+struct Variable {
+    name: String,
+    value: String,
+}
+
+impl Variable {
+    /// Looks up `name`, and then its lower-case form. An empty value counts as unset.
+    fn find(name: &str, read: &impl Fn(&str) -> Option<String>) -> Option<Self> {
+        for name in [name.to_owned(), name.to_lowercase()] {
+            if let Some(value) = read(&name)
+                && !value.is_empty()
+            {
+                return Some(Self { name, value });
+            }
+        }
+        None
+    }
 }
 
 impl Proxy {
@@ -44,32 +64,33 @@ impl Proxy {
         if let Some(url) = proxy_url.filter(|url| !url.is_empty()) {
             return Self::parse("\"proxy-url\" in \"kubeconfig\"", url).map(Some);
         }
-        let either_case = |name: &str| {
-            [name.to_owned(), name.to_lowercase()]
-                .into_iter()
-                .find_map(|name| Some((variable(&name).filter(|value| !value.is_empty())?, name)))
-        };
-        let (exceptions, _) = either_case("NO_PROXY").unwrap_or_default();
+        let exceptions = Variable::find("NO_PROXY", &variable)
+            .map(|found| found.value)
+            .unwrap_or_default();
         let name = if server.scheme() == Some(&Scheme::HTTPS) {
             "HTTPS_PROXY"
         } else {
             "HTTP_PROXY"
         };
-        either_case(name)
-            .filter(|_| !is_direct(server, &exceptions))
-            .map(|(url, name)| Self::parse(&name, &url))
-            .transpose()
+        match Variable::find(name, &variable) {
+            Some(url) if !is_direct(server, &exceptions) => {
+                Self::parse(&url.name, &url.value).map(Some)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// The value of the header `Proxy-Authorization`.
     pub fn authorization(&self) -> Option<HeaderValue> {
-        let Credentials { user, password } = self.credentials.as_ref()?;
+        let ProxyCredentials { user, password } = self.credentials.as_ref()?;
         let encoded = STANDARD.encode(format!("{user}:{password}"));
+        // This cannot fail: base64 has only characters that a header may contain.
         let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
         value.set_sensitive(true);
         Some(value)
     }
 
+    /// Parses `[SCHEME://][USER[:PASSWORD]@]HOST[:PORT]`. `source` names the setting or the variable in errors.
     fn parse(source: &str, url: &str) -> Result<Self, Problem> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let (user_info, location) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -109,7 +130,7 @@ impl Proxy {
             address: format!("http://{host}:{port}")
                 .parse()
                 .map_err(|_| invalid())?,
-            credentials: (!user_info.is_empty()).then(|| Credentials {
+            credentials: (!user_info.is_empty()).then(|| ProxyCredentials {
                 user: decode(user),
                 password: decode(password),
             }),
@@ -128,29 +149,38 @@ pub fn port(url: &Uri) -> u16 {
     url.port_u16().unwrap_or(if is_https { 443 } else { 80 })
 }
 
-/// Whether `server` is a loopback address, or matches an entry of `NO_PROXY`.
+/// Whether `server` is reached without a proxy: it is a loopback address, or matches an entry of `exceptions`
+/// (`NO_PROXY`).
 fn is_direct(server: &Uri, exceptions: &str) -> bool {
     let name = host(server).to_lowercase();
+    // `None` if the host is a name.
     let address = name.parse().ok().map(|ip: IpAddr| ip.to_canonical());
-    let matches = |entry: &str| {
-        if let Ok(network) = entry.parse::<IpNetwork>() {
-            return address.is_some_and(|address| network.contains(address));
-        }
-        let (pattern, only_port) = entry.rsplit_once(':').unwrap_or((entry, ""));
-        let pattern = pattern.trim_matches(['[', ']']);
-        let has_host = match address {
-            Some(address) => pattern.parse() == Ok(address),
-            None => matches_domain(&name, pattern),
-        };
-        entry == "*" || has_host && (only_port.is_empty() || only_port.parse() == Ok(port(server)))
+    if name == "localhost" || address.is_some_and(|address| address.is_loopback()) {
+        return true;
+    }
+    exceptions
+        .to_lowercase()
+        .split(',')
+        .any(|entry| matches_exception(entry.trim(), &name, address, port(server)))
+}
+
+/// Whether an entry of `NO_PROXY` matches a server. The entry is `*`, a CIDR, or an address or a domain with an
+/// optional port.
+fn matches_exception(entry: &str, name: &str, address: Option<IpAddr>, port: u16) -> bool {
+    if entry == "*" {
+        return true;
+    }
+    if let Ok(network) = entry.parse::<IpNetwork>() {
+        return address.is_some_and(|address| network.contains(address));
+    }
+    let (pattern, only_port) = entry.rsplit_once(':').unwrap_or((entry, ""));
+    let pattern = pattern.trim_matches(['[', ']']);
+    let matches_host = match address {
+        Some(address) => pattern.parse() == Ok(address),
+        None => matches_domain(name, pattern),
     };
-    name == "localhost"
-        || address.is_some_and(|address| address.is_loopback())
-        || exceptions
-            .to_lowercase()
-            .split(',')
-            .map(str::trim)
-            .any(matches)
+    let matches_port = only_port.is_empty() || only_port.parse() == Ok(port);
+    matches_host && matches_port
 }
 
 /// `example.com` matches the domain and its subdomains; `.example.com` and `*.example.com` match only the subdomains.

@@ -11,7 +11,8 @@ use crate::credentials::Credentials;
 /// Sends requests whose URI is a path, with the server's address and the user's credentials.
 pub type Sender = BoxCloneSyncService<Request<Full<Bytes>>, Response<Incoming>, BoxError>;
 
-/// Completes each request, and passes it to `send`.
+/// Builds the [`Sender`] that completes each request and passes it to `send`. After a response with status 401, the
+/// next request gets new credentials from the issuer.
 pub fn sender<F>(
     server: Uri,
     credentials: Credentials,

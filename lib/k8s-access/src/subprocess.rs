@@ -1,4 +1,4 @@
-//! Runs a program that a kubeconfig names.
+//! Runs a program that a kubeconfig names, collects its output, and kills it if it hangs or is no longer needed.
 
 use std::io::{self, IsTerminal, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -23,6 +23,7 @@ pub enum Supervision {
 }
 
 impl Supervision {
+    /// The supervision for a command line program: by a person if it has a terminal.
     pub fn of_command() -> Self {
         if io::stdin().is_terminal() || io::stderr().is_terminal() {
             Self::Person
@@ -58,10 +59,11 @@ pub async fn output(mut command: Command, supervision: Supervision) -> Result<Ve
     }
 }
 
-/// `None` after the exit.
+/// A running program, which is killed if this is dropped. `None` after its exit.
 struct Process(Option<Child>);
 
 impl Process {
+    /// Reads the standard output to its end, and waits for the exit.
     async fn finish(&mut self) -> Result<Vec<u8>, Error> {
         let child = self.0.as_mut().ok_or_else(broken_pipe)?;
         let pipe = child.stdout.take().ok_or_else(broken_pipe)?;
@@ -70,6 +72,7 @@ impl Process {
         base::spawn_thread("issuer-output", move || {
             let mut output = Vec::new();
             let read = pipe.take(MAX_OUTPUT).read_to_end(&mut output);
+            // The send fails only if the caller has given up, and then nobody needs the output.
             sender.send(read.map(|_| output))
         })?;
         let output = receiver.await.map_err(|_| broken_pipe())??;
@@ -89,22 +92,28 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let Some(mut child) = self.0.take() else {
+        let Some(child) = self.0.take() else {
             return;
         };
-        // A script hangs in one of its children. The call fails if the program has no group of its own.
+        // Kill the whole process group: a script hangs in one of its children. The call fails if the program has no
+        // group of its own, and the program itself is killed below in any case.
         #[cfg(unix)]
         let _ = nix::sys::signal::killpg(
             nix::unistd::Pid::from_raw(child.id().cast_signed()),
             nix::sys::signal::SIGKILL,
         );
-        let killed = child.kill();
-        // A killed process can stay in a system call, for example on NFS.
-        let reap = |()| base::spawn_thread("issuer-exit", move || child.wait());
-        if let Err(error) = killed.and_then(reap) {
+        if let Err(error) = kill_and_reap(child) {
             tracing::warn!("cannot end the credential plugin: {error}");
         }
     }
+}
+
+/// Kills a process, and collects its exit status in a thread, because a killed process can stay in a system
+/// call, for example on NFS.
+fn kill_and_reap(mut child: Child) -> io::Result<()> {
+    child.kill()?;
+    base::spawn_thread("issuer-exit", move || child.wait())?;
+    Ok(())
 }
 
 fn broken_pipe() -> io::Error {

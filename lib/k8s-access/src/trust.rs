@@ -19,13 +19,13 @@ use crate::x509::{Authorities, algorithms};
 /// Which certificates of a server are accepted.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Those of the operating system's certificate authorities.
+    /// The certificates issued by the operating system's certificate authorities.
     System,
-    /// Those of the certificate authorities in this PEM text.
+    /// The certificates issued by the authorities in this PEM text.
     Authorities(Vec<u8>),
-    /// Those of the certificate authorities in a PEM file, which can be rotated.
+    /// The certificates issued by the authorities in a PEM file, which can be rotated.
     File(PathBuf),
-    /// All: `insecure-skip-tls-verify`.
+    /// All certificates: `insecure-skip-tls-verify`.
     Anyone,
 }
 
@@ -87,6 +87,7 @@ impl RotatedFile {
         Ok(roots)
     }
 
+    /// Reads the file again, and returns the last valid authorities.
     fn reload(&self) -> Authorities {
         let mut roots = self.roots.lock();
         match Self::read(&self.path) {
@@ -97,6 +98,7 @@ impl RotatedFile {
     }
 }
 
+/// Verifies a server for [`Trust::File`] and [`Trust::Anyone`].
 #[derive(Debug)]
 struct Verifier {
     /// Without a file, each certificate is accepted.

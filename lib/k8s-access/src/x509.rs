@@ -55,15 +55,18 @@ impl ServerCertVerifier for Authorities {
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
         let all = algorithms().all;
-        match verify_server_cert_signed_by_trust_anchor(
+        let chain = verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.roots,
             intermediates,
             now,
             all,
-        ) {
-            Err(error) if lacks_only_chain(&error) && self.trusted.contains(leaf) => {}
-            chain => chain?,
+        );
+        if let Err(error) = chain {
+            let is_trusted_itself = lacks_only_chain(&error) && self.trusted.contains(leaf);
+            if !is_trusted_itself {
+                return Err(error);
+            }
         }
         verify_server_name(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
@@ -124,6 +127,7 @@ pub fn client_certificate(
 /// Whether a certificate was issued for a key. The certificate is not parsed, because rustls refuses X.509 version 1,
 /// which the API server and etcd accept.
 fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
+    // A certificate contains the encoded public key as it is. A key that does not tell its public part is accepted.
     key.public_key().is_none_or(|public| {
         let mut parts = certificate.windows(public.len());
         parts.any(|part| part == &*public)
@@ -134,7 +138,8 @@ pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
     crypto::ring::default_provider().signature_verification_algorithms
 }
 
-/// webpki reports these errors only after it has checked the period of validity.
+/// Whether an error means only that no authority vouches for the certificate. webpki reports these errors after it has
+/// checked the period of validity.
 fn lacks_only_chain(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(

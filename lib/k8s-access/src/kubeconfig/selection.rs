@@ -33,7 +33,7 @@ impl Kubeconfig {
             .is_some_and(|cluster| cluster.server.is_some())
     }
 
-    /// The certificates, the key and the token of the current context.
+    /// The files that the current context names: certificates, the key and the token.
     pub fn named_files(&self) -> impl Iterator<Item = &Path> {
         let authorities = self.cluster().map(|cluster| &cluster.certificate_authority);
         let credentials = self
@@ -48,7 +48,8 @@ impl Kubeconfig {
         self.context().is_some()
     }
 
-    /// Reads the certificate authorities, but not the files of the user.
+    /// The server and the user of the current context. Reads the certificate authorities, but not the files of the
+    /// user.
     pub(crate) fn select(&self) -> Result<Selection, Problem> {
         let context = self.context().ok_or_else(|| {
             self.missing_context()
@@ -121,11 +122,13 @@ impl Kubeconfig {
     }
 }
 
-/// `authorities` is the content of `certificate-authority-data`, or else of the file.
+/// Which certificates of the cluster's server are accepted. `authorities` is the content of
+/// `certificate-authority-data`, or else of the file.
 fn trust(cluster: &Cluster, authorities: Option<Vec<u8>>) -> Trust {
     if cluster.insecure_skip_tls_verify == Some(true) {
         return Trust::Anyone;
     }
+    // A regular file is read again for each handshake, so that it can be rotated. A pipe can be read only once.
     if cluster.certificate_authority_data.is_none()
         && let Some(file) = &cluster.certificate_authority
         && Path::new(file).is_file()
