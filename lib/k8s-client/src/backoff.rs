@@ -19,9 +19,9 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The delay after `error`: at least the server's `Retry-After`.
+    /// Doubles the delay, and returns the time to wait after `error`: at least the server's `Retry-After`.
     pub fn after(&mut self, error: &ApiError) -> Duration {
-        self.next_delay().max(error.retry_after)
+        self.advance().max(error.retry_after)
     }
 
     /// Starts again with the shortest delay.
@@ -29,15 +29,16 @@ impl Backoff {
         *self = Self::default();
     }
 
-    pub(super) fn next_delay(&mut self) -> Duration {
+    /// Doubles the delay up to its limit, and returns a random time between half of it and all of it.
+    pub(super) fn advance(&mut self) -> Duration {
         self.previous = (self.previous * 2).clamp(FIRST_DELAY, MAX_DELAY);
         random_between(self.previous / 2, self.previous)
     }
 }
 
 pub(super) fn random_between(min: Duration, max: Duration) -> Duration {
+    // Without a random number, the result is `min`, and only the jitter is lost.
     let random = SysRng.try_next_u32().unwrap_or_default();
-    min + max
-        .saturating_sub(min)
-        .mul_f64(f64::from(random) / f64::from(u32::MAX))
+    let fraction = f64::from(random) / f64::from(u32::MAX);
+    min + max.saturating_sub(min).mul_f64(fraction)
 }

@@ -1,4 +1,8 @@
 //! The client of the API server. A process has one.
+//!
+//! Each subscription starts a reflector task, which lists and watches one kind and sends the objects to the
+//! [`Subscription`]. Single requests, such as patches, go directly to the transport, whose connection all of them
+//! share.
 
 mod events;
 mod list;
@@ -69,6 +73,7 @@ impl Client {
         };
         let (client, endpoints) = Self::load_with(config, failover)?;
         if let Some(endpoints) = endpoints {
+            // No endpoints are known from an earlier run, and `drop` stores none for the next.
             tokio::spawn(client.follow_endpoints(endpoints, Vec::new(), drop));
         }
         Ok(client)
@@ -128,15 +133,19 @@ impl Client {
         self.start_watch(None)
     }
 
-    /// As [`Self::subscribe_unscoped`], with a journal at `path`. It has the serialized models, which must deserialize to equal ones.
+    /// As [`Self::subscribe_unscoped`], with a journal at `path`. The journal has the serialized models, which must
+    /// deserialize to equal ones.
     pub fn subscribe_stored<T: Resource + Serialize>(&self, path: &Path) -> Subscription<T> {
         let journal = Journal::new(path);
         self.journals.lock().push(journal.clone());
-        self.start_watch(Some((journal, serde_json::to_vec::<T>)))
+        self.start_watch(Some(Recorder {
+            journal,
+            encode: serde_json::to_vec::<T>,
+        }))
     }
 
     fn start_watch<T: Resource>(&self, recorder: Option<Recorder<T>>) -> Subscription<T> {
-        let journal = recorder.as_ref().map(|(journal, _)| journal.clone());
+        let journal = recorder.as_ref().map(|recorder| recorder.journal.clone());
         let reflector = reflector::spawn(
             T::KIND,
             self.transport.clone(),
@@ -190,6 +199,7 @@ impl Client {
             .transport
             .patch(action, &target, patch.to_string().into())
             .await?;
+        // The patch has succeeded even if the answer has no numeric version.
         Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
     }
 }

@@ -28,36 +28,40 @@ const STREAM_WINDOW: u32 = 512 << 10;
 /// Larger than the windows of all watches together, so that none of them blocks another.
 const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
 
-/// The last connection.
+/// A connection to a server. The default stands for none.
 #[derive(Clone, Default)]
-struct Current {
-    /// Only with HTTP/2.
+struct Connection {
+    /// The handle for further requests; only with HTTP/2.
     sender: Option<http2::SendRequest<Full<Bytes>>>,
+    /// The turn of the server; only if there are several servers.
     turn: Option<Turn>,
     /// The [generation](ClientCertificate::generation) of the client certificate before the handshake.
     certificate: u64,
 }
 
-impl Current {
-    fn is_over(&self) -> bool {
+impl Connection {
+    fn is_turn_over(&self) -> bool {
         self.turn.as_ref().is_some_and(Turn::is_over)
     }
 
+    /// Whether the connection can take another request.
     fn is_open(&self) -> bool {
-        !self.is_over()
+        !self.is_turn_over()
             && self
                 .sender
                 .as_ref()
                 .is_some_and(|sender| !sender.is_closed())
     }
 
+    /// Reports that the server has failed, which ends its turn if there is another server.
     fn fail(&self) {
         if let Some(turn) = &self.turn {
             turn.fail();
         }
     }
 
-    /// Uses `link` for HTTP/1.1, and otherwise the shared connection.
+    /// Sends a request on `link`, which is given for HTTP/1.1, or else on the shared HTTP/2 connection. A response that
+    /// shows a defect of this server ends its turn.
     async fn send(
         &mut self,
         link: Option<Link>,
@@ -72,22 +76,29 @@ impl Current {
             (None, Some(sender)) => sender.send_request(request).await?,
             (None, None) => return Err("no connection".into()),
         };
+        let status = response.status();
         // A write can fail because of an admission webhook, which all servers share.
-        if (is_read && response.status().is_server_error())
-            || response.status() == StatusCode::UNAUTHORIZED
-        {
+        let is_failed_read = is_read && status.is_server_error();
+        if is_failed_read || status == StatusCode::UNAUTHORIZED {
             self.fail();
         }
         Ok(response)
     }
 }
 
+/// A failed attempt to connect.
+struct DialFailure {
+    time: Instant,
+    message: String,
+}
+
+/// Sends requests on the current connection, and opens a new one when necessary.
 pub(super) struct Connections {
     target: Target,
     certificate: ClientCertificate,
-    current: Mutex<Current>,
+    current: Mutex<Connection>,
     /// Held while dialling, so that concurrent requests share the connection or the error. It contains the last error.
-    dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
+    dialling: tokio::sync::Mutex<Option<DialFailure>>,
 }
 
 impl std::fmt::Debug for Connections {
@@ -108,52 +119,74 @@ impl Connections {
         }
     }
 
+    /// Whether the last connection uses HTTP/2.
     pub fn is_multiplexed(&self) -> bool {
         self.current.lock().sender.is_some()
     }
 
-    /// Makes the next request open a new connection, to another server if there is one. Otherwise, open watches stay on the old one.
+    /// Makes the next request open a new connection, to another server if there is one. With a single server, open
+    /// watches stay on the old connection.
     pub fn discard(&self) {
-        std::mem::take(&mut *self.current.lock()).fail();
+        let mut current = self.current.lock();
+        current.fail();
+        *current = Connection::default();
     }
 
-    /// `request` must be idempotent and have an absolute URI.
+    /// Sends a request, and repeats it once on a new connection if the shared one fails. So `request` must be
+    /// idempotent. Its URI must be absolute.
     pub async fn send(
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
-        if let Some(mut current) = self.open_connection() {
+        if let Some(mut current) = self.reusable_connection() {
             // A GOAWAY or a dead peer may only show now.
             match current.send(None, request.clone()).await {
                 Ok(response) => return Ok(response),
                 // The rest of this request's time limit would count against the next server.
-                Err(error) if current.is_over() => return Err(error),
-                Err(_) if !current.is_open() => {}
-                Err(_) => self.current.lock().sender = None,
+                Err(error) if current.is_turn_over() => return Err(error),
+                Err(error) => {
+                    tracing::debug!(%error, "repeating a request to the API server on a new connection");
+                    // A closed connection is not reused anyway, and another request may have replaced it already.
+                    if current.is_open() {
+                        self.current.lock().sender = None;
+                    }
+                }
             }
         }
         let (mut current, link) = self.connect().await?;
-        current
-            .send(link, request)
-            .await
-            .inspect_err(|_| current.fail())
+        let response = current.send(link, request).await;
+        if response.is_err() {
+            current.fail();
+        }
+        response
     }
 
-    /// Also returns the link if it uses HTTP/1.1.
-    async fn connect(&self) -> Result<(Current, Option<Link>), BoxError> {
+    /// Opens a connection, unless a concurrent request has just done so. Also returns the link if it uses HTTP/1.1,
+    /// because it then serves only one request.
+    async fn connect(&self) -> Result<(Connection, Option<Link>), BoxError> {
         let start = Instant::now();
-        let mut last_error = self.dialling.lock().await;
-        if let Some((_, error)) = last_error.as_ref().filter(|(time, _)| *time > start) {
-            return Err(error.as_str().into());
+        let mut last_failure = self.dialling.lock().await;
+        // An attempt that has failed while this request waited for the lock counts for it, too.
+        if let Some(failure) = last_failure.as_ref()
+            && failure.time > start
+        {
+            return Err(failure.message.as_str().into());
         }
-        if let Some(current) = self.open_connection() {
+        if let Some(current) = self.reusable_connection() {
             return Ok((current, None));
         }
         let certificate = self.certificate.generation();
-        let (link, turn) = self.open_link().await.inspect_err(|error| {
-            *last_error = Some((Instant::now(), error_chain(&**error)));
-        })?;
-        let mut current = Current {
+        let (link, turn) = match self.open_link().await {
+            Ok(opened) => opened,
+            Err(error) => {
+                *last_failure = Some(DialFailure {
+                    time: Instant::now(),
+                    message: error_chain(&*error),
+                });
+                return Err(error);
+            }
+        };
+        let mut current = Connection {
             sender: None,
             turn,
             certificate,
@@ -174,14 +207,16 @@ impl Connections {
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
     }
 
-    /// The server checks the certificate of the connection for each request. Open watches are not checked again, and stay on the old one.
-    fn open_connection(&self) -> Option<Current> {
+    /// The shared connection, if it is open and has the current client certificate. The server checks the certificate
+    /// of the connection for each request. Open watches are not checked again, and stay on the old connection.
+    fn reusable_connection(&self) -> Option<Connection> {
         let current = self.current.lock().clone();
         let is_usable = current.is_open() && current.certificate == self.certificate.generation();
         is_usable.then_some(current)
     }
 }
 
+/// Does the HTTP/2 handshake on a link, and returns the handle for its requests.
 async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>>> {
     let (sender, connection) = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
@@ -192,6 +227,7 @@ async fn start_http2(link: Link) -> hyper::Result<http2::SendRequest<Full<Bytes>
         .initial_connection_window_size(CONNECTION_WINDOW)
         .handshake(TokioIo::new(link.stream))
         .await?;
+    // The task does the I/O. Its errors also reach the requests and the bodies of the responses.
     tokio::spawn(connection);
     Ok(sender)
 }

@@ -1,15 +1,19 @@
 //! Follows the endpoints of the Service `default/kubernetes`, so that the daemon needs no translation of its ClusterIP.
+//!
+//! The addresses in the Service's EndpointSlice become further [`Servers`], and are stored for the next start. A client
+//! that had to begin with the ClusterIP moves to one of them as soon as it is reachable.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use itertools::Itertools;
 use k8s_access::dialer;
 use k8s_access::proxy::Proxy;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep_until};
+use tower::BoxError;
 
 use super::servers::{Server, Servers};
 use super::{Event, Kind, Resource, Scope, Subscription};
@@ -19,22 +23,23 @@ const TLS_NAME: &str = "kubernetes.default.svc";
 const MAX_ENDPOINTS: usize = 16;
 /// The time from new endpoints until the ClusterIP is left. A watch that breaks in its first second would count as a failure.
 const MOVE_DELAY: Duration = Duration::from_secs(3);
+/// The time between further attempts to leave the ClusterIP, and the limit for each of them.
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The slice that the API servers maintain themselves.
 #[derive(Debug, Deserialize)]
 pub(super) struct Slice {
-    endpoints: Option<Vec<Endpoint>>,
-    ports: Option<Vec<Port>>,
+    endpoints: Option<Vec<SliceEndpoint>>,
+    ports: Option<Vec<SlicePort>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Endpoint {
+struct SliceEndpoint {
     addresses: Vec<IpAddr>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Port {
+struct SlicePort {
     name: Option<String>,
     port: Option<u16>,
 }
@@ -45,15 +50,26 @@ impl Resource for Slice {
 }
 
 impl Slice {
-    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+    /// The first address of each endpoint, with the port `https`. Empty without that port.
+    fn addresses(&self) -> Vec<SocketAddr> {
         let mut ports = self.ports.iter().flatten();
-        let port = ports
-            .find(|port| port.name.as_deref() == Some("https"))
-            .and_then(|port| port.port);
+        let https = ports.find(|port| port.name.as_deref() == Some("https"));
+        let Some(port) = https.and_then(|https| https.port) else {
+            return Vec::new();
+        };
         let endpoints = self.endpoints.iter().flatten();
         endpoints
-            .filter_map(move |endpoint| Some(SocketAddr::new(*endpoint.addresses.first()?, port?)))
+            .filter_map(|endpoint| endpoint.addresses.first())
+            .map(|address| SocketAddr::new(*address, port))
+            .collect()
     }
+}
+
+/// The current endpoints, followed by the former ones. Former endpoints stay: of servers that stop one after the other,
+/// any can be the first to return.
+fn merge(current: Vec<SocketAddr>, former: &[SocketAddr]) -> Vec<SocketAddr> {
+    let all = current.into_iter().chain(former.iter().copied());
+    all.unique().take(MAX_ENDPOINTS).collect()
 }
 
 /// Adds endpoints to the servers. They have the credentials and the proxy of the first configured server.
@@ -65,6 +81,8 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// Uses the `known` endpoints at once, and returns the task that follows the slice and passes each new list to
+    /// `store`.
     pub(super) fn follow<S: Fn(Vec<SocketAddr>)>(
         self,
         mut slices: Subscription<Slice>,
@@ -86,19 +104,21 @@ impl Endpoints {
         let mut move_at = Instant::now() + MOVE_INTERVAL;
         loop {
             tokio::select! {
-                event = slices.next() => if let Event::Set { object, .. } = event {
-                    // Former endpoints stay: of servers that stop one after the other, any can be the first to return.
-                    let mut seen = BTreeSet::new();
-                    let new = object.addresses().chain(known.iter().copied()).filter(|address| seen.insert(*address)).take(MAX_ENDPOINTS).collect();
-                    if new != known {
-                        known = new;
+                event = slices.next() => {
+                    let Event::Set { object: slice, .. } = event else {
+                        continue;
+                    };
+                    let merged = merge(slice.addresses(), &known);
+                    if merged != known {
+                        known = merged;
                         self.apply(&known);
                         store(known.clone());
                     }
                     move_at = move_at.min(Instant::now() + MOVE_DELAY);
-                },
+                }
                 () = sleep_until(move_at) => {
-                    // A server may accept the connection and never complete the handshake.
+                    // A server may accept the connection and never complete the handshake. The next attempt follows in
+                    // any case.
                     let _ = tokio::time::timeout(MOVE_INTERVAL, self.servers.leave_cluster_ip()).await;
                     move_at = Instant::now() + MOVE_INTERVAL;
                 }
@@ -106,18 +126,23 @@ impl Endpoints {
         }
     }
 
+    /// Replaces the endpoints among the servers.
     fn apply(&self, addresses: &[SocketAddr]) {
+        let mut servers = Vec::new();
+        for address in addresses {
+            match self.server_at(*address) {
+                Ok(server) => servers.push(server),
+                Err(error) => tracing::warn!("the API server {address} is not used: {error}"),
+            }
+        }
+        self.servers.set_endpoints(servers);
+    }
+
+    fn server_at(&self, address: SocketAddr) -> Result<Arc<Server>, BoxError> {
         let mut config = self.config.clone();
         config.tls_server_name = Some(TLS_NAME.to_owned());
-        self.servers
-            .set_endpoints(addresses.iter().filter_map(|address| {
-                config.url = format!("https://{address}").parse().ok()?;
-                let dial = dialer::new(&config, self.proxy.clone())
-                    .inspect_err(|error| {
-                        tracing::warn!("the API server {address} is not used: {error}")
-                    })
-                    .ok()?;
-                Some(Server::new(config.url.clone(), dial))
-            }));
+        config.url = format!("https://{address}").parse()?;
+        let dial = dialer::new(&config, self.proxy.clone())?;
+        Ok(Server::new(config.url, dial))
     }
 }

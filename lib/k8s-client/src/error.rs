@@ -68,7 +68,7 @@ pub(super) struct Action<'a> {
 }
 
 impl Action<'_> {
-    /// The server has not answered, or not as an API server does.
+    /// The error for a server that has not answered, or not as an API server does.
     pub fn unreachable(self, cause: impl fmt::Display) -> ApiError {
         let Self { verb, resource } = self;
         ApiError {
@@ -79,7 +79,7 @@ impl Action<'_> {
         }
     }
 
-    /// The server has answered with an error status.
+    /// The error for an answer with an HTTP error status.
     pub fn refused(self, status: u16, message: &str) -> ApiError {
         let Self { verb, resource } = self;
         let mut error = self.unreachable(message);
@@ -89,7 +89,9 @@ impl Action<'_> {
             404 => ErrorKind::NotFound,
             409 => ErrorKind::Conflict,
             410 => ErrorKind::Expired,
-            400..500 if ![408, 429].contains(&status) => ErrorKind::Invalid,
+            // "Request Timeout" and "Too Many Requests" are transient.
+            408 | 429 => ErrorKind::Unreachable,
+            400..500 => ErrorKind::Invalid,
             _ => ErrorKind::Unreachable,
         };
         error.problem.remedy = match error.kind {

@@ -2,6 +2,9 @@
 //!
 //! Only objects whose model has changed are appended, and the file is rewritten when most of it is outdated. So the writes are in
 //! proportion to the changes, not to the cluster.
+//!
+//! The subscription reports each change to the [`Journal`], which keeps its line in memory. A task appends the pending
+//! lines and a checkpoint after a delay. `format` describes the lines, and `file` writes them.
 
 mod file;
 mod format;
@@ -17,7 +20,7 @@ use base::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use self::file::JournalFile;
 pub(super) use self::format::Snapshot;
@@ -37,13 +40,29 @@ const MIN_COMPACTED_BYTES: usize = 64 << 10;
 /// What a line needs besides key and object, at most.
 const LINE_OVERHEAD: usize = 32;
 
-/// The objects in a journal; `None` if it is missing or unreadable. Blocks.
+/// The objects in a journal; `None` if it is missing or unreadable, so that the caller does without a copy. Blocks.
 pub fn stored_objects<T: Resource>(path: &Path) -> Option<impl Iterator<Item = (Key, T)> + use<T>> {
-    let objects = Snapshot::read(path).ok()??.objects.into_iter();
-    Some(objects.filter_map(|raw| Some((raw.key, serde_json::from_slice(&raw.json).ok()?))))
+    let objects = read_snapshot(path)?.objects.into_iter();
+    Some(
+        objects.filter_map(|raw| match serde_json::from_slice(&raw.json) {
+            Ok(object) => Some((raw.key, object)),
+            Err(error) => {
+                debug!(%error, "the stored object {} is ignored", raw.key);
+                None
+            }
+        }),
+    )
 }
 
-/// Clones share the journal. No method blocks.
+/// Reads a journal. An error is logged at debug level only, because [`Journal::open`] warns of it.
+fn read_snapshot(path: &Path) -> Option<Snapshot> {
+    Snapshot::read(path).unwrap_or_else(|error| {
+        debug!(%error, "cannot read {}", path.display());
+        None
+    })
+}
+
+/// The journal of one kind. Clones share it. Only its private methods block.
 #[derive(Clone, Debug)]
 pub(super) struct Journal(Arc<Shared>);
 
@@ -53,7 +72,9 @@ struct Shared {
     content: Mutex<Content>,
     /// Locked during a write.
     file: Mutex<JournalFile>,
+    /// Starts the delay of the next write.
     changed: Notify,
+    /// Ends that delay, because [`MAX_PENDING`] lines wait.
     full: Notify,
 }
 
@@ -65,12 +86,15 @@ struct Content {
     live_bytes: usize,
     /// The unwritten line of each object.
     pending: BTreeMap<Key, Vec<u8>>,
-    /// `None` during a list.
+    /// The version and the scope of the objects; `None` during a list.
     checkpoint: Option<Checkpoint>,
+    /// Whether the checkpoint is to be written even if no object has changed.
     is_checkpoint_due: bool,
+    /// Whether the last write has failed. Only the first failure of a series is logged.
     has_failed: bool,
 }
 
+/// Stands for the JSON of an object: its hash, and the maximum length of its line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Digest {
     hash: u64,
@@ -78,8 +102,8 @@ struct Digest {
 }
 
 impl Content {
-    /// Returns whether the object has changed.
-    fn note(&mut self, key: &Key, json: &[u8]) -> bool {
+    /// Records the content of an object. Returns whether it is new or has changed.
+    fn update_digest(&mut self, key: &Key, json: &[u8]) -> bool {
         let mut hasher = DefaultHasher::new();
         hasher.write(json);
         let new = Digest {
@@ -91,6 +115,7 @@ impl Content {
         old != Some(new)
     }
 
+    /// Forgets an object, and queues the line for its deletion.
     fn remove(&mut self, key: &Key) {
         if let Some(old) = self.digests.remove(key) {
             self.live_bytes -= old.length;
@@ -114,40 +139,50 @@ impl Journal {
         }))
     }
 
-    /// Reads the file and starts the task that writes it. Precedes all changes.
+    /// Reads the file and starts the task that writes it. Must be called before any change.
     pub async fn open(self) -> Option<Snapshot> {
         let journal = self.clone();
-        let opened = spawn_blocking(move || {
-            let snapshot = Snapshot::read(&journal.0.path)
-                .inspect_err(|error| warn!("{} is ignored: {error}", journal.0.path.display()))
-                .ok()??;
-            journal.0.file.lock().length = snapshot.length;
-            let mut content = journal.content();
-            for object in &snapshot.objects {
-                content.note(&object.key, &object.json);
-            }
-            Some(snapshot)
-        });
-        let snapshot = opened.await.ok().flatten();
+        // The task fails only if the runtime shuts down.
+        let snapshot = spawn_blocking(move || journal.load()).await.unwrap_or(None);
         tokio::spawn(self.write_changes());
         snapshot
     }
 
-    pub fn read(&self) -> JoinHandle<Option<Snapshot>> {
-        let path = Arc::clone(&self.0.path);
-        spawn_blocking(move || Snapshot::read(&path).ok()?)
+    /// Reads the file, and records its objects as written. The first write replaces an unreadable file. Blocks.
+    fn load(&self) -> Option<Snapshot> {
+        let snapshot = match Snapshot::read(&self.0.path) {
+            Ok(snapshot) => snapshot?,
+            Err(error) => {
+                warn!("{} is ignored: {error}", self.0.path.display());
+                return None;
+            }
+        };
+        self.0.file.lock().length = snapshot.length;
+        let mut content = self.content();
+        for object in &snapshot.objects {
+            content.update_digest(&object.key, &object.json);
+        }
+        Some(snapshot)
     }
 
-    /// Whether it has neither an object nor a list of this process.
+    /// Starts to read the file in a blocking task.
+    pub fn read(&self) -> JoinHandle<Option<Snapshot>> {
+        let path = Arc::clone(&self.0.path);
+        spawn_blocking(move || read_snapshot(&path))
+    }
+
+    /// Whether the journal has neither an object nor a complete list of this process.
     pub fn is_blank(&self) -> bool {
         let content = self.content();
         content.digests.is_empty() && content.checkpoint.is_none()
     }
 
+    /// Suspends the checkpoints, so that a reader ignores the lines of an incomplete list.
     pub fn begin_list(&self) {
         self.content().checkpoint = None;
     }
 
+    /// Completes a list: deletes the objects that are not in `existing`, and schedules a checkpoint.
     pub fn end_list(&self, existing: &BTreeSet<Key>, scope: Scope, version: u64) {
         let mut content = self.content();
         let gone: Vec<Key> = content
@@ -156,22 +191,27 @@ impl Journal {
             .filter(|key| !existing.contains(*key))
             .cloned()
             .collect();
-        gone.iter().for_each(|key| content.remove(key));
+        for key in &gone {
+            content.remove(key);
+        }
         content.checkpoint = Some(Checkpoint::now(scope, version));
         content.is_checkpoint_due = true;
         self.0.changed.notify_one();
     }
 
+    /// Queues the line of an object, unless its JSON is unchanged.
     pub fn set(&self, key: &Key, version: u64, json: &[u8]) {
         let mut content = self.content();
-        if content.note(key, json) {
-            content
-                .pending
-                .insert(key.clone(), format::object_line(key, version, json));
-            self.0.changed.notify_one();
-            if content.pending.len() == MAX_PENDING {
-                self.0.full.notify_one();
-            }
+        let has_changed = content.update_digest(key, json);
+        if !has_changed {
+            return;
+        }
+        content
+            .pending
+            .insert(key.clone(), format::object_line(key, version, json));
+        self.0.changed.notify_one();
+        if content.pending.len() == MAX_PENDING {
+            self.0.full.notify_one();
         }
     }
 
@@ -187,23 +227,30 @@ impl Journal {
             .checkpoint
             .take()
             .map(|old| Checkpoint::now(old.scope, version));
-        content.is_checkpoint_due |= content.digests.len() >= MIN_RESUMED_OBJECTS;
+        // A smaller journal is never resumed, so its version alone is not worth a write.
+        if content.digests.len() >= MIN_RESUMED_OBJECTS {
+            content.is_checkpoint_due = true;
+        }
     }
 
-    /// Returns the number of bytes that were due, after they have been written.
+    /// Writes the pending lines, and returns their size in bytes. A failure is logged.
     pub async fn flush(&self) -> usize {
         let journal = self.clone();
+        // The task fails only if the runtime shuts down.
         spawn_blocking(move || journal.write())
             .await
             .unwrap_or_default()
     }
 
+    /// The task that writes the pending lines some time after each change. Does not return.
     async fn write_changes(self) {
         let mut delay = MIN_DELAY;
         loop {
+            // A timeout is no failure: without a change, it is the time to write the current version.
             let _ = timeout(VERSION_INTERVAL, self.0.changed.notified()).await;
             let is_full = timeout(delay, self.0.full.notified()).await.is_ok();
             let bytes = self.flush().await;
+            // The parts of a long list say nothing about the rate of changes.
             if !is_full {
                 delay = DELAY_PER_BYTE
                     .mul_f64(bytes as f64)
@@ -212,39 +259,56 @@ impl Journal {
         }
     }
 
+    /// Appends the pending lines and the checkpoint, and compacts the file if most of it is outdated. Returns the
+    /// number of bytes that were due. Blocks.
     fn write(&self) -> usize {
         let mut file = self.0.file.lock();
         let mut content = self.content();
-        if !take(&mut content.is_checkpoint_due) && content.pending.is_empty() {
+        let is_checkpoint_due = take(&mut content.is_checkpoint_due);
+        if !is_checkpoint_due && content.pending.is_empty() {
             return 0;
         }
-        let mut lines = take(&mut content.pending);
+        let lines = take(&mut content.pending);
         let checkpoint = content.checkpoint.as_ref().map(Checkpoint::line);
         let max_length = 2 * content.live_bytes + MIN_COMPACTED_BYTES;
+        // The subscription must not wait for the disk.
         drop(content);
 
-        let bytes = lines
+        let all_lines: Vec<&[u8]> = lines
             .values()
             .chain(&checkpoint)
             .map(Vec::as_slice)
-            .collect::<Vec<_>>()
-            .concat();
+            .collect();
+        let bytes = all_lines.concat();
         let mut result = file.append(&bytes);
         if result.is_err() {
-            let mut content = self.content();
-            lines.append(&mut content.pending);
-            (content.pending, content.is_checkpoint_due) = (lines, true);
+            self.requeue(lines);
         } else if checkpoint.is_some() && file.length > max_length {
             result = file.compact();
         }
+        self.record_outcome(result);
+        bytes.len()
+    }
+
+    /// Keeps the lines of a failed write for the next one. Newer lines for the same objects replace them.
+    fn requeue(&self, mut lines: BTreeMap<Key, Vec<u8>>) {
+        let mut content = self.content();
+        lines.append(&mut content.pending);
+        content.pending = lines;
+        content.is_checkpoint_due = true;
+    }
+
+    /// Logs a failed write, unless the previous one has failed too.
+    fn record_outcome(&self, result: std::io::Result<()>) {
         let had_failed = std::mem::replace(&mut self.content().has_failed, result.is_err());
-        if let Some(error) = result.err().filter(|_| !had_failed) {
+        if let Err(error) = result
+            && !had_failed
+        {
             warn!(
                 "cannot write {}: {error}: after a reboot, the node lacks the current objects until the API server is reachable",
-                file.path.display()
+                self.0.path.display()
             );
         }
-        bytes.len()
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {

@@ -3,10 +3,12 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
 
 use cni::files;
 use hyper::Uri;
 use k8s_access::kubeconfig::{self, Kubeconfig};
+use k8s_access::link::Dial;
 use k8s_access::proxy::{Proxy, host, port};
 use k8s_access::{Credentials, dialer};
 use node_api::config::Config;
@@ -22,6 +24,7 @@ const KEY: &str = "\"kubeconfig\"";
 /// The servers that a client may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failover {
+    /// Only the servers of `api_servers`, or else that of the kubeconfig or the service account.
     Configured,
     /// Also the endpoints of `default/kubernetes`.
     Endpoints,
@@ -36,10 +39,11 @@ pub(super) struct Access {
     pub server: String,
     /// Host and port of each configured server.
     pub hosts: Vec<(String, u16)>,
-    /// If they may be used, and the credentials are for the API servers themselves.
+    /// Set if the endpoints may be used, and the credentials are for the API servers themselves.
     pub endpoints: Option<Endpoints>,
 }
 
+/// Prepares the access to the API servers from the daemon's settings, `keys`. Contacts no server.
 pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem> {
     let Some(path) = keys.kubeconfig.as_deref() else {
         let config = k8s_access::Config::in_cluster().map_err(|problem| {
@@ -49,6 +53,7 @@ pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem>
         return access_by(config, keys, failover);
     };
     let file = read(path)?;
+    // If loading fails, a file that the daemon has no permission to read is the more helpful explanation.
     let unreadable = file
         .named_files()
         .try_for_each(|path| access::check_readable(KEY, path))
@@ -70,35 +75,37 @@ pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
     Err(Problem::new(KEY, cause).with_remedy("select one with `kubectl config use-context`"))
 }
 
-/// A FIFO would block the daemon, so the files are tested first. Other errors are reported when a file is needed.
+/// Reads a kubeconfig, after a test of it and of the files that it names.
 fn read(path: &Path) -> Result<Kubeconfig, Problem> {
-    let test = |path: &Path| match files::read(path) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::FileTooLarge | ErrorKind::InvalidInput
-            ) =>
-        {
-            Err(Problem::new(
-                KEY,
-                format!("cannot read {}: {error}", path.display()),
-            ))
-        }
-        _ => Ok(()),
-    };
-    test(path)?;
+    reject_special_or_large(path)?;
     let file = kubeconfig::read(path).map_err(|problem| Problem::new(KEY, problem))?;
-    file.named_files().try_for_each(test)?;
+    file.named_files().try_for_each(reject_special_or_large)?;
     Ok(file)
 }
 
+/// A FIFO would block the daemon. Other errors are reported when the file is needed.
+fn reject_special_or_large(path: &Path) -> Result<(), Problem> {
+    if let Err(error) = files::read(path)
+        && matches!(
+            error.kind(),
+            ErrorKind::FileTooLarge | ErrorKind::InvalidInput
+        )
+    {
+        let cause = format!("cannot read {}: {error}", path.display());
+        return Err(Problem::new(KEY, cause));
+    }
+    Ok(())
+}
+
+/// Combines `config`, from the kubeconfig or the service account, with the daemon's settings, `keys`.
 fn access_by(
     mut config: k8s_access::Config,
     keys: &Config,
     failover: Failover,
 ) -> Result<Access, Problem> {
+    // Without a kubeconfig, this is the ClusterIP of `default/kubernetes`.
     let named_server = config.url.clone();
-    let cluster_ip = keys.kubeconfig.is_none().then(|| config.url.clone());
+    // The validation of the configuration has rejected URLs that do not parse.
     let mut urls: Vec<Uri> = keys
         .api_servers
         .iter()
@@ -108,7 +115,7 @@ fn access_by(
         Some(first) => config.url = first.clone(),
         None => urls.push(config.url.clone()),
     }
-    let credentials = credentials(&mut config, &urls, keys, named_server)?;
+    let credentials = load_credentials(&mut config, &urls, keys, named_server.clone())?;
     let url = &config.url;
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         return Err(
@@ -116,54 +123,87 @@ fn access_by(
                 .with_remedy("use https://HOST:PORT"),
         );
     }
-    let proxy_for = |url: &Uri| {
-        Proxy::choose(url, config.proxy_url.as_deref(), |name| {
-            std::env::var(name).ok()
-        })
-    };
-    let dial_to = |url: &Uri| {
-        let mut config = config.clone();
-        config.url = url.clone();
-        dialer::new(&config, proxy_for(url)?).map_err(|error| invalid(&*error))
-    };
-    let server_at = |url: &Uri| Ok(Server::new(url.clone(), dial_to(url)?));
     // Plain HTTP or a path means a gateway, such as `kubectl proxy` or Rancher.
-    let uses_endpoints =
-        failover != Failover::Configured && url.scheme_str() == Some("https") && url.path() == "/";
-    let servers = if uses_endpoints && keys.api_servers.is_empty() && keys.kubeconfig.is_none() {
-        Some(Servers::new(Vec::new(), Some(server_at(url)?)))
-    } else if uses_endpoints || urls.len() > 1 {
-        let last_resort =
-            cluster_ip.filter(|_| uses_endpoints && failover == Failover::EndpointsAndClusterIp);
-        Some(Servers::new(
-            urls.iter().map(server_at).collect::<Result<_, Problem>>()?,
-            last_resort.as_ref().map(server_at).transpose()?,
-        ))
+    let is_gateway = url.scheme_str() != Some("https") || url.path() != "/";
+    let failover = if is_gateway {
+        Failover::Configured
     } else {
-        None
+        failover
     };
+    let servers = failover_servers(&config, keys, &urls, &named_server, failover)?;
     let target = match &servers {
         Some(servers) => Target::Several(servers.clone()),
-        None => Target::One(dial_to(url)?),
+        None => Target::One(dial_to(&config, url)?),
     };
-    let proxy = proxy_for(url)?;
+    let proxy = proxy_for(&config, url)?;
+    let endpoints = match servers {
+        Some(servers) if failover != Failover::Configured => Some(Endpoints {
+            servers,
+            config: config.clone(),
+            proxy,
+        }),
+        _ => None,
+    };
     Ok(Access {
         server: url.to_string(),
         hosts: urls
             .iter()
             .map(|url| (host(url).to_owned(), port(url)))
             .collect(),
-        endpoints: servers.filter(|_| uses_endpoints).map(|servers| Endpoints {
-            servers,
-            config: config.clone(),
-            proxy,
-        }),
+        endpoints,
         transport: Transport::new(&config, credentials, target),
     })
 }
 
-/// `named_server` is that of the kubeconfig, which `urls` may have replaced.
-fn credentials(
+/// The servers among which the client chooses; `None` if there is only one, and no endpoints will be added.
+///
+/// `urls` are the configured servers. `named_server` is that of the kubeconfig, or in a pod the ClusterIP.
+fn failover_servers(
+    config: &k8s_access::Config,
+    keys: &Config,
+    urls: &[Uri],
+    named_server: &Uri,
+    failover: Failover,
+) -> Result<Option<Arc<Servers>>, Problem> {
+    let uses_endpoints = failover != Failover::Configured;
+    if !uses_endpoints && urls.len() == 1 {
+        return Ok(None);
+    }
+    let server_at = |url: &Uri| dial_to(config, url).map(|dial| Server::new(url.clone(), dial));
+    let knows_cluster_ip = keys.kubeconfig.is_none();
+    if knows_cluster_ip && keys.api_servers.is_empty() {
+        // The only URL is the ClusterIP, which is left as soon as an endpoint is known.
+        return Ok(Some(Servers::new(
+            Vec::new(),
+            Some(server_at(named_server)?),
+        )));
+    }
+    let configured = urls.iter().map(server_at).collect::<Result<_, Problem>>()?;
+    let last_resort = if knows_cluster_ip && failover == Failover::EndpointsAndClusterIp {
+        Some(server_at(named_server)?)
+    } else {
+        None
+    };
+    Ok(Some(Servers::new(configured, last_resort)))
+}
+
+/// The way to the server at `url`, with the trust and the certificate of `config`.
+fn dial_to(config: &k8s_access::Config, url: &Uri) -> Result<Dial, Problem> {
+    let proxy = proxy_for(config, url)?;
+    let mut config = config.clone();
+    config.url = url.clone();
+    dialer::new(&config, proxy).map_err(|error| invalid(&*error))
+}
+
+/// The proxy for a server. A variable that is not UTF-8 counts as unset.
+fn proxy_for(config: &k8s_access::Config, url: &Uri) -> Result<Option<Proxy>, Problem> {
+    let variable = |name: &str| std::env::var(name).ok();
+    Proxy::choose(url, config.proxy_url.as_deref(), variable)
+}
+
+/// Loads the credentials, or removes them from `config` if none of the servers in `urls` has TLS. `named_server` is
+/// that of the kubeconfig, which `urls` may have replaced.
+fn load_credentials(
     config: &mut k8s_access::Config,
     urls: &[Uri],
     keys: &Config,

@@ -13,7 +13,7 @@ use super::{Identity, Key};
 #[derive(Debug)]
 pub(super) struct RawObject {
     pub key: Key,
-    /// 0 if the resource version is no number.
+    /// The resource version; 0 if it is no number.
     pub version: u64,
     pub json: Bytes,
 }
@@ -81,7 +81,11 @@ pub(crate) enum WatchEventType {
 impl WatchEventType {
     /// The change in the number of objects.
     pub fn growth(self) -> i32 {
-        i32::from(self == Self::Added) - i32::from(self == Self::Deleted)
+        match self {
+            Self::Added => 1,
+            Self::Deleted => -1,
+            Self::Modified | Self::Bookmark | Self::Error => 0,
+        }
     }
 }
 
@@ -137,17 +141,18 @@ impl Metadata {
     /// Reads an object only up to the end of its metadata, which precedes the much larger specification and status.
     pub fn of(object: &[u8]) -> Option<Self> {
         let mut metadata = None;
-        // The deserializer reports the unread rest as an error.
+        // The deserializer reports the unread rest as an error. An error before the end of the metadata leaves `None`.
         let _ = serde_json::Deserializer::from_slice(object)
             .deserialize_map(MetadataVisitor(&mut metadata));
         metadata
     }
 
-    /// 0 if the resource version is no number.
+    /// The resource version as a number; 0 if it is none, which the API allows.
     pub fn version(&self) -> u64 {
         self.resource_version.parse().unwrap_or_default()
     }
 
+    /// Combines the `json` of the object with its key and version; `None` if the object has no name.
     pub fn identify(&self, identity: Identity, json: Bytes) -> Option<RawObject> {
         Some(RawObject {
             key: self.key(identity)?,
@@ -156,12 +161,14 @@ impl Metadata {
         })
     }
 
-    /// `None` if the object has no name.
+    /// The key of the object; `None` if it has no name. The name also stands in for a missing UID.
     pub fn key(&self, identity: Identity) -> Option<Key> {
         if identity == Identity::Uid && !self.uid.is_empty() {
             Some(self.uid.as_str().into())
+        } else if self.name.is_empty() {
+            None
         } else {
-            (!self.name.is_empty()).then(|| self.to_string().into())
+            Some(self.to_string().into())
         }
     }
 }
@@ -175,6 +182,7 @@ impl fmt::Display for Metadata {
     }
 }
 
+/// Stores the field `metadata` of an object, and stops there.
 struct MetadataVisitor<'a>(&'a mut Option<Metadata>);
 
 impl<'de> Visitor<'de> for MetadataVisitor<'_> {

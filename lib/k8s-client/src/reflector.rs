@@ -51,13 +51,15 @@ const MIN_WATCH: Duration = Duration::from_secs(1);
 pub(super) enum Message {
     /// etcd was restored from a backup.
     Restored,
+    /// A list begins.
     Listing(Scope),
+    /// An object of the current list.
     Listed(RawObject),
-    Synced {
-        scope: Scope,
-        version: u64,
-    },
+    /// The list is complete.
+    Synced { scope: Scope, version: u64 },
+    /// The watch has reported a new or modified object.
     Changed(RawObject),
+    /// The watch has reported a deletion.
     Deleted(RawObject),
     /// There was no further change up to this version.
     Bookmark(u64),
@@ -117,6 +119,7 @@ struct Reflector {
     queue: mpsc::Sender<Message>,
     /// The content of the journal, until the first attempt to resume.
     stored: Option<Snapshot>,
+    /// The number of objects in the scope, which determines how widely lists are spread.
     object_count: u32,
     /// The resource version of the last list, event or bookmark.
     version: String,
@@ -126,7 +129,7 @@ struct Reflector {
     failure: watch::Sender<Option<Failure>>,
 }
 
-/// What follows a watch.
+/// The states of the diagram above. Each method for a state returns the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Watch,
@@ -135,12 +138,14 @@ enum Step {
 }
 
 impl Reflector {
-    /// Starts again with a list when the scope changes, or when any reflector detects a restored backup.
+    /// The task of the reflector, which ends with its subscription. Starts again with a list when the `wanted` scope
+    /// changes, or when any reflector detects a restored backup.
     async fn run(mut self, mut wanted: watch::Receiver<Option<Scope>>, journal: Option<Journal>) {
         let mut restored = self.signals.restored.subscribe();
         if let Some(journal) = journal {
             self.stored = journal.open().await;
         }
+        // `has_changed` fails when the subscription has been dropped. That also wakes up `changed` below.
         while wanted.has_changed().is_ok() {
             let scope = wanted.borrow_and_update().clone();
             tokio::select! {
@@ -156,6 +161,7 @@ impl Reflector {
         }
     }
 
+    /// Lists and watches the objects of a scope until [`Self::run`] cancels it. Without a scope, it only waits.
     async fn follow(&mut self, scope: Option<Scope>) -> Infallible {
         let Some(scope) = scope else {
             return std::future::pending().await;
@@ -186,6 +192,7 @@ impl Reflector {
         Duration::from_secs(random_between(min, max).as_secs())
     }
 
+    /// Requests the changes after `version`, for `duration`.
     async fn open_watch(
         &self,
         scope: &Scope,
@@ -205,6 +212,7 @@ impl Reflector {
             .await
     }
 
+    /// Watches from the last known version, until the watch ends or fails.
     async fn watch(&mut self, scope: &Scope) -> Step {
         sleep_until(self.not_before).await;
         let duration = self.watch_duration();
@@ -212,7 +220,7 @@ impl Reflector {
         match self.open_watch(scope, &self.version, duration).await {
             Ok(lines) => self.read_events(lines, end).await,
             Err(error) if error.kind == ErrorKind::Expired || self.is_absent(&error) => {
-                self.spread_list();
+                self.delay_list();
                 Step::List
             }
             Err(error) => {
@@ -222,7 +230,9 @@ impl Reflector {
         }
     }
 
-    /// `end` is the time at which the server is to end the watch.
+    /// Forwards the events of a watch until it ends. `end` is the time at which the server is to end the watch.
+    ///
+    /// A watch has worked, and so ends a failure, once it has lasted for [`MIN_WATCH`] or has advanced the version.
     async fn read_events(&mut self, mut lines: Lines, end: Instant) -> Step {
         let mut probation = pin!(sleep(MIN_WATCH));
         let mut has_worked = false;
@@ -245,10 +255,10 @@ impl Reflector {
                 }
                 Err(interruption) => break interruption,
             };
-            // A watch from the same version would fail in the same way.
+            // A list follows, because a watch from the same version would fail in the same way.
             if let Err(error) = applied {
                 if error.kind == ErrorKind::Expired {
-                    self.spread_list();
+                    self.delay_list();
                 } else {
                     self.fail(error);
                 }
@@ -259,8 +269,9 @@ impl Reflector {
             self.backoff.reset();
             self.recover();
         }
+        let is_on_time = Instant::now() + MIN_WATCH >= end;
         match interruption {
-            Interruption::Ended if Instant::now() + MIN_WATCH >= end => return Step::Watch,
+            Interruption::Ended if is_on_time => return Step::Watch,
             Interruption::Idle => {
                 self.transport.discard_connection();
                 return Step::Watch;
@@ -274,6 +285,7 @@ impl Reflector {
         Step::CompareVersions
     }
 
+    /// Decodes a line of a watch, and forwards its event. An `ERROR` event becomes the error.
     async fn apply(&mut self, line: &Bytes) -> Result<(), ApiError> {
         let action = self.action("watch");
         let invalid = |error| action.unreachable(format!("invalid event: {error}"));
@@ -286,6 +298,7 @@ impl Reflector {
         Ok(())
     }
 
+    /// Sends an event to the subscription, and updates the version and the number of objects.
     async fn forward(&mut self, event: WatchEvent) {
         let Some(metadata) = self.metadata(&event.object) else {
             return;
@@ -305,9 +318,10 @@ impl Reflector {
         }
     }
 
-    /// A list without a resource version is a consistent read, so its version is the server's current one.
+    /// Checks after a broken watch whether etcd was restored, by a list of one object. A list without a resource
+    /// version is a consistent read, so its version is the server's current one.
     async fn compare_versions(&mut self, scope: &Scope) -> Step {
-        match self.page(scope, 1, None).await {
+        match self.fetch_page(scope, 1, None).await {
             Ok(page) => {
                 self.detect_restore(&page.version).await;
                 self.signals.reconnected.send_replace(());
@@ -324,7 +338,9 @@ impl Reflector {
     /// Does not return if `current` shows a restored backup: [`Self::run`] then restarts all reflectors. The others may not detect it
     /// themselves, because the server's version can have passed theirs again.
     async fn detect_restore(&self, current: &str) {
-        if let (Ok(version), Ok(last)) = (current.parse::<u64>(), self.version.parse::<u64>())
+        // Versions that are no numbers cannot be compared. The last version is empty before the first list.
+        if let Ok(version) = current.parse::<u64>()
+            && let Ok(last) = self.version.parse::<u64>()
             && version < last
         {
             tracing::warn!(
@@ -336,6 +352,7 @@ impl Reflector {
         }
     }
 
+    /// As [`Metadata::of`], and logs an object without valid metadata.
     fn metadata(&self, json: &[u8]) -> Option<Metadata> {
         let metadata = Metadata::of(json);
         if metadata.is_none() {
@@ -347,6 +364,7 @@ impl Reflector {
         metadata
     }
 
+    /// The path and the query of a request for the objects of `scope`.
     fn target<'a>(
         &self,
         scope: &Scope,
@@ -367,36 +385,46 @@ impl Reflector {
 
     /// Delays the next request without reporting a failure.
     fn pause(&mut self) {
-        self.not_before = Instant::now() + self.backoff.next_delay();
+        self.not_before = Instant::now() + self.backoff.advance();
     }
 
-    fn spread_list(&mut self) {
+    /// Delays the next list by a random time that grows with its size, so that the nodes do not all list at once.
+    fn delay_list(&mut self) {
         self.pause();
         let spread = (SPREAD_PER_OBJECT * self.object_count).min(MAX_SPREAD);
         self.not_before += random_between(Duration::ZERO, spread);
     }
 
+    /// Publishes a failure and backs off. A repetition of the previous problem is not logged.
     fn fail(&mut self, error: ApiError) {
         self.not_before = Instant::now() + self.backoff.after(&error);
-        self.failure.send_modify(|failure| {
-            let previous = failure.take();
-            let previous = previous.as_ref();
-            if previous.is_none_or(|previous| previous.error.problem != error.problem) {
-                tracing::warn!("{error}");
-            }
-            *failure = Some(Failure {
+        let previous = self.failure.borrow().clone();
+        let is_repeated = previous
+            .as_ref()
+            .is_some_and(|previous| previous.error.problem == error.problem);
+        if !is_repeated {
+            tracing::warn!("{error}");
+        }
+        let failure = match previous {
+            Some(previous) => Failure {
                 error,
-                since: previous.map_or_else(Timestamp::now, |previous| previous.since),
-                attempts: previous.map_or(1, |previous| previous.attempts.saturating_add(1)),
-            });
-        });
+                since: previous.since,
+                attempts: previous.attempts.saturating_add(1),
+            },
+            None => Failure {
+                error,
+                since: Timestamp::now(),
+                attempts: 1,
+            },
+        };
+        self.failure.send_replace(Some(failure));
     }
 
+    /// Withdraws the published failure, if there is one.
     fn recover(&self) {
-        if self
-            .failure
-            .send_if_modified(|failure| failure.take().is_some())
-        {
+        let was_failing = self.failure.borrow().is_some();
+        if was_failing {
+            self.failure.send_replace(None);
             tracing::info!("the API server answers for {} again", self.kind.plural());
         }
     }

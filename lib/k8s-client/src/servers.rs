@@ -3,7 +3,6 @@
 //! A connection goes to the server whose last failure is the oldest. If that takes too long, the next servers are tried in parallel, as in
 //! RFC 8305. A server that fails afterwards loses its [`Turn`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,6 +34,7 @@ pub(super) enum Target {
 }
 
 impl Target {
+    /// Opens a link. With several servers, also begins the turn of the chosen one.
     pub async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
         match self {
             Self::One(dial) => Ok((dial().await?, None)),
@@ -68,12 +68,13 @@ impl Server {
 /// All known servers.
 #[derive(Default)]
 pub(super) struct Servers {
-    /// From `api_servers` or `kubeconfig`.
+    /// The servers of `api_servers` or `kubeconfig`.
     configured: Vec<Arc<Server>>,
     /// The endpoints of the Service `default/kubernetes`.
     endpoints: Mutex<Vec<Arc<Server>>>,
     /// The address of that Service, which is the last resort: the daemon itself may have to translate it.
     cluster_ip: Option<Arc<Server>>,
+    /// Whether the last connection leads to the ClusterIP.
     is_on_cluster_ip: AtomicBool,
 }
 
@@ -86,7 +87,7 @@ impl Servers {
         })
     }
 
-    /// Replaces the endpoints. Those that stay keep their standing.
+    /// Replaces the endpoints. An endpoint that stays keeps its standing.
     pub fn set_endpoints(&self, new: impl IntoIterator<Item = Arc<Server>>) {
         let mut endpoints = self.endpoints.lock();
         let keep = |new: Arc<Server>| {
@@ -101,30 +102,35 @@ impl Servers {
 
     /// Closes the connections to the ClusterIP if an endpoint is reachable.
     pub async fn leave_cluster_ip(&self) {
-        if let Some(cluster_ip) = &self.cluster_ip
-            && self.is_on_cluster_ip.load(Ordering::Relaxed)
-            && race(&self.direct()).await.is_ok()
-        {
-            tracing::info!(
-                "connecting to the API server directly instead of through its ClusterIP"
-            );
-            self.is_on_cluster_ip.store(false, Ordering::Relaxed);
-            cluster_ip.standing.end_turn();
+        let Some(cluster_ip) = &self.cluster_ip else {
+            return;
+        };
+        if !self.is_on_cluster_ip.load(Ordering::Relaxed) {
+            return;
         }
+        // The link only tests the endpoints. The next request opens its own.
+        if let Err(error) = race(&self.direct()).await {
+            tracing::debug!(%error, "no endpoint of the API server is reachable: staying on its ClusterIP");
+            return;
+        }
+        tracing::info!("connecting to the API server directly instead of through its ClusterIP");
+        self.is_on_cluster_ip.store(false, Ordering::Relaxed);
+        cluster_ip.standing.end_turn();
     }
 
+    /// Opens a link to the first server that answers, and begins its turn. The ClusterIP is tried last.
     async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
         let mut candidates = self.direct();
-        let direct = candidates.len();
+        let direct_count = candidates.len();
         candidates.extend(self.cluster_ip.clone());
         let (index, mut link) = race(&candidates).await.map_err(|errors| {
-            if direct == 0 {
+            if direct_count == 0 {
                 format!("{errors}; {BOOTSTRAP_HINT}").into()
             } else {
                 errors
             }
         })?;
-        let (winner, is_direct) = (&candidates[index], index < direct);
+        let winner = &candidates[index];
         if index > 0 {
             tracing::info!(
                 "using the API server {}, because {} does not answer",
@@ -135,31 +141,41 @@ impl Servers {
         for loser in &candidates[..index] {
             loser.standing.note_failure();
         }
+        let is_direct = index < direct_count;
         self.is_on_cluster_ip.store(!is_direct, Ordering::Relaxed);
-        let has_successor = direct > usize::from(is_direct);
+        // Only another direct server counts as a successor.
+        let other_direct_count = if is_direct {
+            direct_count - 1
+        } else {
+            direct_count
+        };
+        let has_successor = other_direct_count > 0;
         let turn = Turn::begin(winner.url.clone(), &winner.standing, has_successor);
         link.stream = Box::new(turn.limit(link.stream));
         Ok((link, Some(turn)))
     }
 
-    /// The servers that need no translation, the preferred one first.
+    /// The servers that need no translation, each address once. A server that has never failed comes first, then the
+    /// one whose failure is the oldest.
     fn direct(&self) -> Vec<Arc<Server>> {
         let endpoints = self.endpoints.lock();
-        let mut seen = BTreeSet::new();
         self.configured
             .iter()
             .chain(endpoints.iter())
-            .filter(|server| seen.insert(server.address()))
+            .unique_by(|&server| server.address())
             .sorted_by_key(|server| server.standing.last_failure())
             .cloned()
             .collect()
     }
 }
 
-/// The first link that opens, with the index of its server; otherwise all errors.
+/// Dials the servers in order, each when an earlier attempt has failed or has had its head start. Returns the first
+/// link that opens, with the index of its server, or else all errors.
 async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), BoxError> {
     let head_start = HEAD_START.min(MAX_SPREAD.div_f64(servers.len().max(1) as f64));
-    let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
+    let mut attempts = FuturesUnordered::new();
+    let mut errors = Vec::new();
+    // The loop continues beyond the last server, until all attempts have ended.
     for index in 0.. {
         if let Some(server) = servers.get(index) {
             let link = (server.dial)();

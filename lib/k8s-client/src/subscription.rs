@@ -1,4 +1,8 @@
 //! One feature's view of a watch: decodes the objects into its model, and turns a new list into changes.
+//!
+//! The reflector sends [`Message`]s with undecoded objects. [`Subscription::next`] translates each into an [`Event`],
+//! and records it in the journal. At the end of a list, it removes the objects that the list has not confirmed. If the
+//! first list is late, it sends the objects of the journal meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,9 +32,9 @@ pub enum Event<T> {
     Set {
         /// The identity of the object.
         key: Key,
-        /// Its current state.
+        /// The current state of the object.
         object: T,
-        /// Its resource version; `None` within a list.
+        /// The resource version of the object; `None` within a list.
         version: Option<u64>,
     },
     /// An object was deleted, has left the scope, or is missing from a list.
@@ -63,7 +67,11 @@ pub enum Event<T> {
 }
 
 /// A journal, and the encoder of the model.
-pub(super) type Recorder<T> = (Journal, fn(&T) -> serde_json::Result<Vec<u8>>);
+#[derive(Debug)]
+pub(super) struct Recorder<T> {
+    pub journal: Journal,
+    pub encode: fn(&T) -> serde_json::Result<Vec<u8>>,
+}
 
 /// How the journal stands in for a late list.
 #[derive(Debug)]
@@ -78,7 +86,9 @@ pub struct Subscription<T> {
     reflector: ReflectorHandle,
     recorder: Option<Recorder<T>>,
     stand_in: Option<StandIn>,
+    /// Whether the subscriber has got [`Event::Failed`], and no [`Event::Recovered`] since.
     is_failing: bool,
+    /// When the first list is late; `None` once it is complete or has been late.
     overdue_at: Option<Instant>,
     /// A message that results in several events, and has not produced all of them yet.
     unfinished: Option<Message>,
@@ -86,6 +96,7 @@ pub struct Subscription<T> {
     known: BTreeSet<Key>,
     /// The keys that the subscriber has and the current list has not contained so far.
     unconfirmed: BTreeSet<Key>,
+    /// The highest resource version in the current list.
     highest_listed: u64,
 }
 
@@ -106,8 +117,10 @@ impl<T: Resource> Subscription<T> {
 
     /// Sets the objects that the subscriber needs.
     pub fn set_scope(&mut self, scope: Scope) {
-        if self.reflector.scope.borrow().is_none() {
-            self.overdue_at = self.overdue_at.map(|_| Instant::now() + OVERDUE_DELAY);
+        // The first list cannot begin before the first scope, so its time starts again.
+        let is_first_scope = self.reflector.scope.borrow().is_none();
+        if is_first_scope && self.overdue_at.is_some() {
+            self.overdue_at = Some(Instant::now() + OVERDUE_DELAY);
         }
         async_util::publish(&self.reflector.scope, Some(scope));
     }
@@ -134,20 +147,13 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
+    /// Waits for the reflector, or until the first list is late. `None` if there is no event for the subscriber.
     async fn receive(&mut self) -> Option<Event<T>> {
         tokio::select! {
             biased;
-            () = ticks::until(self.overdue_at) => {
-                self.overdue_at = None;
-                self.stand_in = self.journal().map(|journal| StandIn::Reading(journal.read()));
-                self.stand_in.is_none().then_some(Event::Overdue)
-            }
-            Ok(()) = self.reflector.failure.changed() => {
-                let failure = self.reflector.failure.borrow_and_update().clone();
-                self.note_failure(failure.as_ref());
-                let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
-                failure.map(Event::Failed).or(was_failing.then_some(Event::Recovered))
-            }
+            () = ticks::until(self.overdue_at) => self.start_stand_in(),
+            // This branch fails, and is disabled, only if the reflector has ended.
+            Ok(()) = self.reflector.failure.changed() => self.update_failure(),
             message = self.reflector.queue.recv() => match message {
                 Some(message) => self.translate(message),
                 // The runtime of the client has ended.
@@ -156,23 +162,56 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// A role may lack a custom kind for good. Without an empty journal, a start without the API server would wait for that kind.
-    fn note_failure(&self, failure: Option<&Failure>) {
+    /// Starts to read the journal, because the first list is late. Without a journal, returns [`Event::Overdue`].
+    fn start_stand_in(&mut self) -> Option<Event<T>> {
+        self.overdue_at = None;
+        let Some(journal) = self.journal() else {
+            return Some(Event::Overdue);
+        };
+        self.stand_in = Some(StandIn::Reading(journal.read()));
+        None
+    }
+
+    /// Takes over the reflector's current failure, or its end.
+    fn update_failure(&mut self) -> Option<Event<T>> {
+        let failure = self.reflector.failure.borrow_and_update().clone();
+        let was_failing = self.is_failing;
+        self.is_failing = failure.is_some();
+        match failure {
+            Some(failure) => {
+                self.store_forbidden_kind_as_empty(&failure);
+                Some(Event::Failed(failure))
+            }
+            None if was_failing => Some(Event::Recovered),
+            None => None,
+        }
+    }
+
+    /// Writes an empty journal for a custom kind that the daemon may not read. A role may lack such a kind for good,
+    /// and without a journal, a start without the API server would wait for it.
+    fn store_forbidden_kind_as_empty(&self, failure: &Failure) {
         if matches!(T::KIND.presence, Presence::ByDefinition(_))
-            && failure.is_some_and(|failure| failure.error.kind == ErrorKind::Forbidden)
-            && let Some(journal) = self.journal().filter(|journal| journal.is_blank())
+            && failure.error.kind == ErrorKind::Forbidden
+            && let Some(journal) = self.journal()
+            && journal.is_blank()
         {
             journal.end_list(&self.known, Scope::All, 0);
         }
     }
 
-    /// Leaves out the objects that the server has already sent.
+    /// Does one step of the stand-in: waits for the journal, or sends one of its objects, or ends with
+    /// [`Event::Stored`]. Leaves out the objects that the subscriber already has.
     async fn next_stored(&mut self) -> Option<Event<T>> {
         coop::consume_budget().await;
         let snapshot = match self.stand_in.as_mut()? {
             StandIn::Reading(reading) => {
-                self.stand_in = reading.await.ok().flatten().map(StandIn::Sending);
-                return self.stand_in.is_none().then_some(Event::Overdue);
+                // The task fails only if the runtime shuts down.
+                let Ok(Some(snapshot)) = reading.await else {
+                    self.stand_in = None;
+                    return Some(Event::Overdue);
+                };
+                self.stand_in = Some(StandIn::Sending(snapshot));
+                return None;
             }
             StandIn::Sending(snapshot) => snapshot,
         };
@@ -181,9 +220,10 @@ impl<T: Resource> Subscription<T> {
             self.stand_in = None;
             return Some(Event::Stored { scope });
         };
-        if self.known.contains(&raw.key) || !self.unconfirmed.insert(raw.key.clone()) {
+        if self.known.contains(&raw.key) || self.unconfirmed.contains(&raw.key) {
             return None;
         }
+        self.unconfirmed.insert(raw.key.clone());
         Some(Event::Set {
             object: decode(&raw)?,
             key: raw.key,
@@ -191,27 +231,40 @@ impl<T: Resource> Subscription<T> {
         })
     }
 
+    /// Applies a message to the known keys and the journal, and returns its event, if it has one.
     fn translate(&mut self, message: Message) -> Option<Event<T>> {
-        let (event, version) = match message {
-            Message::Restored => return Some(Event::Restored),
-            Message::Listing(scope) => return Some(self.begin_list(scope)),
-            Message::Synced { scope, version } => return Some(self.end_list(scope, version)),
+        match message {
+            Message::Restored => Some(Event::Restored),
+            Message::Listing(scope) => Some(self.begin_list(scope)),
+            Message::Synced { scope, version } => Some(self.end_list(scope, version)),
             Message::Listed(object) => {
                 self.highest_listed = self.highest_listed.max(object.version);
-                return self.set(&object, None);
+                self.set(&object, None)
             }
-            Message::Changed(object) => (self.set(&object, Some(object.version)), object.version),
+            Message::Changed(object) => {
+                let event = self.set(&object, Some(object.version));
+                self.advance_journal(object.version);
+                event
+            }
             Message::Deleted(RawObject { key, version, .. }) => {
-                (Some(self.remove(key, version)), version)
+                let event = self.remove(key, version);
+                self.advance_journal(version);
+                Some(event)
             }
-            Message::Bookmark(version) => (None, version),
-        };
+            Message::Bookmark(version) => {
+                self.advance_journal(version);
+                None
+            }
+        }
+    }
+
+    fn advance_journal(&self, version: u64) {
         if let Some(journal) = self.journal() {
             journal.advance(version);
         }
-        event
     }
 
+    /// Marks all known objects as unconfirmed, until the list contains them.
     fn begin_list(&mut self, scope: Scope) -> Event<T> {
         if let Some(journal) = self.journal() {
             journal.begin_list();
@@ -221,6 +274,8 @@ impl<T: Resource> Subscription<T> {
         Event::Listing { scope }
     }
 
+    /// Removes one object that the list has not confirmed, and keeps the message for the next call. When none is left,
+    /// returns [`Event::Synced`].
     fn end_list(&mut self, scope: Scope, version: u64) -> Event<T> {
         self.overdue_at = None;
         if let Some(key) = self.unconfirmed.pop_first() {
@@ -236,14 +291,16 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// An object that does not fit the model counts as known, so that its previous version stays in force.
+    /// Decodes and records an object. An object that does not fit the model has no event but counts as known, so that
+    /// its previous version stays in force.
     fn set(&mut self, raw: &RawObject, version: Option<u64>) -> Option<Event<T>> {
         let key = self.confirm(raw.key.clone());
         let object = decode(raw)?;
-        if let Some((journal, encode)) = &self.recorder
-            && let Ok(json) = encode(&object)
-        {
-            journal.set(&key, raw.version, &json);
+        if let Some(Recorder { journal, encode }) = &self.recorder {
+            match encode(&object) {
+                Ok(json) => journal.set(&key, raw.version, &json),
+                Err(error) => tracing::warn!("{}: cannot store {key}: {error}", T::KIND.plural()),
+            }
         }
         Some(Event::Set {
             key,
@@ -264,10 +321,11 @@ impl<T: Resource> Subscription<T> {
     }
 
     fn journal(&self) -> Option<&Journal> {
-        self.recorder.as_ref().map(|(journal, _)| journal)
+        self.recorder.as_ref().map(|recorder| &recorder.journal)
     }
 
-    /// Returns the allocation of the key that the subscriber already has, if any.
+    /// Marks a key as known. Returns the copy of the key that the subscriber already has, if any, so that both share
+    /// one allocation.
     fn confirm(&mut self, key: Key) -> Key {
         if let Some(known) = self.known.get(&key) {
             return known.clone();
@@ -278,6 +336,7 @@ impl<T: Resource> Subscription<T> {
     }
 }
 
+/// Decodes an object into the model. Logs one that does not fit.
 fn decode<T: Resource>(raw: &RawObject) -> Option<T> {
     serde_json::from_slice(&raw.json)
         .inspect_err(|error| {

@@ -1,4 +1,7 @@
 //! Requests to the API server: credentials, compression, and limits on time and size.
+//!
+//! A request gets its credentials from the `Sender` of `k8s_access`, and is sent by [`Connections`]. An error status
+//! becomes an [`ApiError`]. The body of a success is read completely, or line by line for a watch ([`Lines`]).
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -129,6 +132,7 @@ impl Transport {
                 WATCH_IDLE_TIMEOUT,
             )
             .await?;
+        // With HTTP/2, pings detect a dead connection, so the watch may be silent until its end.
         let idle_timeout = if response.version() == Version::HTTP_2 {
             duration + WATCH_IDLE_TIMEOUT
         } else {
@@ -141,14 +145,22 @@ impl Transport {
     /// are far smaller than a plain stream.
     pub async fn stream(&self, action: Action<'_>, target: &str) -> Option<Lines> {
         let request = Request::get(target).header(ACCEPT_ENCODING, self.accepted_encoding);
-        let response = self
+        match self
             .send(action, request, Bytes::new(), ANSWER_TIMEOUT)
             .await
-            .ok()?;
-        is_compressed(&response).then(|| Lines::new(response, ANSWER_TIMEOUT))
+        {
+            Ok(response) if is_compressed(&response) => Some(Lines::new(response, ANSWER_TIMEOUT)),
+            Ok(_) => None,
+            // Older servers reject the request. The caller lists in pages instead.
+            Err(error) => {
+                tracing::debug!(%error, "the API server does not stream the list");
+                None
+            }
+        }
     }
 
-    /// Returns a response with a status of success.
+    /// Sends a request, and waits up to `limit` for the headers of the response. A status other than success is an
+    /// error.
     async fn send(
         &self,
         action: Action<'_>,
@@ -165,17 +177,28 @@ impl Transport {
             .await
             .map_err(|_| self.timed_out(action, limit))?
             .map_err(|error| action.unreachable(error_chain(&*error)))?;
-        let code = response.status();
-        if code.is_success() {
+        if response.status().is_success() {
             return Ok(response);
         }
+        let status = self.read_status(action, response).await;
+        Err(refusal(action, &status))
+    }
+
+    /// What an error response says about its cause.
+    async fn read_status(&self, action: Action<'_>, response: Response<Incoming>) -> Status {
+        let code = response.status();
+        // `Retry-After` can also be a date, which the API server does not send. The usual back-off applies then.
         let retry_after = response
             .headers()
             .get(RETRY_AFTER)
             .and_then(|value| value.to_str().ok()?.parse().ok());
-        let body = self.read(action, response, MAX_ERROR_BODY).await;
-        let mut status: Status =
-            serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+        // The body only adds details. If it is unreadable, or a proxy's page instead of JSON, the HTTP status is
+        // reported.
+        let body = self
+            .read(action, response, MAX_ERROR_BODY)
+            .await
+            .unwrap_or_default();
+        let mut status: Status = serde_json::from_slice(&body).unwrap_or_default();
         status.code = code.as_u16();
         if status.message.is_empty() {
             status.message = format!("status {code}");
@@ -183,9 +206,10 @@ impl Transport {
         if let Some(seconds) = retry_after {
             status.details.get_or_insert_default().retry_after_seconds = seconds;
         }
-        Err(refusal(action, &status))
+        status
     }
 
+    /// Reads and decompresses a whole body, of at most `max_size` bytes after decompression.
     async fn read(
         &self,
         action: Action<'_>,
@@ -205,7 +229,9 @@ impl Transport {
             match next_chunk(&mut body, ANSWER_TIMEOUT).await {
                 Ok(chunk) => writer.write_all(&chunk).map_err(invalid)?,
                 Err(Interruption::Ended) => break,
-                Err(Interruption::Idle) => return Err(self.unanswered(action, ANSWER_TIMEOUT)),
+                Err(Interruption::Idle) => {
+                    return Err(self.give_up_connection(action, ANSWER_TIMEOUT));
+                }
                 Err(other) => return Err(action.unreachable(other)),
             }
         }
@@ -214,17 +240,19 @@ impl Transport {
         Ok(content.bytes.into())
     }
 
-    /// A request that has waited for its credentials says nothing about the server.
+    /// The error for a request without a response. One that has waited for its credentials says nothing about the
+    /// server, so the connection is kept.
     fn timed_out(&self, action: Action<'_>, limit: Duration) -> ApiError {
         if self.credentials.are_being_issued() {
             return action
                 .unreachable("the credential plugin of \"kubeconfig\" has not answered yet");
         }
-        self.unanswered(action, limit)
+        self.give_up_connection(action, limit)
     }
 
-    /// The connection may be dead, or lead to a server that hangs: the next request opens another.
-    fn unanswered(&self, action: Action<'_>, limit: Duration) -> ApiError {
+    /// Discards the connection, which may be dead or lead to a server that hangs, and returns the error for the
+    /// silence.
+    fn give_up_connection(&self, action: Action<'_>, limit: Duration) -> ApiError {
         self.discard_connection();
         action.unreachable(format!("no answer for {} seconds", limit.as_secs()))
     }
@@ -304,23 +332,31 @@ impl Lines {
                 if self.partial.len() > MAX_LINE {
                     return Err(Interruption::Oversized);
                 }
-                self.unread = next_chunk(&mut self.body, self.idle_timeout).await?;
-                if let Some(decoder) = &mut self.decoder {
-                    decoder.write_all(&self.unread)?;
-                    decoder.flush()?;
-                    self.unread = std::mem::take(&mut decoder.get_mut().bytes).into();
-                }
+                self.receive_chunk().await?;
             }
         }
     }
+
+    /// Waits for the next part of the body, and puts it into `unread`, decompressed.
+    async fn receive_chunk(&mut self) -> Result<(), Interruption> {
+        self.unread = next_chunk(&mut self.body, self.idle_timeout).await?;
+        if let Some(decoder) = &mut self.decoder {
+            decoder.write_all(&self.unread)?;
+            decoder.flush()?;
+            self.unread = std::mem::take(&mut decoder.get_mut().bytes).into();
+        }
+        Ok(())
+    }
 }
 
+/// Waits up to `limit` for the next part of a body.
 async fn next_chunk(body: &mut Incoming, limit: Duration) -> Result<Bytes, Interruption> {
     let frame = timeout(limit, body.frame())
         .await
         .map_err(|_| Interruption::Idle)?
         .ok_or(Interruption::Ended)?
         .map_err(Interruption::Broken)?;
+    // A frame without data has trailers, which are not needed.
     Ok(frame.into_data().unwrap_or_default())
 }
 

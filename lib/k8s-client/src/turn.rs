@@ -20,7 +20,7 @@ impl Standing {
         *self.0.borrow()
     }
 
-    /// Leaves open connections alone.
+    /// Records a failure without a notification, so that open connections to the server stay.
     pub fn note_failure(&self) {
         self.0.send_if_modified(|time| {
             *time = Some(Instant::now());
@@ -28,16 +28,19 @@ impl Standing {
         });
     }
 
+    /// Records a failure, and breaks all connections to the server.
     pub fn end_turn(&self) {
         self.0.send_replace(Some(Instant::now()));
     }
 }
 
+/// The turn of one server, as one of its connections sees it.
 #[derive(Clone)]
 pub(super) struct Turn {
     url: Uri,
     standing: Standing,
     end: watch::Receiver<Option<Instant>>,
+    /// Whether another server could take over.
     has_successor: bool,
 }
 
@@ -52,6 +55,7 @@ impl Turn {
     }
 
     pub fn is_over(&self) -> bool {
+        // This cannot fail: `standing` keeps the sender alive.
         self.end.has_changed().unwrap_or(true)
     }
 
@@ -63,10 +67,11 @@ impl Turn {
         }
     }
 
-    /// Replaces the scheme and the authority by those of this server.
+    /// Replaces the scheme and the authority of a request's URI by those of this server.
     pub fn redirect(&self, uri: &mut Uri) {
         let mut parts = self.url.clone().into_parts();
         parts.path_and_query = uri.path_and_query().cloned();
+        // This cannot fail: the server's URL has a scheme and an authority, and each request has a path.
         if let Ok(redirected) = Uri::from_parts(parts) {
             *uri = redirected;
         }
@@ -75,12 +80,14 @@ impl Turn {
     /// A stream that breaks at the end of the turn.
     pub fn limit<S>(&self, stream: S) -> LimitedStream<S> {
         let mut end = self.end.clone();
+        // An error means that the server was removed from the list, which ends the stream, too.
         let end = async move { drop(end.changed().await) }.boxed().fuse();
         LimitedStream { stream, end }
     }
 }
 
-/// hyper has no call that closes an HTTP/2 connection with open streams, but it always reads.
+/// A stream whose reads fail after the end of a turn. That closes the connection: hyper has no call that closes an
+/// HTTP/2 connection with open streams, but it always reads.
 pub(super) struct LimitedStream<S> {
     stream: S,
     end: Fuse<BoxFuture<'static, ()>>,

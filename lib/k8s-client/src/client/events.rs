@@ -28,6 +28,34 @@ pub struct ObjectEvent<'a> {
     pub component: &'a str,
 }
 
+/// The object that an Event is about.
+struct InvolvedObject<'a> {
+    api_version: &'static str,
+    kind: &'static str,
+    namespace: Option<&'a str>,
+    name: &'a str,
+}
+
+impl<'a> InvolvedObject<'a> {
+    /// Reads [`ObjectEvent::object`].
+    fn parse(object: &'a str) -> Self {
+        match object.split_once('/') {
+            Some((namespace, name)) => Self {
+                api_version: "v1",
+                kind: "Service",
+                namespace: Some(namespace),
+                name,
+            },
+            None => Self {
+                api_version: "policy.networking.k8s.io/v1alpha2",
+                kind: "ClusterNetworkPolicy",
+                namespace: None,
+                name: object,
+            },
+        }
+    }
+}
+
 impl Client {
     /// Creates an Event.
     ///
@@ -35,16 +63,8 @@ impl Client {
     /// The server is unreachable, or refuses the Event.
     pub async fn record(&self, event: ObjectEvent<'_>) -> Result<(), ApiError> {
         // The Events of objects without a namespace are in `default`.
-        let (version, object_kind, own_namespace, name) = match event.object.split_once('/') {
-            Some((namespace, name)) => ("v1", "Service", Some(namespace), name),
-            None => (
-                "policy.networking.k8s.io/v1alpha2",
-                "ClusterNetworkPolicy",
-                None,
-                event.object,
-            ),
-        };
-        let namespace = own_namespace.unwrap_or("default");
+        let involved = InvolvedObject::parse(event.object);
+        let namespace = involved.namespace.unwrap_or("default");
         let time = format!("{:.0}", Timestamp::now());
         let kind = if event.severity == Severity::Ok {
             "Normal"
@@ -52,15 +72,17 @@ impl Client {
             "Warning"
         };
         let object = json!({
-            "metadata": {"name": format!("{name}.{:x}", event.id), "namespace": namespace},
+            "metadata": {"name": format!("{}.{:x}", involved.name, event.id), "namespace": namespace},
             "involvedObject": {
-                "apiVersion": version, "kind": object_kind, "namespace": own_namespace, "name": name, "uid": event.uid,
+                "apiVersion": involved.api_version, "kind": involved.kind,
+                "namespace": involved.namespace, "name": involved.name, "uid": event.uid,
             },
             "type": kind, "reason": event.reason, "message": event.message,
             "source": {"component": event.component}, "reportingComponent": event.component,
             "firstTimestamp": time, "lastTimestamp": time, "count": 1,
         });
         match self.create(EVENTS, namespace, &object).await {
+            // An Event with this id exists already.
             Err(error) if error.kind == ErrorKind::Conflict => Ok(()),
             result => result,
         }

@@ -29,6 +29,7 @@ impl Client {
             let body = self.transport.get(action, &target, ANSWER_TIMEOUT).await?;
             let page = Page::decode(&body).map_err(invalid)?;
             for json in &page.items {
+                // An object without a name cannot be identified, and is skipped as in a watch.
                 if let Some(key) = Metadata::of(json).and_then(|found| found.key(kind.identity)) {
                     visit(key, serde_json::from_slice(json).map_err(invalid)?);
                 }

@@ -45,8 +45,8 @@ impl Client {
         let target = format!("{}?fieldManager={FIELD_MANAGER}", path(kind, namespace));
         self.transport
             .post(action, &target, object.to_string().into())
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 
     /// Sends a strategic merge patch.
@@ -68,7 +68,7 @@ impl Client {
         .await
     }
 
-    /// The same for the subresource `status`.
+    /// Sends a strategic merge patch for the subresource `status`.
     ///
     /// # Errors
     /// As for [`Client::patch`].
@@ -96,11 +96,12 @@ impl Client {
         let target = format!("{path}?fieldManager={FIELD_MANAGER}");
         self.transport
             .patch(action, &target, patch.to_string().into())
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 }
 
+/// The path of a kind's objects in one namespace, such as `/api/v1/namespaces/shop/pods`.
 fn path(kind: Kind, namespace: &str) -> String {
     let (group, plural) = kind.path.rsplit_once('/').unwrap_or_default();
     let namespace: String = form_urlencoded::byte_serialize(namespace.as_bytes()).collect();

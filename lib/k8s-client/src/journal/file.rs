@@ -20,9 +20,13 @@ pub(super) struct JournalFile {
 }
 
 impl JournalFile {
+    /// Writes lines after the good bytes, and waits until they are on disk. Creates the file for the first lines only:
+    /// one that was deleted later would lack the others.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.length == 0 {
-            self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        if self.length == 0
+            && let Some(directory) = self.path.parent()
+        {
+            fs::create_dir_all(directory)?;
         }
         let file = OpenOptions::new()
             .read(true)
@@ -38,7 +42,7 @@ impl JournalFile {
         Ok(())
     }
 
-    /// Leaves out the replaced lines. The file has to end with a checkpoint.
+    /// Rewrites the file without the lines that later ones have replaced. The file has to end with a checkpoint.
     pub fn compact(&mut self) -> io::Result<()> {
         let snapshot = Snapshot::read(&self.path)?
             .filter(|snapshot| snapshot.length == self.length)

@@ -27,13 +27,14 @@ pub(super) const MIN_RESUMED_OBJECTS: usize = 20;
 const MAX_RESUMED_AGE: SignedDuration = SignedDuration::from_mins(15);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
+/// A line that confirms all lines before it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// 0 if the server's versions are no numbers.
+    /// The resource version of the objects; 0 if the server's versions are no numbers.
     pub version: u64,
     pub scope: Scope,
     time: Timestamp,
-    /// Another release of Heddle may need other fields of the objects.
+    /// The version of Heddle that wrote the line. Another release may need other fields of the objects.
     release: String,
 }
 
@@ -71,7 +72,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// `None` if the file is missing or has no checkpoint.
+    /// Reads a journal; `None` if the file is missing or has no checkpoint.
     pub fn read(path: &Path) -> io::Result<Option<Self>> {
         match files::read_up_to(path, Limit::Large) {
             Err(error) if files::is_missing(&error) => Ok(None),
@@ -79,40 +80,46 @@ impl Snapshot {
         }
     }
 
+    /// Replays the lines up to the last checkpoint before the first invalid or incomplete line; `None` without such a
+    /// checkpoint.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
-        let (mut objects, mut unconfirmed) = (BTreeMap::new(), Vec::new());
-        let (mut last, mut length) = (None, 0);
-        for line in bytes
+        let mut objects = BTreeMap::new();
+        // The changes since the last checkpoint.
+        let mut unconfirmed = Vec::new();
+        let mut last_checkpoint = None;
+        let mut position = 0;
+        let mut confirmed_length = 0;
+        let complete_lines = bytes
             .split_inclusive(|byte| *byte == b'\n')
-            .take_while(|line| line.ends_with(b"\n"))
-        {
-            length += line.len();
+            .take_while(|line| line.ends_with(b"\n"));
+        for line in complete_lines {
+            position += line.len();
             if let Ok(change) = serde_json::from_slice::<(Key, u64, Option<&RawValue>)>(line) {
                 unconfirmed.push(change);
                 continue;
             }
+            // A line that is neither a change nor a checkpoint is the rest of an interrupted write.
             let Ok(checkpoint) = serde_json::from_slice(line) else {
                 break;
             };
-            last = Some((checkpoint, length));
-            objects.extend(
-                unconfirmed
-                    .drain(..)
-                    .map(|(key, version, json)| (key, (version, json))),
-            );
+            last_checkpoint = Some(checkpoint);
+            confirmed_length = position;
+            for (key, version, json) in unconfirmed.drain(..) {
+                match json {
+                    Some(json) => objects.insert(key, (version, json)),
+                    None => objects.remove(&key),
+                };
+            }
         }
-        let (checkpoint, length) = last?;
-        let existing = objects.into_iter().filter_map(|(key, (version, json))| {
-            Some(RawObject {
-                key,
-                version,
-                json: bytes.slice_ref(json?.get().as_bytes()),
-            })
+        let objects = objects.into_iter().map(|(key, (version, json))| RawObject {
+            key,
+            version,
+            json: bytes.slice_ref(json.get().as_bytes()),
         });
         Some(Self {
-            checkpoint,
-            objects: existing.collect(),
-            length,
+            checkpoint: last_checkpoint?,
+            objects: objects.collect(),
+            length: confirmed_length,
         })
     }
 
@@ -125,7 +132,8 @@ impl Snapshot {
         objects.chain([self.checkpoint.line()])
     }
 
-    /// Only for all objects of a kind does the server report the number that confirms the result.
+    /// Whether a watch may continue from these objects instead of a list. That needs the scope of all objects: only for
+    /// that scope does the server report the number of objects, which confirms the result.
     pub fn is_resumable(&self, wanted: &Scope) -> bool {
         let Checkpoint {
             version,
@@ -133,7 +141,8 @@ impl Snapshot {
             time,
             release,
         } = &self.checkpoint;
-        (scope, wanted) == (&Scope::All, &Scope::All)
+        *scope == Scope::All
+            && *wanted == Scope::All
             && *version > 0
             && release == RELEASE
             && self.objects.len() >= MIN_RESUMED_OBJECTS

@@ -1,4 +1,7 @@
 //! Waits for a kind that the server does not have.
+//!
+//! A custom kind appears with its CustomResourceDefinition, which is watched. A kind of a newer Kubernetes appears with
+//! an upgrade, so it is requested again whenever another reflector has reconnected.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 const ATTEMPTS: usize = 6;
 
 impl Reflector {
+    /// Whether an error means that the server does not have this kind, and need not have it.
     pub(super) fn is_absent(&self, error: &ApiError) -> bool {
         self.kind.presence != Presence::Always && error.kind == ErrorKind::NotFound
     }
@@ -23,24 +27,29 @@ impl Reflector {
     /// Returns when the server may have the kind.
     pub(super) async fn wait_for_kind(&self, scope: &Scope) {
         let Presence::ByDefinition(name) = self.kind.presence else {
-            // `self` has the sender.
+            // This cannot fail: `self` keeps the sender alive.
             let _ = self.signals.reconnected.subscribe().changed().await;
             return;
         };
         loop {
             let retry_at = Instant::now() + RETRY_INTERVAL;
-            let watched = self.watch_definition(name, scope).await;
-            if watched == Ok(true) {
-                return;
-            }
-            sleep_until(retry_at).await;
-            if watched.is_err() && !self.is_still_absent(scope).await {
-                return;
+            match self.watch_definition(name, scope).await {
+                Ok(true) => return,
+                Ok(false) => sleep_until(retry_at).await,
+                Err(error) => {
+                    tracing::debug!(%error, "polling for {} instead of watching its definition", self.kind.plural());
+                    sleep_until(retry_at).await;
+                    let is_still_absent = self.is_still_absent(scope).await;
+                    if !is_still_absent {
+                        return;
+                    }
+                }
             }
         }
     }
 
-    /// Returns whether the kind has appeared before the end of the watch, whose first event is the definition if that exists.
+    /// Watches the CustomResourceDefinition `name`, and returns whether the kind has appeared before the end of the
+    /// watch. The first event is the definition, if that exists.
     async fn watch_definition(&self, name: &str, scope: &Scope) -> Result<bool, ApiError> {
         let action = Action {
             verb: "watch",
@@ -52,20 +61,23 @@ impl Reflector {
             "{DEFINITIONS}?watch=true&resourceVersion=0&timeoutSeconds={seconds}&fieldSelector=metadata.name%3D{name}"
         );
         let mut lines = self.transport.watch(action, &target, duration).await?;
+        // Any event is a reason to ask for the kind. However the watch ends, the caller opens the next one.
         while lines.next().await.is_ok() {
             let mut backoff = Backoff::default();
             for _ in 0..ATTEMPTS {
                 if !self.is_still_absent(scope).await {
                     return Ok(true);
                 }
-                sleep_until(Instant::now() + backoff.next_delay()).await;
+                sleep_until(Instant::now() + backoff.advance()).await;
             }
         }
         Ok(false)
     }
 
+    /// Asks the server for one object. Any other error than "not found" counts as present, so that the next list
+    /// reports it.
     async fn is_still_absent(&self, scope: &Scope) -> bool {
-        self.page(scope, 1, None)
+        self.fetch_page(scope, 1, None)
             .await
             .is_err_and(|error| self.is_absent(&error))
     }

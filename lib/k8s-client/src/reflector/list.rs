@@ -19,13 +19,16 @@ const MIN_STREAMED_PAGES: usize = 25;
 const END_OF_STREAM: &str = "k8s.io/initial-events-end";
 
 impl Reflector {
+    /// Sends all objects of `scope` to the subscription, and repeats failed requests until the list is complete. A kind
+    /// that the server lacks yields an empty list, and this method then waits for it to appear.
     pub(super) async fn list(&mut self, scope: &Scope) -> Step {
+        // The `continue` token for the next page; `None` before the first.
         let mut token: Option<String> = None;
         let mut version = String::new();
         let mut has_failed = false;
         loop {
             let page = match self
-                .page(scope, self.kind.page_size, token.as_deref())
+                .fetch_page(scope, self.kind.page_size, token.as_deref())
                 .await
             {
                 Ok(page) => page,
@@ -36,7 +39,8 @@ impl Reflector {
                     self.wait_for_kind(scope).await;
                     return Step::List;
                 }
-                // The other pages are then newer than the first. The watch starts at the version of the first, so it misses no change.
+                // An expired token comes with a replacement; without one, the list starts again. The remaining pages
+                // are then newer than the first. The watch starts at the version of the first, so it misses no change.
                 Err(error) if error.kind == ErrorKind::Expired && token.is_some() => {
                     self.pause();
                     token = error
@@ -54,11 +58,15 @@ impl Reflector {
             self.recover();
             if token.is_none() {
                 self.detect_restore(&page.version).await;
-                if page.remaining > Some(MIN_STREAMED_PAGES * page.items.len())
-                    && let Some(streamed) = self.stream(scope, &page.version).await
-                {
-                    version = streamed;
-                    break;
+                let is_long = page
+                    .remaining
+                    .is_some_and(|remaining| remaining > MIN_STREAMED_PAGES * page.items.len());
+                if is_long {
+                    let streamed = self.stream(scope, &page.version).await;
+                    if let Some(streamed_version) = streamed {
+                        version = streamed_version;
+                        break;
+                    }
                 }
                 self.begin_list(scope).await;
                 version = page.version;
@@ -72,15 +80,17 @@ impl Reflector {
             }
         }
         self.end_list(scope, version).await;
-        // Otherwise the back-off belongs to watches that fail, and a list says nothing about those.
+        // If no page has failed, the back-off belongs to failing watches, about which a list says nothing.
         if has_failed {
             self.backoff.reset();
         }
         Step::Watch
     }
 
-    /// Returns the version of a complete stream. An ordinary watch follows: this one would make the server compress each event for each
-    /// node.
+    /// Sends all objects as the initial events of a watch, and returns their version. After any failure, returns
+    /// `None`, and the caller starts the list again in pages, which reports a lasting problem.
+    ///
+    /// An ordinary watch follows: this one would make the server compress each event for each node.
     async fn stream(&mut self, scope: &Scope, oldest_version: &str) -> Option<String> {
         let parameters = [
             ("watch", "true"),
@@ -93,23 +103,25 @@ impl Reflector {
         let mut lines = self.transport.stream(self.action("watch"), &target).await?;
         self.begin_list(scope).await;
         loop {
-            let event = WatchEvent::decode(&lines.next().await.ok()?).ok()?;
+            let line = lines.next().await.ok()?;
+            let event = WatchEvent::decode(&line).ok()?;
             match event.kind {
                 WatchEventType::Added => self.send_listed(event.object).await,
                 WatchEventType::Bookmark => {
                     let bookmark: Value = serde_json::from_slice(&event.object).ok()?;
                     let metadata = &bookmark["metadata"];
                     let is_end = metadata["annotations"][END_OF_STREAM] == "true";
-                    return metadata["resourceVersion"]
-                        .as_str()
-                        .filter(|_| is_end)
-                        .map(str::to_owned);
+                    if !is_end {
+                        return None;
+                    }
+                    return metadata["resourceVersion"].as_str().map(str::to_owned);
                 }
                 _ => return None,
             }
         }
     }
 
+    /// Tells the subscription that a list begins.
     pub(super) async fn begin_list(&mut self, scope: &Scope) {
         self.object_count = 0;
         self.send(Message::Listing(scope.clone())).await;
@@ -125,16 +137,19 @@ impl Reflector {
         }
     }
 
+    /// Tells the subscription that the list is complete. The next watch starts at `version`.
     pub(super) async fn end_list(&mut self, scope: &Scope, version: String) {
         self.version = version;
         self.send(Message::Synced {
             scope: scope.clone(),
+            // 0 stands for a version that is no number.
             version: self.version.parse().unwrap_or_default(),
         })
         .await;
     }
 
-    pub(super) async fn page(
+    /// Requests up to `limit` objects, after the current back-off. `token` continues a list.
+    pub(super) async fn fetch_page(
         &self,
         scope: &Scope,
         limit: u32,

@@ -13,29 +13,36 @@ use crate::transport::Interruption;
 
 /// A watch does not mark the end of its backlog. The backlog is over if a watch of this duration, the shortest, has no event.
 const ROUND: Duration = Duration::from_secs(1);
+/// The time for reading the whole backlog.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// The changes are held in memory and arrive uncompressed, so a list is better than more of them.
 const MAX_BACKLOG_BYTES: usize = 8 << 20;
 
 impl Reflector {
-    /// `None` if a list is needed, which also reports any failure.
+    /// Sends the stored objects and their backlog as the first list. `None` if a list from the server is needed, which
+    /// also reports any failure.
     pub(super) async fn resume(&mut self, scope: &Scope) -> Option<Step> {
-        let stored = self
-            .stored
-            .take()
-            .filter(|stored| stored.is_resumable(scope))?;
-        let (version, count) = (
-            stored.checkpoint.version,
-            u32::try_from(stored.objects.len()).ok()?,
-        );
-        let backlog = timeout(TIME_LIMIT, self.backlog(scope, version, count))
-            .await
-            .ok()??;
+        let stored = self.stored.take()?;
+        if !stored.is_resumable(scope) {
+            return None;
+        }
+        let version = stored.checkpoint.version;
+        let count = u32::try_from(stored.objects.len()).ok()?;
+        let Ok(Some(backlog)) =
+            timeout(TIME_LIMIT, self.fetch_backlog(scope, version, count)).await
+        else {
+            tracing::debug!(
+                "cannot resume from the journal of {}: listing them",
+                self.kind.plural()
+            );
+            return None;
+        };
         self.begin_list(scope).await;
         for object in stored.objects {
             self.send(Message::Listed(object)).await;
         }
-        (self.version, self.object_count) = (version.to_string(), count);
+        self.version = version.to_string();
+        self.object_count = count;
         for event in backlog {
             self.forward(event).await;
         }
@@ -43,45 +50,66 @@ impl Reflector {
         Some(Step::Watch)
     }
 
-    /// The changes from `version`, at which there were `count` objects, up to the server's current version. A lower version or another
-    /// number of objects shows a restored backup or another cluster.
-    async fn backlog(
+    /// The changes from `version`, at which there were `count` objects, up to the server's current version.
+    ///
+    /// `None` if the journal cannot be continued: a lower version or another number of objects shows a restored backup
+    /// or another cluster. A failed request has the same result, because the list that follows repeats and reports it.
+    async fn fetch_backlog(
+        &self,
+        scope: &Scope,
+        version: u64,
+        count: u32,
+    ) -> Option<Vec<WatchEvent>> {
+        let page = self.fetch_page(scope, 1, None).await.ok()?;
+        let current_count = page.remaining?.checked_add(page.items.len())?;
+        let current_version: u64 = page.version.parse().ok()?;
+        if current_version < version {
+            return None;
+        }
+        let events = self.fetch_events(scope, version, current_version).await?;
+        let mut resulting_count = usize::try_from(count).ok()?;
+        for event in &events {
+            resulting_count = resulting_count.checked_add_signed(event.kind.growth() as isize)?;
+        }
+        (resulting_count == current_count).then_some(events)
+    }
+
+    /// The events after `version` up to `last_version`, from watches of one [`ROUND`] each. `None` if they exceed
+    /// [`MAX_BACKLOG_BYTES`], or after any error: the caller falls back to a list.
+    async fn fetch_events(
         &self,
         scope: &Scope,
         mut version: u64,
-        mut count: u32,
+        last_version: u64,
     ) -> Option<Vec<WatchEvent>> {
-        let page = self.page(scope, 1, None).await.ok()?;
-        let expected = page.remaining?.checked_add(page.items.len())?;
-        let current = page
-            .version
-            .parse()
-            .ok()
-            .filter(|current: &u64| *current >= version)?;
-        let (mut events, mut room) = (Vec::new(), MAX_BACKLOG_BYTES);
-        'rounds: while version < current {
-            let start = version;
+        let mut events = Vec::new();
+        let mut free_bytes = MAX_BACKLOG_BYTES;
+        while version < last_version {
+            let round_start = version;
             let mut lines = self
                 .open_watch(scope, &version.to_string(), ROUND)
                 .await
                 .ok()?;
-            while version < current {
+            while version < last_version {
                 let line = match lines.next().await {
-                    Err(Interruption::Ended) if version == start => break 'rounds,
+                    Ok(line) => line,
+                    // A round without an event: the remaining versions are those of other kinds.
+                    Err(Interruption::Ended) if version == round_start => return Some(events),
                     Err(Interruption::Ended) => break,
-                    line => line.ok()?,
+                    Err(_) => return None,
                 };
-                room = room.checked_sub(line.len())?;
-                let event = WatchEvent::decode(&line)
-                    .ok()
-                    .filter(|event| event.kind != WatchEventType::Error)?;
+                free_bytes = free_bytes.checked_sub(line.len())?;
+                let event = WatchEvent::decode(&line).ok()?;
+                if event.kind == WatchEventType::Error {
+                    return None;
+                }
                 version = Metadata::of(&event.object)?.resource_version.parse().ok()?;
-                if version <= current {
-                    count = count.checked_add_signed(event.kind.growth())?;
+                // A later event is left to the ordinary watch.
+                if version <= last_version {
                     events.push(event);
                 }
             }
         }
-        (usize::try_from(count) == Ok(expected)).then_some(events)
+        Some(events)
     }
 }
