@@ -28,7 +28,7 @@ impl Guard {
         Self::StatusRate,
     ];
 
-    /// The name.
+    /// The name of the guard in `disabled_guards`, the status and the metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::ConnectionLimit => "connection_limit",

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Peers send packets only to these addresses. Empty if the source accepts whatever the node publishes.
+/// The only addresses of this node to which peers send packets. Empty if the source accepts whatever the node
+/// publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownAddresses {
     /// The first choice.
@@ -27,7 +28,7 @@ impl KnownAddresses {
         self.iter().next().is_none()
     }
 
-    /// All of them, the preferred ones first.
+    /// All addresses, the preferred ones first.
     pub fn iter(&self) -> impl Iterator<Item = IpAddr> + use<'_> {
         self.preferred.iter().chain(&self.other).copied()
     }

@@ -30,6 +30,10 @@ pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
 /// The prefix of the packets that the table of the policies logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
 
+// Bits in the first byte of a MAC address (IEEE 802, clause 8.2).
+const MAC_MULTICAST_BIT: u8 = 0x01;
+const MAC_LOCAL_BIT: u8 = 0x02;
+
 /// Whether an interface is one of [`DEVICES`] or [`TUNNELS`].
 pub fn is_overlay_device(name: &str) -> bool {
     DEVICES.contains(&name) || TUNNELS.contains(&name)
@@ -37,51 +41,42 @@ pub fn is_overlay_device(name: &str) -> bool {
 
 /// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the node's name.
 pub fn vtep_mac(node_name: &str) -> [u8; 6] {
-    let [a, b, c, d, e, f] = digest(&["vtep", node_name]);
-    [a & 0xfc | 0x02, b, c, d, e, f]
+    let mut mac = digest(&["vtep", node_name]);
+    mac[0] = (mac[0] & !MAC_MULTICAST_BIT) | MAC_LOCAL_BIT;
+    mac
 }
 
 /// Link-local address of a VTEP (RFC 4291, appendix A), the gateway of routes of both address families.
 pub fn vtep_gateway(mac: Mac) -> std::net::Ipv6Addr {
+    const LINK_LOCAL_PREFIX: u128 = 0xfe80 << 112;
     let [a, b, c, d, e, f] = mac.bytes();
-    std::net::Ipv6Addr::from([
-        0xfe,
-        0x80,
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        a ^ 0x02,
-        b,
-        c,
-        0xff,
-        0xfe,
-        d,
-        e,
-        f,
-    ])
+    // Modified EUI-64: the MAC address with its local bit inverted, and ff:fe in the middle.
+    let interface_id = u64::from_be_bytes([a ^ MAC_LOCAL_BIT, b, c, 0xff, 0xfe, d, e, f]);
+    std::net::Ipv6Addr::from_bits(LINK_LOCAL_PREFIX | u128::from(interface_id))
 }
 
 /// Id of the nexthop object for a path to a node, at least 2³⁰ to avoid ids that administrators choose.
 pub fn nexthop_id(node_name: &str, path: &str) -> u32 {
     let [a, b, c, d, ..] = digest(&["nexthop", node_name, path]);
+    // The two highest bits become 01.
     u32::from_be_bytes([a & 0x3f | 0x40, b, c, d])
 }
 
 /// BGP identifier of a node without an IPv4 address: any number that is unique in the AS (RFC 6286).
 pub fn router_id_of(node_name: &str) -> std::net::Ipv4Addr {
     let [a, b, c, d, ..] = digest(&["bgp", node_name]);
+    // One bit is set, because an identifier must not be 0.
     std::net::Ipv4Addr::from([a | 1, b, c, d])
 }
 
 /// Identifies the BFD session of a node with a peer until the host is restarted.
 pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: &str) -> u32 {
     let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, peer]);
+    // One bit is set, because a discriminator must not be 0.
     u32::from_be_bytes([a | 1, b, c, d])
 }
 
+/// The first bytes of the SHA-256 of the parts. Running clusters depend on the values that are derived from it.
 fn digest(parts: &[&str]) -> [u8; 6] {
     let digest = Sha256::digest(parts.join("\n"));
     let mut first = [0; 6];

@@ -34,6 +34,9 @@ pub fn overlay_addresses(cidr: IpNetwork) -> impl Iterator<Item = IpAddr> {
 
 /// The addresses of a pod CIDR at which its node receives packets: those of the VXLAN device and the gateway, and the broadcast address.
 pub fn node_addresses(cidr: IpNetwork) -> Vec<IpAddr> {
-    let broadcast = cidr.is_ipv4().then(|| cidr.broadcast());
-    overlay_addresses(cidr).chain(broadcast).collect()
+    let mut addresses: Vec<IpAddr> = overlay_addresses(cidr).collect();
+    if cidr.is_ipv4() {
+        addresses.push(cidr.broadcast());
+    }
+    addresses
 }

@@ -4,13 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The part of each list between their common beginning and their common end.
+/// The part of `old` and the part of `new` between their common beginning and their common end. Elements are compared
+/// by pointer.
 pub fn changed_ranges<T>(old: &[Arc<T>], new: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
     let is_shared = |(old, new): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(old, new);
     let start = old.iter().zip(new).take_while(is_shared).count();
     let from_end = old[start..].iter().rev().zip(new[start..].iter().rev());
-    let end = from_end.take_while(is_shared).count();
-    (start..old.len() - end, start..new.len() - end)
+    let common_end = from_end.take_while(is_shared).count();
+    (start..old.len() - common_end, start..new.len() - common_end)
 }
 
 /// Makes `list` a copy of `new`. Returns whether their contents differed.

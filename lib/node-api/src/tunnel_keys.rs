@@ -19,25 +19,26 @@ pub fn decode_key(text: &str) -> Option<[u8; 32]> {
 /// The keys as `KEY`, `KEY,KEY` or `KEY,KEY,second`.
 pub fn encode_keys(keys: &TunnelKeys) -> String {
     let [first, second] = keys.keys.each_ref().map(encode_key);
-    match (first == second, keys.uses_second) {
-        (true, false) => first,
-        (false, false) => format!("{first},{second}"),
-        (_, true) => format!("{first},{second},{SECOND}"),
+    if keys.uses_second {
+        format!("{first},{second},{SECOND}")
+    } else if first == second {
+        first
+    } else {
+        format!("{first},{second}")
     }
 }
 
 /// Reads the result of [`encode_keys`]; `None` if it is invalid.
 pub fn decode_keys(text: &str) -> Option<TunnelKeys> {
     let parts: Vec<&str> = text.split(',').collect();
-    let (first, second, uses_second) = match parts[..] {
-        [key] => (key, key, false),
-        [first, second] => (first, second, false),
-        [first, second, SECOND] => (first, second, true),
+    let keys = match parts[..] {
+        [key] => [decode_key(key)?; 2],
+        [first, second] | [first, second, SECOND] => [decode_key(first)?, decode_key(second)?],
         _ => return None,
     };
     Some(TunnelKeys {
-        keys: [decode_key(first)?, decode_key(second)?],
-        uses_second,
+        keys,
+        uses_second: matches!(parts[..], [_, _, SECOND]),
     })
 }
 

@@ -25,7 +25,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use itertools::EitherOrBoth::Both;
+use itertools::EitherOrBoth::{Both, Left, Right};
 use itertools::Itertools;
 
 use self::index::Index;
@@ -43,14 +43,14 @@ pub use validate::{
 pub struct View {
     nodes: Vec<Arc<Node>>,
     conflicts: BTreeMap<String, Conflict>,
-    /// Used only if there are no conflicts.
+    /// The unique values of the nodes, for incremental updates. Used only if there are no conflicts.
     index: Index,
 }
 
 /// Why a node is excluded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// Its data is invalid by itself.
+    /// The node's data is invalid by itself.
     #[error(transparent)]
     Invalid(#[from] InvalidNode),
     /// Another node has the same name, address or node CIDR.
@@ -61,7 +61,7 @@ pub enum Conflict {
         /// The node that keeps it.
         owner: String,
     },
-    /// Its node CIDR overlaps that of another node.
+    /// The node's CIDR overlaps that of another node.
     #[error("its pod CIDR {cidr} overlaps {other} of {owner}: give each node its own")]
     Overlap {
         /// The node's CIDR.
@@ -101,28 +101,41 @@ impl View {
             let name = printable_name(&node.name);
             match validate::validate(node, cluster_cidrs) {
                 Ok(node) => valid.push(node),
-                Err(invalid) => drop(view.conflicts.insert(name, invalid.into())),
+                Err(invalid) => {
+                    view.conflicts.insert(name, invalid.into());
+                }
             }
         }
-        valid.sort_by_key(|node| previous.node(&node.name) != Some(&**node));
+        // The first node with a value keeps it, so the unchanged nodes go first.
+        let (mut by_priority, changed): (Vec<_>, Vec<_>) = valid
+            .into_iter()
+            .partition(|node| previous.node(&node.name) == Some(&**node));
+        by_priority.extend(changed);
+        view.add_unless_in_conflict(&by_priority);
+        view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        view.index = Index::new(&view.nodes);
+        view
+    }
+
+    /// Adds each node to `nodes`, or to `conflicts` if an earlier one has one of its unique values or overlaps its
+    /// CIDRs.
+    fn add_unless_in_conflict(&mut self, valid: &[Arc<Node>]) {
+        // A node usually has three unique values: its name, its VTEP MAC and one address.
         let mut owners: HashMap<UniqueValue, &str> = HashMap::with_capacity(3 * valid.len());
         let mut cidrs = CidrOwners::default();
-        for node in &valid {
+        for node in valid {
             let duplicate = unique_values(node).find_map(|value| {
                 let owner = (*owners.get(&value)?).to_owned();
                 Some(Conflict::Duplicate { value, owner })
             });
             if let Some(conflict) = duplicate.or_else(|| cidrs.conflict(node)) {
-                view.conflicts.insert(node.name.clone(), conflict);
+                self.conflicts.insert(node.name.clone(), conflict);
                 continue;
             }
             owners.extend(unique_values(node).map(|value| (value, &*node.name)));
             cidrs.insert(node);
-            view.nodes.push(Arc::clone(node));
+            self.nodes.push(Arc::clone(node));
         }
-        view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        view.index = Index::new(&view.nodes);
-        view
     }
 
     /// The valid nodes, sorted by name.
@@ -138,7 +151,8 @@ impl View {
 
     /// The nodes of this view that are missing or different in `later`, and the nodes of `later` that are new or different.
     pub fn differences<'a>(&'a self, later: &'a Self) -> (Vec<&'a Node>, Vec<&'a Node>) {
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed: Vec<&Node> = Vec::new();
+        let mut added: Vec<&Node> = Vec::new();
         let (old, new) = changed_ranges(&self.nodes, &later.nodes);
         let pairs = self.nodes[old]
             .iter()
@@ -146,10 +160,12 @@ impl View {
         for pair in pairs {
             match pair {
                 Both(old, new) if Arc::ptr_eq(old, new) || old == new => {}
-                pair => {
-                    removed.extend(pair.as_ref().left().map(|node| &***node));
-                    added.extend(pair.right().map(|node| &**node));
+                Both(old, new) => {
+                    removed.push(old);
+                    added.push(new);
                 }
+                Left(old) => removed.push(old),
+                Right(new) => added.push(new),
             }
         }
         (removed, added)
@@ -192,8 +208,8 @@ impl<'a> CidrOwners<'a> {
     }
 
     fn insert(&mut self, node: &'a Node) {
-        let entries = node.pod_cidrs.iter();
-        self.0
-            .extend(entries.map(|cidr| (cidr.network(), (*cidr, &*node.name))));
+        for cidr in &node.pod_cidrs {
+            self.0.insert(cidr.network(), (*cidr, node.name.as_str()));
+        }
     }
 }

@@ -36,7 +36,7 @@ pub enum Kind {
     Names,
     /// Tests a lane between two transit addresses. An unused id, the sender's state and zeros follow.
     LaneProbe,
-    /// The reply to it, with the same format and length.
+    /// The reply to a [`Kind::LaneProbe`], with the same format and length.
     LaneReply,
 }
 
@@ -84,7 +84,7 @@ impl Kind {
         }
     }
 
-    /// The magic number and an id.
+    /// The start of a datagram. The wire format is the magic number, and the id in network byte order.
     pub fn header(self, id: u64) -> Vec<u8> {
         [&self.magic()[..], &id.to_be_bytes()].concat()
     }

@@ -14,7 +14,7 @@ use super::Kind;
 /// Length of a query in bytes, which no response exceeds.
 pub const QUERY_LENGTH: usize = 128;
 
-/// A packet that would arrive at the queried node.
+/// A packet that would arrive at the queried node. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathQuery {
     /// Source address.
@@ -46,7 +46,7 @@ pub struct PathReply {
     pub has_return_route: bool,
 }
 
-/// Where a route leads.
+/// Where a route leads. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteTarget {
     /// To an address of the node itself.
@@ -61,7 +61,7 @@ pub enum RouteTarget {
     Rejected,
 }
 
-/// The state of an interface.
+/// The state of an interface. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterfaceState {
     /// MTU in bytes.
@@ -76,7 +76,7 @@ pub struct InterfaceState {
     pub is_ours: bool,
 }
 
-/// What the node knows of a pod address.
+/// What the node knows of a pod address. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PodState {
     /// The address is not leased.
@@ -100,8 +100,11 @@ impl PathQuery {
     /// The id and the query of a datagram. `None` if the datagram is anything else.
     pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
         let (id, rest) = Kind::PathQuery.split(bytes)?;
-        (bytes.len() == QUERY_LENGTH).then_some(())?;
-        let (query, _) = postcard::take_from_bytes(rest).ok()?;
+        // A shorter query could get a longer response.
+        if bytes.len() != QUERY_LENGTH {
+            return None;
+        }
+        let (query, _padding) = postcard::take_from_bytes(rest).ok()?;
         Some((id, query))
     }
 }
@@ -110,6 +113,7 @@ impl PathReply {
     /// The datagram of a response.
     pub fn encode(&self, id: u64) -> Vec<u8> {
         let mut bytes = Kind::PathReply.header(id);
+        // Serialization into a vector cannot fail.
         bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
         bytes.truncate(QUERY_LENGTH);
         bytes
@@ -118,7 +122,10 @@ impl PathReply {
     /// The response to the query with this id. `None` if the datagram is anything else.
     pub fn decode(bytes: &[u8], id: u64) -> Option<Self> {
         let (found, rest) = Kind::PathReply.split(bytes)?;
-        postcard::from_bytes(rest).ok().filter(|_| found == id)
+        if found != id {
+            return None;
+        }
+        postcard::from_bytes(rest).ok()
     }
 }
 

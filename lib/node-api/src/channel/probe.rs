@@ -12,7 +12,7 @@ pub fn payload(kind: Kind, id: u64, address: IpAddr, size: u32) -> Vec<u8> {
     bytes
 }
 
-/// The reply to a [`Kind::ProbeRequest`].
+/// The reply to a [`Kind::ProbeRequest`]: the same datagram with another magic number.
 pub fn reply(request: &[u8]) -> Vec<u8> {
     let magic = Kind::ProbeReply.magic();
     [magic, request.get(magic.len()..).unwrap_or_default()].concat()
@@ -20,8 +20,11 @@ pub fn reply(request: &[u8]) -> Vec<u8> {
 
 /// Length of the IP and UDP headers of a packet to `address` in bytes.
 pub fn headers(address: IpAddr) -> u32 {
+    const IPV4_HEADER: u32 = 20;
+    const IPV6_HEADER: u32 = 40;
+    const UDP_HEADER: u32 = 8;
     match address {
-        IpAddr::V4(_) => 20 + 8,
-        IpAddr::V6(_) => 40 + 8,
+        IpAddr::V4(_) => IPV4_HEADER + UDP_HEADER,
+        IpAddr::V6(_) => IPV6_HEADER + UDP_HEADER,
     }
 }

@@ -98,15 +98,19 @@ impl Summary {
 
     /// The content of a response. Names and the problem are left out if there is no space for them.
     pub fn encode(&self) -> Vec<u8> {
+        const MAX_CONTENT: usize = MAX_LENGTH - HEADER_LENGTH;
         let mut summary = self.clone();
         loop {
             // Serialization into a vector cannot fail.
             let bytes = serde_json::to_vec(&summary).unwrap_or_default();
-            let Some(excess) = bytes.len().checked_sub(MAX_LENGTH - HEADER_LENGTH + 1) else {
+            if bytes.len() <= MAX_CONTENT {
                 return bytes;
-            };
-            for _ in 0..=excess / MAX_NAME_LENGTH {
-                if !summary.remove_name() {
+            }
+            // At least this many names have to go. Removing them together saves a serialization for each.
+            let excess_names = (bytes.len() - MAX_CONTENT).div_ceil(MAX_NAME_LENGTH);
+            for _ in 0..excess_names {
+                let has_removed = summary.remove_name();
+                if !has_removed {
                     summary.problem = None;
                 }
             }
@@ -115,27 +119,23 @@ impl Summary {
 
     /// Removes a name from the longest list. Returns whether there was one.
     fn remove_name(&mut self) -> bool {
-        let Some(losses) = &mut self.losses else {
-            return self.unreachable.pop().is_some();
-        };
-        let (ipv4, ipv6) = (&mut losses.ipv4, &mut losses.ipv6);
-        let lists = [
-            &mut ipv4.all,
-            &mut ipv4.large,
-            &mut ipv6.all,
-            &mut ipv6.large,
-        ];
-        let longest = lists
-            .into_iter()
-            .max_by_key(|names| names.len())
-            .filter(|names| names.len() >= self.unreachable.len());
-        match longest.and_then(Vec::pop) {
-            Some(_) => {
+        if let Some(losses) = &mut self.losses {
+            let lists = [
+                &mut losses.ipv4.all,
+                &mut losses.ipv4.large,
+                &mut losses.ipv6.all,
+                &mut losses.ipv6.large,
+            ];
+            if let Some(longest) = lists.into_iter().max_by_key(|names| names.len())
+                && !longest.is_empty()
+                && longest.len() >= self.unreachable.len()
+            {
+                longest.pop();
                 losses.left_out += 1;
-                true
+                return true;
             }
-            None => self.unreachable.pop().is_some(),
         }
+        self.unreachable.pop().is_some()
     }
 
     /// The id and the content of a response. `None` if the datagram is anything else.
@@ -145,6 +145,7 @@ impl Summary {
     }
 }
 
+/// Sorts the peers of a status by which of their packets arrive.
 fn losses(status: &Status) -> Losses {
     let mut losses = Losses::default();
     for (name, peer) in &status.peers {

@@ -1,4 +1,4 @@
-//! The key `api_servers`.
+//! Validates the key `api_servers`: each entry is a URL with only a host and a port.
 
 use super::validate::invalid;
 use super::{Config, host};

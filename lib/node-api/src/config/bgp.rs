@@ -1,4 +1,4 @@
-//! The table `[bgp]`.
+//! The table `[bgp]` and its validation. The doc comments of the fields are the text of the settings reference.
 
 mod address;
 
@@ -131,12 +131,15 @@ impl Bgp {
         self.peers.iter().try_for_each(BgpPeer::validate)?;
         let mut addresses = BTreeSet::new();
         let peers = self.peers_of(node_name);
-        let repeated = peers.iter().find(|peer| !addresses.insert(&peer.address));
-        repeated.map_or(Ok(()), |peer| {
-            let cause = format!("{} occurs twice", peer.address);
-            let remedy = "remove one of them, or select different \"nodes\"";
-            Err(invalid("bgp.peers.address", cause, remedy))
-        })
+        for peer in peers {
+            let is_new = addresses.insert(&peer.address);
+            if !is_new {
+                let cause = format!("{} occurs twice", peer.address);
+                let remedy = "remove one of them, or select different \"nodes\"";
+                return Err(invalid("bgp.peers.address", cause, remedy));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -164,6 +167,7 @@ impl BgpPeer {
         }
     }
 
+    /// Whether `nodes` selects the node with this name.
     fn is_used_by(&self, node_name: &str) -> bool {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => node_name.starts_with(start),
@@ -182,26 +186,38 @@ impl BgpPeer {
             let remedy = "write one name in each entry, with \"*\" only at its end";
             return Err(invalid("bgp.peers.nodes", cause, remedy));
         }
+        self.validate_addresses()?;
+        self.validate_session_options()
+    }
+
+    /// Checks `address` and `source_address`.
+    fn validate_addresses(&self) -> Result<(), Problem> {
         let address = self.address.ip;
         if !is_host(address) {
             let cause = format!("{address} is not the address of another host");
             let remedy = "use the address of the router";
             return Err(invalid("bgp.peers.address", cause, remedy));
         }
-        let source = self.source_address;
-        if let Some(source) = source.filter(|source| source.is_ipv4() != address.is_ipv4()) {
+        let Some(source) = self.source_address else {
+            return Ok(());
+        };
+        if source.is_ipv4() != address.is_ipv4() {
             let cause = format!("{source} cannot connect to {address}");
             let remedy = "use addresses of the same family";
             return Err(invalid("bgp.peers.source_address", cause, remedy));
         }
-        if let Some(source) = source
-            .filter(|source| *source == address || !(is_host(*source) || source.is_unspecified()))
-        {
+        let can_be_bound = is_host(source) || source.is_unspecified();
+        if source == address || !can_be_bound {
             let cause =
                 format!("{source} cannot be the address of this node in a session with {address}");
             let remedy = "use an address that `ip address` shows, or remove the key";
             return Err(invalid("bgp.peers.source_address", cause, remedy));
         }
+        Ok(())
+    }
+
+    /// Checks the password, the timers and the communities against the limits of the protocols.
+    fn validate_session_options(&self) -> Result<(), Problem> {
         let length = self.password.as_ref().map(|text| text.reveal().len());
         if length.is_some_and(|length| !(1..=MAX_PASSWORD_LENGTH).contains(&length)) {
             let cause = "it is empty or too long";
@@ -212,8 +228,9 @@ impl BgpPeer {
             let remedy = "write 3 or more, or 0 for no limit";
             return Err(invalid("bgp.peers.hold_seconds", cause, remedy));
         }
-        let interval = self.bfd_milliseconds;
-        if let Some(interval) = interval.filter(|interval| !BFD_MILLISECONDS.contains(interval)) {
+        if let Some(interval) = self.bfd_milliseconds
+            && !BFD_MILLISECONDS.contains(&interval)
+        {
             let cause = format!("{interval} is not supported");
             let remedy = "write 50 to 60000, for example 300";
             return Err(invalid("bgp.peers.bfd_milliseconds", cause, remedy));
@@ -234,6 +251,7 @@ impl BgpPeer {
     }
 }
 
+/// Whether an entry of `nodes` is one name, optionally with `*` at its end.
 fn is_node_pattern(pattern: &str) -> bool {
     let start = pattern.strip_suffix('*').unwrap_or(pattern);
     !pattern.is_empty() && !start.contains(|c: char| c.is_whitespace() || "*?,[]".contains(c))

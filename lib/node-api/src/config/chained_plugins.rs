@@ -1,4 +1,4 @@
-//! The key `chained_plugins`.
+//! Validates the key `chained_plugins`: the further plugins that the daemon appends to its conflist.
 
 use serde_json::{Map, Value};
 

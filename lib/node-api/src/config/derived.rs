@@ -25,6 +25,7 @@ impl Config {
     /// The destinations to which packets of pods keep their source address.
     pub fn excluded_destinations(&self) -> impl Iterator<Item = IpNetwork> {
         let configured = self.cluster_cidrs.iter().chain(&self.masquerade_exclude);
+        // All of these constants parse.
         let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
         configured.copied().chain(on_link)
     }
@@ -32,7 +33,8 @@ impl Config {
     /// The limit for the connections of a pod; `None` if there is none.
     pub fn connection_limit(&self) -> Option<u32> {
         let is_enabled = self.masquerade && !self.disabled_guards.contains(&Guard::ConnectionLimit);
-        Some(self.max_connections_per_pod).filter(|limit| is_enabled && *limit > 0)
+        let limit = self.max_connections_per_pod;
+        (is_enabled && limit > 0).then_some(limit)
     }
 
     /// The UDP ports that the guard `overlay_ports` protects, with their keys.

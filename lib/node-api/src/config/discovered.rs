@@ -15,7 +15,8 @@ impl Config {
         crate::state_files::CLUSTER_CIDRS.path(&self.state_dir)
     }
 
-    /// The ranges in that file. A damaged file has none, and is replaced when they are discovered again.
+    /// The ranges in [`Self::discovered_cidrs_file`]. A damaged file has none, which is harmless: the daemon discovers
+    /// them again and replaces it.
     pub fn stored_cidrs(&self) -> Vec<IpNetwork> {
         match files::read_json(&self.discovered_cidrs_file(), Limit::Default) {
             Ok(Some(cidrs)) => cidrs,
@@ -29,7 +30,8 @@ impl Config {
             return;
         }
         for range in self.stored_cidrs() {
-            if range.ip() == range.network() && same_family(&self.cluster_cidrs, range).is_none() {
+            let has_host_bits = range.ip() != range.network();
+            if !has_host_bits && same_family(&self.cluster_cidrs, range).is_none() {
                 self.cluster_cidrs.push(range);
                 self.discovered_cidrs.push(range);
             }
@@ -39,6 +41,7 @@ impl Config {
     /// Makes the next daemon discover the ranges again, if the file can be deleted.
     pub fn forget_discovered_cidrs(&self) {
         if !self.discovered_cidrs.is_empty() {
+            // The caller is about to exit with the error that names the range. If the file stays, so does that error.
             let _ = fs::remove_file(self.discovered_cidrs_file());
         }
     }

@@ -11,7 +11,7 @@ pub struct Exclusion {
     pub key: &'static str,
     /// The setting of that key.
     pub setting: Setting,
-    /// What it excludes.
+    /// The setting with which it cannot be combined.
     pub excludes: Setting,
     cause: fn(&Config) -> String,
     /// What the error suggests.
@@ -21,7 +21,7 @@ pub struct Exclusion {
 /// A property of a configuration.
 #[derive(Debug)]
 pub struct Setting {
-    /// Its description, in Markdown.
+    /// The description of the property, in Markdown.
     pub text: &'static str,
     holds: fn(&Config) -> bool,
 }
@@ -359,8 +359,10 @@ impl Config {
         let violated = EXCLUSIONS
             .iter()
             .find(|exclusion| exclusion.applies_to(self));
-        violated.map_or(Ok(()), |it| {
-            Err(invalid(it.key, (it.cause)(self), it.remedy))
-        })
+        let Some(exclusion) = violated else {
+            return Ok(());
+        };
+        let cause = (exclusion.cause)(self);
+        Err(invalid(exclusion.key, cause, exclusion.remedy))
     }
 }

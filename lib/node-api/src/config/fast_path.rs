@@ -1,4 +1,4 @@
-//! The value of `fast_path`.
+//! The value of `fast_path`, which is a boolean or the string `"auto"`, and so needs its own serialization.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ const AUTO: &str = "auto";
 pub enum FastPath {
     /// Where the kernel and the capabilities of the daemon allow it.
     Auto,
-    /// The same, but the daemon logs a warning where they do not, and encryption is refused.
+    /// As `Auto`, but the daemon logs a warning where the fast path is not possible, and encryption is refused.
     On,
     /// Never.
     Off,

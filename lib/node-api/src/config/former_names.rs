@@ -18,7 +18,8 @@ pub(super) fn rename(table: &mut Table, file: &Path) -> Result<(), Problem> {
         let Some(former) = table.remove(alias) else {
             continue;
         };
-        if !is_equivalent(table.entry(key).or_insert(former.clone()), &former) {
+        let current = table.entry(key).or_insert(former.clone());
+        if !is_equivalent(current, &former) {
             let cause = format!("\"{key}\" and its former name \"{alias}\" have different values");
             let remedy = format!("remove \"{alias}\"");
             return Err(Problem::new(file.display(), cause).with_remedy(remedy));
@@ -27,9 +28,19 @@ pub(super) fn rename(table: &mut Table, file: &Path) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Whether two values are equal, or are the former and the current word for the same [`Routing`].
 fn is_equivalent(one: &Value, other: &Value) -> bool {
-    let routing = |value: &Value| Routing::deserialize(value.clone()).ok();
-    one == other || routing(one).is_some_and(|one| routing(other) == Some(one))
+    if one == other {
+        return true;
+    }
+    match (
+        Routing::deserialize(one.clone()),
+        Routing::deserialize(other.clone()),
+    ) {
+        (Ok(one), Ok(other)) => one == other,
+        // Other values have only one spelling.
+        _ => false,
+    }
 }
 
 impl Config {

@@ -1,12 +1,12 @@
 //! The host and port of an elector or of an etcd member.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Of a name in DNS, and of each of its labels (RFC 1035, section 2.3.4).
+/// The maximum length of a name in DNS, and of each of its labels (RFC 1035, section 2.3.4).
 const MAX_NAME_LENGTH: usize = 253;
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// Different spellings of a host are equal.
+/// A host in a normal form, so that its different spellings are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Host {
     Address(IpAddr),
@@ -39,32 +39,42 @@ pub(super) fn parse(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
     } else if text.contains('/') {
         return Err(InvalidHost::Slash);
     }
+    let (host, port) = split_host_and_port(text)?;
+    if port == Some(0) {
+        return Err(InvalidHost::Port);
+    }
+    if let Host::Address(ip) = host
+        && (ip.is_multicast() || ip == Ipv4Addr::BROADCAST)
+    {
+        return Err(InvalidHost::NoUnicast);
+    }
+    Ok((host, port))
+}
+
+/// Tries each form in turn. A text that is no address in any of them is read as a name.
+fn split_host_and_port(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
+    if let Ok(ip) = text.parse() {
+        return Ok((Host::Address(ip), None));
+    }
     let in_brackets = text
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'));
-    let (host, port) = if let Ok(ip) = text.parse() {
-        (Host::Address(ip), None)
-    } else if let Some(Ok(ip)) = in_brackets.map(str::parse::<Ipv6Addr>) {
-        (Host::Address(ip.into()), None)
-    } else if let Ok(address) = text.parse::<SocketAddr>() {
-        (Host::Address(address.ip()), Some(address.port()))
-    } else if let Some((name, port)) = text.split_once(':').filter(|(_, port)| !port.contains(':'))
-    {
-        let port = port.parse().map_err(|_| InvalidHost::Port)?;
-        (parse_name(name)?, Some(port))
-    } else {
-        (parse_name(text)?, None)
-    };
-    match host {
-        _ if port == Some(0) => Err(InvalidHost::Port),
-        Host::Address(ip) if ip.is_multicast() || ip == IpAddr::from([255; 4]) => {
-            Err(InvalidHost::NoUnicast)
+    if let Some(Ok(ip)) = in_brackets.map(str::parse::<Ipv6Addr>) {
+        return Ok((Host::Address(ip.into()), None));
+    }
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Ok((Host::Address(address.ip()), Some(address.port())));
+    }
+    match text.split_once(':') {
+        Some((name, port)) if !port.contains(':') => {
+            let port = port.parse().map_err(|_| InvalidHost::Port)?;
+            Ok((parse_name(name)?, Some(port)))
         }
-        _ => Ok((host, port)),
+        _ => Ok((parse_name(text)?, None)),
     }
 }
 
-/// The last label of a name is not a number (RFC 1123, section 2.1): such a text is a mistyped address.
+/// Parses a host name. Its last label is not a number (RFC 1123, section 2.1): such a text is a mistyped address.
 fn parse_name(text: &str) -> Result<Host, InvalidHost> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);

@@ -16,9 +16,9 @@ use crate::Problem;
 
 const POOLS: &str = "load_balancer.pools";
 const ADDRESSES: &str = "load_balancer.pools.addresses";
-/// Of all pools together. Lookups are linear in this number.
+/// The maximum number of ranges of all pools together. Lookups are linear in this number.
 const MAX_RANGES: usize = 256;
-/// Of a name in Kubernetes, and of the prefix of a qualified one.
+/// The maximum length of a name in Kubernetes, and of the prefix of a qualified name.
 const MAX_NAME_LENGTH: usize = 63;
 const MAX_PREFIX_LENGTH: usize = 253;
 /// Unspecified, loopback, link-local, multicast, broadcast and IPv4-mapped addresses.
@@ -130,6 +130,7 @@ impl Pool {
         self.interfaces.is_empty() || self.interfaces.iter().any(|name| name == interface)
     }
 
+    /// Checks the keys that restrict the pool: `namespaces`, `node_selectors` and `interfaces`.
     fn validate_selection(&self) -> Result<(), Problem> {
         let fail = |key: &str, cause: String, remedy: &str| {
             Err(invalid(
@@ -206,17 +207,20 @@ impl Pool {
             return Err(invalid("load_balancer.pools.announce", cause, remedy));
         }
         self.validate_selection()?;
-        let special = SPECIAL_RANGES.iter().filter_map(|text| text.parse().ok());
-        let forbidden = special
-            .map(|network| (network, "whose addresses have a special purpose"))
-            .chain(
-                config
-                    .cluster_cidrs
-                    .iter()
-                    .map(|network| (*network, "which is in \"cluster_cidrs\"")),
-            );
-        for ((network, reason), range) in forbidden.cartesian_product(&self.addresses) {
-            let network: IpNetwork = network;
+        // All of these constants parse.
+        for network in SPECIAL_RANGES.iter().filter_map(|text| text.parse().ok()) {
+            self.reject_overlap(network, "whose addresses have a special purpose")?;
+        }
+        for network in &config.cluster_cidrs {
+            self.reject_overlap(*network, "which is in \"cluster_cidrs\"")?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the pool has an address of `network`. `reason` ends the message, and says why that is forbidden.
+    fn reject_overlap(&self, network: IpNetwork, reason: &str) -> Result<(), Problem> {
+        let name = &self.name;
+        for range in &self.addresses {
             if range.overlaps(&network.into()) {
                 let cause = format!("{range} of the pool {name:?} overlaps {network}, {reason}");
                 return Err(invalid(ADDRESSES, cause, "choose another range"));
@@ -285,6 +289,7 @@ impl Config {
                 "give each pool its own name",
             ));
         }
+        // If any ranges overlap, then so do two that are neighbours in this order.
         ranges.sort_by_key(|(range, _)| range.first());
         for ((range, pool), (next, next_pool)) in ranges.into_iter().tuple_windows() {
             if range.overlaps(next) {
@@ -298,7 +303,7 @@ impl Config {
     }
 }
 
-/// The form of a label's key in Kubernetes: a name with an optional DNS prefix.
+/// Whether a text has the form of a label's key in Kubernetes: a name with an optional DNS prefix.
 fn is_qualified_name(text: &str) -> bool {
     let Some((prefix, name)) = text.split_once('/') else {
         return is_name(text, MAX_NAME_LENGTH);
@@ -308,6 +313,7 @@ fn is_qualified_name(text: &str) -> bool {
         && is_name(name, MAX_NAME_LENGTH)
 }
 
+/// Whether a text has only letters, digits, `-`, `.` and `_`, with a letter or digit at both ends.
 fn is_name(text: &str, max_length: usize) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
     text.len() <= max_length

@@ -11,9 +11,9 @@ use serde_json::Value;
 use super::new::EXAMPLE;
 use crate::Problem;
 
-/// Of a suggested key: 1 for an equal one, 0 for one that has nothing in common.
+/// The least similarity of a suggested key: 1 for an equal key, 0 for one that has nothing in common.
 const MIN_SIMILARITY: f64 = 0.8;
-/// Of a cause, in characters.
+/// The maximum length of a cause, in characters.
 const MAX_LENGTH: usize = 240;
 const SEE_EXAMPLE: &str =
     "`heddle config init --config example.toml` writes a file that describes all keys";
@@ -35,6 +35,7 @@ pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
 /// A syntax error with its line number and key. Does not show the line.
 pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> Problem {
     let (number, key) = locate(error, text);
+    // Only a key of the example configuration is shown: other text before an equals sign may be a secret.
     let example = key.and_then(|key| Some((key, example(key)?)));
     if let Some(found) = pasted_character(error, text) {
         let key = example
@@ -52,18 +53,13 @@ pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> 
         return Problem::new(file.display(), cause).with_remedy("delete the lines with ```");
     }
     let message = error.message().lines().join(", ");
-    let (cause, remedy) = match example {
-        Some((key, example)) => (
-            format!("line {number}: \"{key}\": this is not TOML ({message})"),
-            format!(
-                "write each key once, and text and addresses in straight quotes, as in {example}"
-            ),
-        ),
-        None => (
-            format!("line {number}: this is not TOML ({message})"),
-            SEE_EXAMPLE.to_owned(),
-        ),
+    let Some((key, example)) = example else {
+        let cause = format!("line {number}: this is not TOML ({message})");
+        return Problem::new(file.display(), cause).with_remedy(SEE_EXAMPLE);
     };
+    let cause = format!("line {number}: \"{key}\": this is not TOML ({message})");
+    let remedy =
+        format!("write each key once, and text and addresses in straight quotes, as in {example}");
     Problem::new(file.display(), cause).with_remedy(remedy)
 }
 
@@ -85,79 +81,75 @@ pub fn pasted_character(error: &toml::de::Error, text: &str) -> Option<Lookalike
     Lookalike::find(line.split('#').next()?)
 }
 
-/// A value of the wrong type, or an unknown or missing key. `values` are those of all sources, and `top_level` the keys of the file.
+/// A value of the wrong type, or an unknown or missing key. `values` are those of all sources, and `top_level` the keys
+/// that belong outside of tables.
 pub(super) fn value_error(
     error: &figment::Error,
     values: &Value,
     top_level: &[&str],
     file: &Path,
 ) -> Problem {
-    let is_key = |part: &&String| part.parse::<usize>().is_err();
+    // The path of the error consists of keys and of indexes into lists.
+    let is_index = |part: &str| part.parse::<usize>().is_ok();
     let keys = error
         .path
         .iter()
-        .filter(is_key)
         .map(String::as_str)
+        .filter(|part| !is_index(part))
         .collect_vec();
-    let variable = keys
-        .first()
-        .map(|key| format!("HEDDLE_{}", key.to_uppercase()));
-    let source = variable.filter(|name| env::var_os(name).is_some());
-    let problem = |cause: String| {
-        Problem::new(
-            source.clone().unwrap_or_else(|| file.display().to_string()),
-            cause,
-        )
-    };
-    let (path, last) = (keys.join("."), keys.last().copied().unwrap_or_default());
-    let remedy = match &error.kind {
+    let source = source_of(&keys, file);
+    match &error.kind {
         Kind::UnknownField(key, known) => {
-            let table = keys
-                .strip_suffix(&[key.as_str()])
-                .unwrap_or(&keys)
-                .join(".");
-            let place = if table.is_empty() {
-                table
-            } else {
-                format!(" in \"{table}\"")
-            };
-            let remedy = match most_similar(key, known) {
-                _ if top_level.contains(&key.as_str()) => {
-                    "move it above the first [table] of the file".to_owned()
-                }
-                Some(known) => format!("did you mean \"{known}\"?"),
-                None => SEE_EXAMPLE.to_owned(),
-            };
-            return problem(format!("unknown key {key:?}{place}")).with_remedy(remedy);
+            let cause = unknown_key_cause(key, &keys);
+            Problem::new(source, cause).with_remedy(unknown_key_remedy(key, known, top_level))
         }
         Kind::MissingField(key) => {
-            return problem(format!("\"{path}.{key}\" is missing")).with_remedy(for_example(key));
+            let path = keys.join(".");
+            Problem::new(source, format!("\"{path}.{key}\" is missing"))
+                .with_remedy(for_example(key))
         }
-        Kind::UnknownVariant(_, known) => {
-            let known = known
-                .iter()
-                .filter(|value| !["never", "always"].contains(value));
-            format!(
-                "write one of {}",
-                known.map(|value| format!("{value:?}")).join(", ")
-            )
+        kind => {
+            let value = values.pointer(&format!("/{}", error.path.join("/")));
+            invalid_value(source, &keys, value, kind)
         }
-        Kind::InvalidType(Actual::Map, _)
-            if ["bgp.peers", "load_balancer.pools"].contains(&path.as_str()) =>
-        {
-            format!("write [[{path}]], with two brackets")
-        }
-        Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => {
-            match (plain_type(expected), example(last)) {
-                (Some(plain), Some(example)) => format!("write {plain}, as in {example}"),
-                (Some(plain), None) => format!("write {plain}"),
-                (None, _) => format!("write {expected}"),
-            }
-        }
-        _ => for_example(last),
-    };
-    let value = values.pointer(&format!("/{}", error.path.join("/")));
-    let is_secret = last == "keys" || last.ends_with("password");
+    }
+}
+
+/// Where the value at the path `keys` comes from: the environment variable of its first key if that is set, or else the
+/// file.
+fn source_of(keys: &[&str], file: &Path) -> String {
+    keys.first()
+        .map(|key| format!("HEDDLE_{}", key.to_uppercase()))
+        .filter(|variable| env::var_os(variable).is_some())
+        .unwrap_or_else(|| file.display().to_string())
+}
+
+/// Names an unknown key and its table. `keys` is the path of the table, and may end with the key itself.
+fn unknown_key_cause(key: &str, keys: &[&str]) -> String {
+    let table = keys.strip_suffix(&[key]).unwrap_or(keys).join(".");
+    if table.is_empty() {
+        format!("unknown key {key:?}")
+    } else {
+        format!("unknown key {key:?} in \"{table}\"")
+    }
+}
+
+/// `known` are the keys of the table that has the unknown `key`.
+fn unknown_key_remedy(key: &str, known: &[&str], top_level: &[&str]) -> String {
+    if top_level.contains(&key) {
+        return "move it above the first [table] of the file".to_owned();
+    }
+    match most_similar(key, known) {
+        Some(similar) => format!("did you mean \"{similar}\"?"),
+        None => SEE_EXAMPLE.to_owned(),
+    }
+}
+
+/// The problem for the invalid `value` at the path `keys`. Quotes the value, unless it is a secret.
+fn invalid_value(source: String, keys: &[&str], value: Option<&Value>, kind: &Kind) -> Problem {
+    let path = keys.join(".");
+    let key = keys.last().copied().unwrap_or_default();
+    let is_secret = key == "keys" || key.ends_with("password");
     let shown = match value {
         Some(Value::Object(_)) => "a table".to_owned(),
         Some(Value::Array(_)) => "a list".to_owned(),
@@ -165,15 +157,44 @@ pub(super) fn value_error(
         _ => "the value".to_owned(),
     };
     if let Some(found) = Lookalike::find(&shown) {
-        return problem(format!("\"{path}\": {shown} contains {found}"))
+        return Problem::new(source, format!("\"{path}\": {shown} contains {found}"))
             .with_remedy("type the value again, without that character");
     }
-    match &error.kind {
+    match kind {
         // The messages of Heddle's own types quote the value, and have a remedy.
         Kind::Message(message) if message.contains(&shown) => {
-            problem(format!("\"{path}\": {message}"))
+            Problem::new(source, format!("\"{path}\": {message}"))
         }
-        _ => problem(format!("\"{path}\": {shown} is not valid here")).with_remedy(remedy),
+        _ => Problem::new(source, format!("\"{path}\": {shown} is not valid here"))
+            .with_remedy(invalid_value_remedy(kind, &path, key)),
+    }
+}
+
+/// What to write instead of the invalid value at `path`, whose last part is `key`.
+fn invalid_value_remedy(kind: &Kind, path: &str, key: &str) -> String {
+    const FORMER_ROUTING_VALUES: [&str; 2] = ["never", "always"];
+    const LISTS_OF_TABLES: [&str; 2] = ["bgp.peers", "load_balancer.pools"];
+    match kind {
+        Kind::UnknownVariant(_, known) => {
+            let current = known
+                .iter()
+                .filter(|value| !FORMER_ROUTING_VALUES.contains(value));
+            format!(
+                "write one of {}",
+                current.map(|value| format!("{value:?}")).join(", ")
+            )
+        }
+        Kind::InvalidType(Actual::Map, _) if LISTS_OF_TABLES.contains(&path) => {
+            format!("write [[{path}]], with two brackets")
+        }
+        Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => {
+            match (plain_type(expected), example(key)) {
+                (Some(plain), Some(example)) => format!("write {plain}, as in {example}"),
+                (Some(plain), None) => format!("write {plain}"),
+                (None, _) => format!("write {expected}"),
+            }
+        }
+        _ => for_example(key),
     }
 }
 
@@ -210,6 +231,7 @@ pub fn shorten(mut problem: Problem) -> Problem {
     problem
 }
 
+/// A remedy that shows an example of the key, or else points to the example configuration.
 fn for_example(key: &str) -> String {
     example(key).map_or_else(
         || SEE_EXAMPLE.to_owned(),
@@ -229,12 +251,12 @@ fn example(key: &str) -> Option<String> {
     line.map(str::to_owned)
 }
 
+/// The known key that a mistyped one most resembles, if it is similar enough.
 fn most_similar<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     let key = key.to_lowercase();
-    let similarities = known
+    let (similarity, best) = known
         .iter()
-        .map(|known| (strsim::jaro_winkler(&key, known), *known));
-    let most = similarities.max_by(|one, other| one.0.total_cmp(&other.0));
-    most.filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
-        .map(|(_, known)| known)
+        .map(|known| (strsim::jaro_winkler(&key, known), *known))
+        .max_by(|(one, _), (other, _)| one.total_cmp(other))?;
+    (similarity >= MIN_SIMILARITY).then_some(best)
 }

@@ -24,22 +24,25 @@ const MAX_SECONDS: u64 = 1 << 62;
 const MAX_LEASE_SECONDS: u64 = 9_000_000_000;
 
 impl Config {
-    /// Checks a valid configuration for such values.
+    /// Checks a valid configuration for values that cannot do what they are meant to.
     ///
     /// # Errors
-    /// The first one.
+    /// The first such value.
     pub fn check_mistakes(&self) -> Result<(), Problem> {
-        self.check_interfaces()
-            .and_then(|()| self.check_ranges())
-            .and_then(|()| self.check_limits())
-            .and_then(|()| self.check_http())
-            .and_then(|()| self.check_directories())
-            .and_then(|()| match self.membership {
-                MembershipKind::Gossip => self.check_electors(),
-                MembershipKind::Etcd => self.check_etcd(),
-                MembershipKind::Static | MembershipKind::Kubernetes => Ok(()),
-            })
-            .map_err(super::shorten)
+        self.check_each_key().map_err(super::shorten)
+    }
+
+    fn check_each_key(&self) -> Result<(), Problem> {
+        self.check_interfaces()?;
+        self.check_ranges()?;
+        self.check_limits()?;
+        self.check_http()?;
+        self.check_directories()?;
+        match self.membership {
+            MembershipKind::Gossip => self.check_electors(),
+            MembershipKind::Etcd => self.check_etcd(),
+            MembershipKind::Static | MembershipKind::Kubernetes => Ok(()),
+        }
     }
 
     fn check_interfaces(&self) -> Result<(), Problem> {
@@ -78,7 +81,7 @@ impl Config {
             let remedy = "write a private range, such as 10.32.0.0/12 or fd00:32::/48";
             return Err(invalid("cluster_cidrs", cause, remedy));
         }
-        for (key, prefix, bits, usual) in [
+        for (key, prefix, address_bits, remedy) in [
             ("node_prefix_v4", self.node_prefix_v4, 32, "write 16 to 30"),
             (
                 "node_prefix_v6",
@@ -87,11 +90,11 @@ impl Config {
                 "write 48 to 120",
             ),
         ] {
-            if prefix > bits {
+            if prefix > address_bits {
                 return Err(invalid(
                     key,
                     format!("{prefix} is not a prefix length"),
-                    usual,
+                    remedy,
                 ));
             }
         }
@@ -127,13 +130,11 @@ impl Config {
         let Some(http) = self.http else {
             return Ok(());
         };
-        host::parse(&http.to_string()).map(drop).map_err(|error| {
-            invalid(
-                "http",
-                format!("\"{http}\" {error}"),
-                "write it as in http = \"127.0.0.1:9946\"",
-            )
-        })
+        if let Err(error) = host::parse(&http.to_string()) {
+            let remedy = "write it as in http = \"127.0.0.1:9946\"";
+            return Err(invalid("http", format!("\"{http}\" {error}"), remedy));
+        }
+        Ok(())
     }
 
     fn check_directories(&self) -> Result<(), Problem> {
@@ -180,38 +181,56 @@ impl Config {
     fn check_electors(&self) -> Result<(), Problem> {
         let mut seen = BTreeSet::new();
         for elector in &self.electors {
+            // The validation has already rejected an elector that does not parse.
             let Ok((host, port)) = host::parse(elector) else {
                 continue;
             };
-            let (cause, remedy) = match host {
-                Host::Address(ip) if ip.is_unspecified() => (
-                    "is not the address of a host",
-                    "write the address of a node",
-                ),
-                Host::Address(IpAddr::V6(ip))
-                    if ip.is_unicast_link_local() && !elector.contains('%') =>
-                {
-                    (
-                        "is a link-local address",
-                        "write another address of that node",
-                    )
-                }
-                Host::Address(ip) if self.cluster_cidrs.iter().any(|range| range.contains(ip)) => (
-                    "is within \"cluster_cidrs\", the range of the pods",
-                    "write the address of a node, or choose another range",
-                ),
-                _ if !seen.insert((host, port.unwrap_or(self.gossip_port))) => {
-                    ("occurs twice", "name each elector once")
-                }
-                _ => continue,
-            };
-            return Err(invalid("electors", format!("{elector:?} {cause}"), remedy));
+            if let Host::Address(ip) = host {
+                self.check_elector_address(elector, ip)?;
+            }
+            let is_new = seen.insert((host, port.unwrap_or(self.gossip_port)));
+            if !is_new {
+                return Err(invalid_elector(
+                    elector,
+                    "occurs twice",
+                    "name each elector once",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that `ip`, the address in the entry `elector`, can be that of a node.
+    fn check_elector_address(&self, elector: &str, ip: IpAddr) -> Result<(), Problem> {
+        if ip.is_unspecified() {
+            return Err(invalid_elector(
+                elector,
+                "is not the address of a host",
+                "write the address of a node",
+            ));
+        }
+        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let has_scope = elector.contains('%');
+        if is_link_local && !has_scope {
+            return Err(invalid_elector(
+                elector,
+                "is a link-local address",
+                "write another address of that node",
+            ));
+        }
+        if self.cluster_cidrs.iter().any(|range| range.contains(ip)) {
+            return Err(invalid_elector(
+                elector,
+                "is within \"cluster_cidrs\", the range of the pods",
+                "write the address of a node, or choose another range",
+            ));
         }
         Ok(())
     }
 
     fn check_etcd(&self) -> Result<(), Problem> {
         for endpoint in &self.etcd_endpoints {
+            // The validation has already rejected a URL that does not parse.
             let uri = endpoint.parse::<Uri>().unwrap_or_default();
             let authority = uri.authority().map_or("", |authority| authority.as_str());
             if authority.contains('@') {
@@ -257,7 +276,8 @@ impl Config {
         files.filter_map(|(key, file)| Some((key, file?))).collect()
     }
 
-    /// The first of [`Self::membership_files`] that does not exist. It may be created later, or exist only on the node.
+    /// A warning about the first of [`Self::membership_files`] that does not exist. That is no error: the file may be
+    /// created later, or exist only on the node.
     ///
     /// # Errors
     /// If its path is relative, so that it does not name the intended file anywhere.
@@ -276,6 +296,10 @@ impl Config {
             None => Ok(None),
         }
     }
+}
+
+fn invalid_elector(elector: &str, cause: &str, remedy: &str) -> Problem {
+    invalid("electors", format!("{elector:?} {cause}"), remedy)
 }
 
 fn not_absolute(key: &str, path: &Path) -> Problem {

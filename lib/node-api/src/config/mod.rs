@@ -1,4 +1,8 @@
 //! The daemon's configuration: a TOML file, overridden by environment variables, overridden by command line flags.
+//!
+//! [`Config::load`] merges the three sources and deserializes them; `messages` explains what fails there. `validate`
+//! then rejects values with which the daemon cannot run, and `mistakes` finds those that cannot do what they are meant
+//! to. The doc comments of the fields are the text of the settings reference.
 
 mod api_servers;
 mod bgp;
@@ -53,7 +57,7 @@ use crate::{Guard, Problem, contains};
 
 /// The name of the Unix socket of the status API in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
-/// The same for the socket that changes nothing, and may therefore be forwarded to a browser.
+/// The name of the socket in `run_dir` whose requests change nothing, so that it may be forwarded to a browser.
 pub const PAGE_SOCKET: &str = "page.sock";
 
 /// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a commented example.
@@ -382,14 +386,17 @@ impl Config {
     ) -> Result<Self, Problem> {
         let text = files::read_text(file).map_err(|error| messages::unreadable(file, &error))?;
         let mut config = Self::parse(&text, file, flags, addresses).map_err(shorten)?;
-        let mode = file.metadata().map(|meta| meta.permissions().mode());
-        let is_private = mode.is_ok_and(|mode| mode & 0o077 == 0);
-        let has_secrets = !config.keys.is_empty()
-            || config.etcd_password.is_some()
-            || config.bgp.as_ref().is_some_and(Bgp::has_secrets);
-        config.exposed = (has_secrets && !is_private).then(|| file.to_path_buf());
+        if config.has_secrets() && !is_private(file) {
+            config.exposed = Some(file.to_path_buf());
+        }
         config.add_discovered_cidrs();
         Ok(config)
+    }
+
+    fn has_secrets(&self) -> bool {
+        !self.keys.is_empty()
+            || self.etcd_password.is_some()
+            || self.bgp.as_ref().is_some_and(Bgp::has_secrets)
     }
 
     /// Like [`Config::load`] with the file's content.
@@ -399,9 +406,9 @@ impl Config {
         flags: impl Serialize,
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
-        // Other programs of Heddle use variables with the same prefix: read only those that are keys.
-        let keys = serde_json::to_value(Self::default()).unwrap_or_default();
-        let keys: Vec<&str> = keys
+        // The defaults always serialize, and have all top-level keys.
+        let defaults = serde_json::to_value(Self::default()).unwrap_or_default();
+        let keys: Vec<&str> = defaults
             .as_object()
             .into_iter()
             .flatten()
@@ -410,19 +417,16 @@ impl Config {
         let mut table: toml::Table =
             toml::from_str(text).map_err(|error| syntax_error(&error, text, file))?;
         former_names::rename(&mut table, file)?;
-        let environment = Env::prefixed("HEDDLE_")
-            .map(|name| {
-                let alias = ALIASES.iter().find(|(alias, _)| name == *alias);
-                alias.map_or_else(|| name.into(), |(_, key)| (*key).into())
-            })
-            .only(&keys);
+
         let sources = Figment::from(Serialized::defaults(table))
-            .merge(environment)
+            .merge(environment(&keys))
             .merge(Serialized::defaults(flags));
+        // If this fails, so does the next extraction, which reports the error.
         let written: serde_json::Value = sources.extract().unwrap_or_default();
         let mut config: Self = sources
             .extract()
             .map_err(|error| value_error(&error, &written, &keys, file))?;
+        // This cannot fail: all values, also paths, were read from UTF-8.
         let understood = serde_json::to_value(&config).unwrap_or_default();
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
         if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
@@ -436,11 +440,13 @@ impl Config {
         Ok(config)
     }
 
-    /// Number of node CIDRs in the cluster CIDR; with two address families the smaller number.
+    /// The number of node CIDRs in the cluster CIDR, at most 2²⁴; with two address families the smaller number. The
+    /// index of a node CIDR is its slot.
     pub fn slots(&self) -> u32 {
+        const MAX_SLOT_BITS: u8 = 24;
         let counts = self.cluster_cidrs.iter().map(|range| {
             let bits = self.node_prefix(*range).saturating_sub(range.prefix());
-            1_u32 << bits.min(24)
+            1_u32 << bits.min(MAX_SLOT_BITS)
         });
         counts.min().unwrap_or_default()
     }
@@ -460,6 +466,7 @@ impl Config {
                 }
             }
         };
+        // `IpNetwork::new` fails only for an invalid prefix length, which the validation rejects.
         self.cluster_cidrs
             .iter()
             .filter_map(|range| node_cidr(range).ok())
@@ -473,7 +480,8 @@ impl Config {
             && range.contains(cidr.ip())
     }
 
-    /// Nodes can only cooperate if they divide the same range into the same node CIDRs.
+    /// The cluster CIDRs and the node prefixes as a text that nodes compare: they can only cooperate if they divide the
+    /// same range into the same node CIDRs.
     pub fn cluster_identity(&self) -> String {
         let ranges = self.cluster_cidrs.iter().map(ToString::to_string);
         format!(
@@ -492,6 +500,27 @@ impl Config {
     }
 }
 
+/// The variables `HEDDLE_<KEY>` for these keys, also under their former names. Other programs of Heddle use further
+/// variables with the same prefix.
+fn environment(keys: &[&str]) -> Env {
+    Env::prefixed("HEDDLE_")
+        .map(
+            |name| match ALIASES.iter().find(|(alias, _)| name == *alias) {
+                Some((_, key)) => (*key).into(),
+                None => name.into(),
+            },
+        )
+        .only(keys)
+}
+
+/// Whether only its owner can access a file. One whose mode cannot be read counts as exposed.
+fn is_private(file: &Path) -> bool {
+    const GROUP_AND_OTHERS: u32 = 0o077;
+    file.metadata()
+        .is_ok_and(|metadata| metadata.permissions().mode() & GROUP_AND_OTHERS == 0)
+}
+
+/// The name of this host. Empty if it cannot be read, which the validation of `node_name` rejects.
 fn host_name() -> String {
     let name = nix::unistd::gethostname().unwrap_or_default();
     name.to_string_lossy().into_owned()

@@ -18,6 +18,7 @@ pub fn new_configuration() -> io::Result<String> {
     Ok(EXAMPLE.replace(EXAMPLE_SECRET, &new_key()?))
 }
 
+/// A gossip key: 32 random bytes in base64.
 pub(super) fn new_key() -> io::Result<String> {
     let mut key = [0; 32];
     SysRng.try_fill_bytes(&mut key).map_err(io::Error::other)?;

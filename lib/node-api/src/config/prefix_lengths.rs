@@ -8,8 +8,9 @@ use crate::Problem;
 /// The keys for which a range of one address cannot work.
 const RANGES_ONLY: [&str; 1] = ["cluster_cidrs"];
 
-/// A warning for each such address. Compares the values as they were written with the same values as they were understood, so that it
-/// covers every key with a range.
+/// Adds a warning for each address that stands where a range is expected. Walks the values as they were `written` and
+/// as they were `understood` in parallel, so that it covers every key with a range. `key` is the path of both values,
+/// empty at the top.
 ///
 /// # Errors
 /// If the key needs a range of several addresses.
@@ -20,18 +21,23 @@ pub(super) fn check(
     warnings: &mut Vec<Problem>,
 ) -> Result<(), Problem> {
     match (written, understood) {
-        (Value::Object(written), _) => written.iter().try_for_each(|(name, written)| {
-            let key = format!("{key}.{name}");
-            check(
-                key.trim_start_matches('.'),
-                written,
-                &understood[name],
-                warnings,
-            )
-        }),
+        (Value::Object(written), _) => {
+            for (name, written) in written {
+                let path = format!("{key}.{name}");
+                check(
+                    path.trim_start_matches('.'),
+                    written,
+                    &understood[name],
+                    warnings,
+                )?;
+            }
+            Ok(())
+        }
         (Value::Array(written), Value::Array(understood)) => {
-            let mut pairs = written.iter().zip(understood);
-            pairs.try_for_each(|(written, understood)| check(key, written, understood, warnings))
+            for (written, understood) in written.iter().zip(understood) {
+                check(key, written, understood, warnings)?;
+            }
+            Ok(())
         }
         (Value::String(written), Value::String(understood))
             if understood.contains('/') && !written.contains('/') =>

@@ -1,4 +1,4 @@
-//! The value of `public_address`.
+//! The value of `public_address`, and the ports that a node behind NAT needs.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -83,6 +83,7 @@ impl Config {
     /// The UDP ports of the WireGuard devices for relayed packets; `None` if the cluster has no relays. A configuration that uses these
     /// ports or the transit addresses for something else stays valid.
     pub fn relayed_ports(&self) -> Option<[u16; 2]> {
+        // The two ports for direct packets come first.
         let ports = [
             self.wireguard_port.checked_add(2)?,
             self.wireguard_port.checked_add(3)?,
@@ -105,12 +106,12 @@ impl Config {
 
     /// The UDP ports that a router has to forward to a node with a public address.
     pub fn public_ports(&self) -> Vec<u16> {
-        let vxlan = (self.encryption != Encryption::Required).then_some(self.vxlan_port);
-        [self.gossip_port]
-            .into_iter()
-            .chain(self.wireguard_ports())
-            .chain(vxlan)
-            .collect()
+        let mut ports = vec![self.gossip_port];
+        ports.extend(self.wireguard_ports());
+        if self.encryption != Encryption::Required {
+            ports.push(self.vxlan_port);
+        }
+        ports
     }
 
     pub(super) fn validate_public_address(&self) -> Result<(), Problem> {

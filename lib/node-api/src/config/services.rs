@@ -1,4 +1,4 @@
-//! The keys for Services.
+//! Validates the keys for Services, and derives which of their addresses the node announces.
 
 use ipnetwork::IpNetwork;
 
@@ -31,6 +31,12 @@ impl Config {
     }
 
     pub(super) fn validate_services(&self) -> Result<(), Problem> {
+        self.validate_service_budgets()?;
+        self.validate_service_ranges()?;
+        self.validate_conntrack()
+    }
+
+    fn validate_service_budgets(&self) -> Result<(), Problem> {
         for (key, budget) in [
             (
                 "max_service_elements_per_namespace",
@@ -46,6 +52,10 @@ impl Config {
                 ));
             }
         }
+        Ok(())
+    }
+
+    fn validate_service_ranges(&self) -> Result<(), Problem> {
         for (key, count) in [
             (
                 "external_ip_ranges",
@@ -72,6 +82,10 @@ impl Config {
                 "remove that range",
             ));
         }
+        Ok(())
+    }
+
+    fn validate_conntrack(&self) -> Result<(), Problem> {
         let conntrack = self.conntrack.unwrap_or_default();
         for (key, value, max) in [
             ("conntrack.min", conntrack.min, i32::MAX as u32),

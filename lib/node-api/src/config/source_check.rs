@@ -8,7 +8,7 @@ use super::{Config, Encryption, IngressPolicy};
 use crate::Problem;
 
 const EXEMPTIONS: &str = "source_exemptions";
-/// Of a label in DNS, which the name of a namespace is.
+/// The maximum length of a label in DNS, which the name of a namespace is.
 const MAX_NAMESPACE_LENGTH: usize = 63;
 
 /// What pods may request besides their own MAC and addresses. The plugin `bridge` has the same keys.
@@ -35,8 +35,10 @@ impl Config {
             .is_some_and(|policy| policy != IngressPolicy::Open)
         {
             Some("ingress_policy")
+        } else if self.encryption == Encryption::Required {
+            Some("encryption")
         } else {
-            (self.encryption == Encryption::Required).then_some("encryption")
+            None
         }
     }
 

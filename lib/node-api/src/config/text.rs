@@ -1,4 +1,7 @@
 //! The changes that `heddle init`, `join` and `leave` make to the text of a configuration.
+//!
+//! A change replaces the lines of one key. The new text is then parsed and compared with the expected values, so that
+//! an unusual layout of the file causes an error instead of a wrong configuration.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -102,25 +105,30 @@ impl ConfigText {
         }
     }
 
+    /// Replaces the lines of `key` by `line`, if the text then has exactly the `expected` values.
     fn replace_line(&mut self, key: &str, line: &str, expected: &Table) -> Result<(), Problem> {
-        let changed = Self::new(&self.path, with_line(&self.text, key, line)).ok();
-        *self = changed
-            .filter(|changed| changed.table == *expected)
-            .ok_or_else(|| {
+        match Self::new(&self.path, with_line(&self.text, key, line)) {
+            Ok(changed) if changed.table == *expected => {
+                *self = changed;
+                Ok(())
+            }
+            // A syntax error is not passed on: it would describe a text that the operator has never seen.
+            _ => Err(
                 Problem::new(self.path.display(), format!("cannot change {key:?} in it"))
-                    .with_remedy("remove this key from the file")
-            })?;
-        Ok(())
+                    .with_remedy("remove this key from the file"),
+            ),
+        }
     }
 
     /// The configuration that the daemon would have with this text.
     ///
     /// # Errors
-    /// Its first problem or mistake.
+    /// The first problem or mistake of the configuration.
     pub fn parse(&self, addresses: HostAddresses) -> Result<Config, Problem> {
         let config =
             Config::parse(&self.text, &self.path, Table::new(), addresses).map_err(shorten)?;
-        config.check_mistakes().map(|()| config)
+        config.check_mistakes()?;
+        Ok(config)
     }
 
     /// Replaces the file. Only root can read it.
@@ -128,7 +136,8 @@ impl ConfigText {
     /// # Errors
     /// If it cannot be written; the old one is still there.
     pub fn write(&self) -> Result<(), Problem> {
-        // A symbolic link stays one.
+        // Write to the target of a symbolic link, so that the link stays. A new file has no canonical path yet, and the
+        // write reports any other error.
         let path = self
             .path
             .canonicalize()
@@ -144,30 +153,41 @@ fn no_key(error: io::Error) -> Problem {
 }
 
 fn example_table() -> Table {
+    // The example is a constant, and valid.
     toml::from_str(EXAMPLE).unwrap_or_default()
 }
 
+/// The text with `line` in place of the lines that set `key`, or else of the comment that shows it. Without both,
+/// `line` is put first, where it is outside of all tables.
 fn with_line(text: &str, key: &str, line: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
-    let find = |prefix: &str| {
-        let mut outside_of_tables = lines.iter().take_while(|line| !line.starts_with('['));
-        outside_of_tables.position(|line| {
-            let rest = line.trim_start().strip_prefix(prefix);
-            rest.is_some_and(|rest| rest.trim_start().starts_with('='))
-        })
-    };
-    let replaced = match find(key).or_else(|| find(&format!("#{key}"))) {
+    let first =
+        find_assignment(&lines, key).or_else(|| find_assignment(&lines, &format!("#{key}")));
+    match first {
         Some(first) => {
-            // A value can have several lines.
-            let is_complete =
-                |last: &usize| toml::from_str::<Table>(&lines[first..=*last].join("\n")).is_ok();
-            first..(first..lines.len()).find(is_complete).unwrap_or(first) + 1
+            let last = last_line_of_value(&lines, first);
+            lines.splice(first..=last, [line]);
         }
-        None => 0..0,
-    };
-
-    lines.splice(replaced, [line]);
+        None => lines.insert(0, line),
+    }
     lines.join("\n") + "\n"
+}
+
+/// The index of the first line outside of tables that begins with `name =`.
+fn find_assignment(lines: &[&str], name: &str) -> Option<usize> {
+    let mut outside_of_tables = lines.iter().take_while(|line| !line.starts_with('['));
+    outside_of_tables.position(|line| {
+        let rest = line.trim_start().strip_prefix(name);
+        rest.is_some_and(|rest| rest.trim_start().starts_with('='))
+    })
+}
+
+/// The index of the last line of the assignment that begins at `first`: the earliest one with which it is complete
+/// TOML.
+fn last_line_of_value(lines: &[&str], first: usize) -> usize {
+    let is_complete =
+        |last: &usize| toml::from_str::<Table>(&lines[first..=*last].join("\n")).is_ok();
+    (first..lines.len()).find(is_complete).unwrap_or(first)
 }
 
 #[cfg(test)]

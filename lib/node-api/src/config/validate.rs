@@ -51,6 +51,7 @@ impl Config {
         self.validate_source_exemptions()
     }
 
+    /// Checks the names of the node, the CNI network and the bridge.
     fn validate_names(&self) -> Result<(), Problem> {
         let name = &self.node_name;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -85,51 +86,14 @@ impl Config {
                     remedy,
                 ));
             }
-            let prefix = self.node_prefix(*range);
-            let (key, allowed) = match range {
-                IpNetwork::V4(_) => ("node_prefix_v4", 16..=30),
-                IpNetwork::V6(_) => ("node_prefix_v6", 48..=120),
-            };
-            if range.prefix() > *allowed.end() {
-                let cause = format!("{range} is too small for a node CIDR");
-                let remedy = "write a larger range, such as 10.32.0.0/12 or fd00:32::/48";
-                return Err(invalid("cluster_cidrs", cause, remedy));
-            }
-            if !allowed.contains(&prefix) || prefix < range.prefix() {
-                let cause = if prefix < range.prefix() {
-                    format!("a node CIDR of /{prefix} does not fit into {range}")
-                } else {
-                    format!("a node CIDR cannot be a /{prefix}")
-                };
-                let min = range.prefix().max(*allowed.start());
-                return Err(invalid(
-                    key,
-                    cause,
-                    format!("write {min} to {}", allowed.end()),
-                ));
-            }
-            // A node CIDR also has its network address, the gateway, and for IPv4 the broadcast address.
-            let size = 1_u128 << (IpFamily::of(range.ip()).bits() - prefix);
-            let available = size - 2 - u128::from(range.is_ipv4());
-            if u128::from(self.reserved_addresses) >= available {
-                let cause = format!(
-                    "{} leaves no other address in a node CIDR of /{prefix}",
-                    self.reserved_addresses
-                );
-                return Err(invalid(
-                    "reserved_addresses",
-                    cause,
-                    format!("write 0 to {}", available - 1),
-                ));
-            }
+            self.validate_node_prefix(*range)?;
+            self.validate_reserved_addresses(*range)?;
         }
-        let count = |family| {
-            let ranges = self.cluster_cidrs.iter();
-            ranges
-                .filter(|range| IpFamily::of(range.ip()) == family)
-                .count()
-        };
-        if count(IpFamily::Ipv4) > 1 || count(IpFamily::Ipv6) > 1 {
+        let families = self
+            .cluster_cidrs
+            .iter()
+            .map(|range| IpFamily::of(range.ip()));
+        if families.duplicates().next().is_some() {
             let ranges = self.cluster_cidrs.iter().join(", ");
             let cause = format!("{ranges} contains two ranges of the same address family");
             return Err(invalid("cluster_cidrs", cause, "keep one range per family"));
@@ -137,8 +101,57 @@ impl Config {
         Ok(())
     }
 
+    /// Checks that a cluster CIDR can be divided into node CIDRs of the configured size.
+    fn validate_node_prefix(&self, range: IpNetwork) -> Result<(), Problem> {
+        let prefix = self.node_prefix(range);
+        let family = IpFamily::of(range.ip());
+        let key = family.choose("node_prefix_v4", "node_prefix_v6");
+        let allowed = family.choose(16..=30, 48..=120);
+        if range.prefix() > *allowed.end() {
+            let cause = format!("{range} is too small for a node CIDR");
+            let remedy = "write a larger range, such as 10.32.0.0/12 or fd00:32::/48";
+            return Err(invalid("cluster_cidrs", cause, remedy));
+        }
+        let cause = if prefix < range.prefix() {
+            format!("a node CIDR of /{prefix} does not fit into {range}")
+        } else if !allowed.contains(&prefix) {
+            format!("a node CIDR cannot be a /{prefix}")
+        } else {
+            return Ok(());
+        };
+        let min = range.prefix().max(*allowed.start());
+        Err(invalid(
+            key,
+            cause,
+            format!("write {min} to {}", allowed.end()),
+        ))
+    }
+
+    /// Checks that `reserved_addresses` leaves an address for pods in each node CIDR of a cluster CIDR.
+    fn validate_reserved_addresses(&self, range: IpNetwork) -> Result<(), Problem> {
+        let prefix = self.node_prefix(range);
+        let family = IpFamily::of(range.ip());
+        let size = 1_u128 << (family.bits() - prefix);
+        // A node CIDR also has its network address, the gateway, and for IPv4 the broadcast address.
+        let unusable: u128 = family.choose(3, 2);
+        let available = size - unusable;
+        if u128::from(self.reserved_addresses) >= available {
+            let cause = format!(
+                "{} leaves no other address in a node CIDR of /{prefix}",
+                self.reserved_addresses
+            );
+            return Err(invalid(
+                "reserved_addresses",
+                cause,
+                format!("write 0 to {}", available - 1),
+            ));
+        }
+        Ok(())
+    }
+
     fn validate_vxlan_and_ports(&self) -> Result<(), Problem> {
-        if !(1..1 << 24).contains(&self.vni) {
+        const MAX_VNI: u32 = (1 << 24) - 1;
+        if !(1..=MAX_VNI).contains(&self.vni) {
             let cause = format!("{} is not a VXLAN network identifier", self.vni);
             return Err(invalid("vni", cause, "write 1 to 16777215"));
         }
@@ -149,6 +162,7 @@ impl Config {
         ];
         // A feature that is off uses no port. Otherwise its default would invalidate configurations that are older than it.
         if let [first, second] = self.wireguard_ports()[..] {
+            // The second port has wrapped around to 0 if the first is 65535.
             if second == 0 || ports.iter().any(|(_, port)| *port == second) {
                 let cause =
                     format!("the port after {first} is used as well, but it is not available");
@@ -192,6 +206,11 @@ impl Config {
                 invalid("electors", format!("{elector:?} {error}"), remedy)
             })?;
         }
+        self.validate_gossip_keys()
+    }
+
+    /// Rejects secrets that can be guessed.
+    fn validate_gossip_keys(&self) -> Result<(), Problem> {
         if self.keys.is_empty() {
             let remedy = "set at least one secret, the same on all nodes, for example from `head -c 32 /dev/urandom | base64`";
             return Err(invalid("keys", "the list is empty", remedy));
@@ -216,6 +235,19 @@ impl Config {
     }
 
     fn validate_etcd(&self) -> Result<(), Problem> {
+        self.validate_etcd_endpoints()?;
+        self.validate_etcd_prefix()?;
+        require_both_or_neither(
+            ("etcd_certificate", &self.etcd_certificate),
+            ("etcd_key", &self.etcd_key),
+        )?;
+        require_both_or_neither(
+            ("etcd_user", &self.etcd_user),
+            ("etcd_password", &self.etcd_password),
+        )
+    }
+
+    fn validate_etcd_endpoints(&self) -> Result<(), Problem> {
         const ENDPOINTS: &str = "etcd_endpoints";
         const EXAMPLE: &str =
             "write the client URLs of the members, for example [\"https://192.0.2.1:2379\"]";
@@ -223,6 +255,7 @@ impl Config {
             return Err(invalid(ENDPOINTS, "the list is empty", EXAMPLE));
         }
         for endpoint in &self.etcd_endpoints {
+            // `None` for anything but a URL with a host and without a path, which the last arm below reports.
             let uri = endpoint.parse::<Uri>().ok().filter(|uri| {
                 let has_path = uri.path_and_query().is_some_and(|path| path != "/");
                 uri.authority().is_some() && !has_path
@@ -241,6 +274,10 @@ impl Config {
                 }
             }
         }
+        Ok(())
+    }
+
+    fn validate_etcd_prefix(&self) -> Result<(), Problem> {
         let prefix = &self.etcd_prefix;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._/".contains(c);
         if prefix.is_empty() || prefix.ends_with('/') || !prefix.chars().all(is_allowed) {
@@ -248,27 +285,10 @@ impl Config {
             let remedy = r#"use letters, digits, "-", ".", "_" and "/", without "/" at the end"#;
             return Err(invalid("etcd_prefix", cause, remedy));
         }
-        let pairs = [
-            (
-                ("etcd_certificate", self.etcd_certificate.is_some()),
-                ("etcd_key", self.etcd_key.is_some()),
-            ),
-            (
-                ("etcd_user", self.etcd_user.is_some()),
-                ("etcd_password", self.etcd_password.is_some()),
-            ),
-        ];
-        for ((first, has_first), (second, has_second)) in pairs {
-            if has_first != has_second {
-                let missing = if has_first { second } else { first };
-                let cause = format!("\"{first}\" and \"{second}\" belong together");
-                return Err(invalid(missing, cause, "set both or neither"));
-            }
-        }
         Ok(())
     }
 
-    /// What is necessary to claim node CIDRs.
+    /// Checks the keys that a node needs to claim node CIDRs, with gossip or etcd.
     fn validate_claims(&self) -> Result<(), Problem> {
         if self.cluster_cidrs.is_empty() {
             let remedy = "set the range for pod addresses, for example [\"10.32.0.0/12\"]";
@@ -312,7 +332,22 @@ impl Config {
     }
 }
 
-/// The kernel also reserves the names of two directories of sysctls, and replaces `%d` by a number.
+/// Checks two keys that belong together, each given as its name and its value. The error names the missing one.
+fn require_both_or_neither<A, B>(
+    (first, first_value): (&str, &Option<A>),
+    (second, second_value): (&str, &Option<B>),
+) -> Result<(), Problem> {
+    let missing = match (first_value, second_value) {
+        (Some(_), None) => second,
+        (None, Some(_)) => first,
+        _ => return Ok(()),
+    };
+    let cause = format!("\"{first}\" and \"{second}\" belong together");
+    Err(invalid(missing, cause, "set both or neither"))
+}
+
+/// Checks the interface name in `key`. Beyond the rules of CNI, the kernel reserves the names of two directories of
+/// sysctls, and replaces `%d` by a number.
 pub(super) fn check_interface_name(key: &str, name: &str) -> Result<(), Problem> {
     let is_special = ["all", "default"].contains(&name) || name.contains(['%', '\0']);
     if is_special || cni::check_interface_name(name).is_err() {
@@ -323,6 +358,7 @@ pub(super) fn check_interface_name(key: &str, name: &str) -> Result<(), Problem>
     Ok(())
 }
 
+/// A problem with the value of a key.
 pub(super) fn invalid(key: &str, cause: impl ToString, remedy: impl Into<String>) -> Problem {
     Problem::new(format!("\"{key}\""), cause).with_remedy(remedy)
 }

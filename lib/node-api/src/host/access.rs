@@ -33,7 +33,10 @@ pub fn check_configuration(file: &Path) -> Result<(), Problem> {
     })
 }
 
+/// Fails if the daemon, although it runs as root, is denied reading `file`. `remedy` gets the file or directory that
+/// denies it.
 fn check_file(subject: &str, file: &Path, remedy: fn(Display) -> String) -> Result<(), Problem> {
+    // Any other outcome than "permission denied" for root is not caused by the restrictions of the daemon.
     if access(file, AccessFlags::R_OK) != Err(Errno::EACCES) || !geteuid().is_root() {
         return Ok(());
     }
@@ -41,7 +44,7 @@ fn check_file(subject: &str, file: &Path, remedy: fn(Display) -> String) -> Resu
     let cause = format!(
         "cannot read {}, because {}",
         file.display(),
-        foreign(obstacle, owner)
+        foreign_owner_cause(obstacle, owner)
     );
     Err(Problem::new(subject, cause).with_remedy(remedy(obstacle.display())))
 }
@@ -54,25 +57,30 @@ pub fn check_writable(subject: &str, directory: &Path) -> Result<(), Problem> {
     let (obstacle, owner) = last_visible(directory);
     let result = access(obstacle, AccessFlags::W_OK | AccessFlags::X_OK);
     let directory = directory.display();
-    let (cause, remedy) = match result {
-        Err(Errno::EROFS) => (
-            "it is read-only for the daemon".to_owned(),
-            format!(
+    let problem = |cause: &str| {
+        Problem::new(
+            subject,
+            format!("cannot write to {directory}, because {cause}"),
+        )
+    };
+    match result {
+        Err(Errno::EROFS) => {
+            let remedy = format!(
                 "create it, and add `ReadWritePaths={directory}` to the section [Service] with `systemctl edit heddle`, or in a pod mount \
                  a hostPath volume there"
-            ),
-        ),
-        Err(Errno::EACCES) if geteuid().is_root() => (
-            foreign(obstacle, owner),
-            format!(
+            );
+            Err(problem("it is read-only for the daemon").with_remedy(remedy))
+        }
+        Err(Errno::EACCES) if geteuid().is_root() => {
+            let remedy = format!(
                 "on the node, run `chown root {0} && chmod u+rwx {0}`",
                 obstacle.display()
-            ),
-        ),
-        _ => return Ok(()),
-    };
-    let cause = format!("cannot write to {directory}, because {cause}");
-    Err(Problem::new(subject, cause).with_remedy(remedy))
+            );
+            Err(problem(&foreign_owner_cause(obstacle, owner)).with_remedy(remedy))
+        }
+        // Other errors are left to the code that writes the files.
+        _ => Ok(()),
+    }
 }
 
 /// The path itself, or the nearest directory above it whose metadata the daemon can read, with the id of its owner.
@@ -82,7 +90,8 @@ fn last_visible(path: &Path) -> (&Path, u32) {
         .unwrap_or((path, 0))
 }
 
-fn foreign(path: &Path, owner: u32) -> String {
+/// The part of a message that blames the owner of `path`.
+fn foreign_owner_cause(path: &Path, owner: u32) -> String {
     format!(
         "{} belongs to user {owner} and the daemon cannot override permissions",
         path.display()

@@ -24,13 +24,14 @@ impl Identity {
         crate::state_files::NODE.path(state_dir)
     }
 
-    /// `None` if the file is missing or damaged.
+    /// Reads the stored identity; `None` if the file is missing or damaged.
     pub fn load(state_dir: &Path) -> Option<Self> {
         // The daemon logs a damaged file, and sets it aside, before it writes a new one.
         files::read_json(&Self::path(state_dir), Limit::Default).unwrap_or(None)
     }
 
-    /// Whether a host with these addresses may be another one. Without a global address, its network is not configured yet.
+    /// Whether the identity was stored on another host than the one with these addresses: the host has none of the
+    /// stored ones. False while it has no global address, because its network is not configured yet.
     pub fn is_elsewhere(&self, addresses: &[IpAddr]) -> bool {
         let is_global = |ip: &IpAddr| match ip {
             IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
@@ -48,10 +49,19 @@ pub fn default_name(
     nodes_file: Option<&Path>,
     host_addresses: HostAddresses,
 ) -> String {
-    Identity::load(state_dir)
-        .filter(|stored| stored.name != host_name && !stored.is_elsewhere(&host_addresses()))
-        .filter(|_| nodes_file.is_none_or(|file| listed_endpoints(file, &host_name).is_none()))
-        .map_or(host_name, |stored| stored.name)
+    let Some(stored) = Identity::load(state_dir) else {
+        return host_name;
+    };
+    if stored.name == host_name || stored.is_elsewhere(&host_addresses()) {
+        return host_name;
+    }
+    let is_host_name_listed =
+        nodes_file.is_some_and(|file| listed_endpoints(file, &host_name).is_some());
+    if is_host_name_listed {
+        host_name
+    } else {
+        stored.name
+    }
 }
 
 /// Whether the state is that of a node with another name and other addresses, whose keys and claims this one must not use.
@@ -60,7 +70,8 @@ pub fn is_copied(state_dir: &Path, name: &str, host_addresses: HostAddresses) ->
         .is_some_and(|stored| stored.name != name && stored.is_elsewhere(&host_addresses()))
 }
 
-/// The address at which `nodes_file` lists this node, if the stored state is from a host with this address, and this host lacks it.
+/// Detects a clone that has kept the name of its original. Returns the original's address: one that the stored identity
+/// has, that `nodes_file` lists for `name`, and that this host lacks.
 pub fn listed_original(
     state_dir: &Path,
     name: &str,
@@ -73,7 +84,8 @@ pub fn listed_original(
     listed.find(|ip| stored.endpoints.contains(ip))
 }
 
-/// The source of members validates the file.
+/// The addresses that `nodes_file` lists for a node; `None` if it lacks the node. An unreadable or invalid file lists
+/// nothing here: the membership source reports it.
 fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
     #[derive(Deserialize)]
     struct File {

@@ -50,13 +50,13 @@ pub struct ListedElector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
-    /// They become the only electors.
+    /// The nodes become the only electors.
     Set,
-    /// The same, also if the majority of the current electors is lost.
+    /// As `Set`, also if the majority of the current electors is lost.
     Force,
-    /// They become electors.
+    /// The nodes become electors.
     Add,
-    /// They cease to be electors.
+    /// The nodes cease to be electors.
     Remove,
 }
 

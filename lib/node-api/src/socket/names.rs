@@ -66,17 +66,26 @@ impl Selection {
     pub fn path(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.append_pair("name", &self.name);
-        query.extend_pairs(self.address.map(|address| ("address", address.to_string())));
+        if let Some(address) = self.address {
+            query.append_pair("address", &address.to_string());
+        }
         format!("{PATH}?{}", query.finish())
     }
 
     /// The selection in the query of a request. `None` if the query is malformed.
     pub fn parse(query: &str) -> Option<Self> {
-        let value = |key| form_urlencoded::parse(query.as_bytes()).find(|(other, _)| other == key);
-        let address = value("address").map(|(_, address)| address.parse());
+        let value = |name: &str| {
+            form_urlencoded::parse(query.as_bytes())
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.into_owned())
+        };
+        let address = match value("address") {
+            Some(text) => Some(text.parse().ok()?),
+            None => None,
+        };
         Some(Self {
-            name: value("name")?.1.into_owned(),
-            address: address.transpose().ok()?,
+            name: value("name")?,
+            address,
         })
     }
 }

@@ -15,11 +15,14 @@ pub struct Selection {
 impl Selection {
     /// The path of the request.
     pub fn path(&self) -> String {
-        let pairs = [("scope", &self.scope), ("after", &self.after)]
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value.as_ref()?)));
         let mut query = form_urlencoded::Serializer::new(String::new());
-        format!("/services?{}", query.extend_pairs(pairs).finish())
+        if let Some(scope) = &self.scope {
+            query.append_pair("scope", scope);
+        }
+        if let Some(after) = &self.after {
+            query.append_pair("after", after);
+        }
+        format!("/services?{}", query.finish())
     }
 
     /// The parameters in the query of a request.
@@ -39,20 +42,23 @@ impl Selection {
 /// What the objects say about an address, as `GET /services/at/ADDRESS` returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceNames {
-    /// Its frontends in order, each with `NAMESPACE/NAME:PORT`, or without a port that has no name.
+    /// The frontends at the address, sorted, each with its name: `NAMESPACE/NAME:PORT`, or without a port that has no
+    /// name.
     pub frontends: Vec<(Frontend, String)>,
-    /// Whether it is in the range of the ClusterIPs.
+    /// Whether the address is in the range of the ClusterIPs.
     pub is_in_service_cidr: bool,
 }
 
 impl ServiceNames {
     /// The name of a frontend, or its address and port if there is none.
     pub fn name(&self, frontend: Frontend) -> String {
-        self.frontends
+        let Ok(index) = self
+            .frontends
             .binary_search_by_key(&frontend, |(known, _)| *known)
-            .map_or_else(
-                |_| frontend.to_string(),
-                |index| self.frontends[index].1.clone(),
-            )
+        else {
+            return frontend.to_string();
+        };
+        let (_, name) = &self.frontends[index];
+        name.clone()
     }
 }

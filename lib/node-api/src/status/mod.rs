@@ -1,6 +1,7 @@
 //! The status document, as `GET /status` and `heddle status --json` return it.
 //!
-//! It is a released interface with one schema, so its types are in one place. Each feature fills its own fields.
+//! The document is a released interface with one schema, so its types are in one place. Each feature fills its own
+//! fields. The doc comments of the types and their fields are the descriptions in that schema.
 
 pub mod drops;
 mod peer;
@@ -87,8 +88,11 @@ impl Status {
     /// The number of addresses for pods in this node's IPv4 CIDRs. The network, gateway and broadcast addresses are not used.
     /// IPv6 CIDRs have practically unlimited addresses.
     pub fn ipv4_capacity(&self) -> u64 {
+        const UNUSED_ADDRESSES: u32 = 3;
         let sizes = self.pod_cidrs.iter().filter_map(|cidr| match cidr.size() {
-            ipnetwork::NetworkSize::V4(size) => Some(u64::from(size.saturating_sub(3))),
+            ipnetwork::NetworkSize::V4(size) => {
+                Some(u64::from(size.saturating_sub(UNUSED_ADDRESSES)))
+            }
             ipnetwork::NetworkSize::V6(_) => None,
         });
         sizes.sum()

@@ -8,11 +8,12 @@ use ipnetwork::IpNetwork;
 use super::unique::unique_values;
 use crate::{Node, overlap};
 
-/// Both lists are sorted. They are compact, because each change copies them.
+/// The values that the nodes of a view occupy. Both lists are sorted, and compact, because each change copies them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
+    /// A hash of each unique value. A collision only causes a full evaluation.
     hashes: Vec<u32>,
-    /// They have no host bits, and do not overlap.
+    /// The pod CIDRs, which have no host bits and do not overlap.
     cidrs: Vec<IpNetwork>,
 }
 
@@ -34,6 +35,7 @@ impl Index {
     /// False if the node has no value in common with those in the index.
     pub fn may_conflict(&self, node: &Node) -> bool {
         let overlaps = |cidr: &IpNetwork| {
+            // The CIDRs in the index are disjoint, so only the two around the position of this one need a test.
             let next = self.cidrs.partition_point(|other| other < cidr);
             let mut neighbours = self.cidrs[next.saturating_sub(1)..].iter().take(2);
             neighbours.any(|other| overlap(*cidr, *other))
@@ -43,30 +45,35 @@ impl Index {
     }
 
     pub fn insert(&mut self, node: &Node) {
-        hashes(node).for_each(|hash| insert(&mut self.hashes, hash));
-        node.pod_cidrs
-            .iter()
-            .for_each(|cidr| insert(&mut self.cidrs, *cidr));
+        for hash in hashes(node) {
+            insert_sorted(&mut self.hashes, hash);
+        }
+        for cidr in &node.pod_cidrs {
+            insert_sorted(&mut self.cidrs, *cidr);
+        }
     }
 
     pub fn remove(&mut self, node: &Node) {
-        hashes(node).for_each(|hash| remove(&mut self.hashes, &hash));
-        node.pod_cidrs
-            .iter()
-            .for_each(|cidr| remove(&mut self.cidrs, cidr));
+        for hash in hashes(node) {
+            remove_sorted(&mut self.hashes, &hash);
+        }
+        for cidr in &node.pod_cidrs {
+            remove_sorted(&mut self.cidrs, cidr);
+        }
     }
 }
 
+/// The hashes of a node's unique values, truncated to 32 bits.
 fn hashes(node: &Node) -> impl Iterator<Item = u32> {
     unique_values(node)
         .map(|value| BuildHasherDefault::<DefaultHasher>::new().hash_one(value) as u32)
 }
 
-fn insert<T: Ord>(list: &mut Vec<T>, value: T) {
+fn insert_sorted<T: Ord>(list: &mut Vec<T>, value: T) {
     list.insert(list.partition_point(|other| *other < value), value);
 }
 
-fn remove<T: Ord>(list: &mut Vec<T>, value: &T) {
+fn remove_sorted<T: Ord>(list: &mut Vec<T>, value: &T) {
     if let Ok(position) = list.binary_search(value) {
         list.remove(position);
     }

@@ -23,8 +23,16 @@ pub struct ViewTracker {
     view: Arc<View>,
     /// A copy of `view` for the next update to modify. The reconciler shares `view` itself.
     copy: Option<View>,
-    /// The last valid data of excluded nodes, and until when they are used.
-    retained: BTreeMap<String, (Arc<Node>, Instant)>,
+    /// The last valid data of excluded nodes, by name.
+    retained: BTreeMap<String, RetainedNode>,
+}
+
+/// The last valid data of an excluded node.
+#[derive(Debug)]
+struct RetainedNode {
+    node: Arc<Node>,
+    /// The end of the grace period, until which the data are used.
+    until: Instant,
 }
 
 impl ViewTracker {
@@ -51,48 +59,67 @@ impl ViewTracker {
         self.prepare();
         let mut view = View::apply_changes(self.copy.take(), nodes, &self.cluster_cidrs);
         if !view.conflicts.is_empty() || !rejected.is_empty() {
+            // `apply_changes` decides conflicts by name. Evaluate again, so that the existing peers win.
             view = View::with_incumbents(nodes.iter().cloned(), &self.cluster_cidrs, &previous);
-            let rejected = rejected.iter();
-            view.conflicts.extend(
-                rejected.map(|(name, reason)| (name.clone(), Conflict::from(reason.clone()))),
-            );
+            for (name, reason) in rejected {
+                view.conflicts
+                    .insert(name.clone(), Conflict::from(reason.clone()));
+            }
         }
-        self.retain_excluded(&previous, &mut view, now);
+        self.remember_excluded(&previous, &view, now);
+        self.restore_retained(&mut view, now);
         self.view = Arc::new(view);
         Arc::clone(&self.view)
     }
 
     /// Copies the view for the next update in advance. Copying thousands of nodes would otherwise delay that update.
     pub fn prepare(&mut self) {
-        self.copy.get_or_insert_with(|| View::clone(&self.view));
+        if self.copy.is_none() {
+            self.copy = Some(View::clone(&self.view));
+        }
     }
 
-    fn retain_excluded(&mut self, previous: &View, view: &mut View, now: Instant) {
+    /// Starts the grace period of each node that `previous` had and `view` excludes, and forgets the nodes that are not
+    /// excluded any more.
+    fn remember_excluded(&mut self, previous: &View, view: &View, now: Instant) {
         self.retained
             .retain(|name, _| view.conflicts.contains_key(name));
         for name in view.conflicts.keys() {
-            let index = previous.nodes.binary_search_by(|node| node.name.cmp(name));
-            if let Ok(index) = index {
-                let node = &previous.nodes[index];
-                self.retained
-                    .entry(name.clone())
-                    .or_insert_with(|| (Arc::clone(node), now + self.grace));
-            }
+            let Ok(index) = previous.nodes.binary_search_by(|node| node.name.cmp(name)) else {
+                // The node has had no valid data.
+                continue;
+            };
+            self.retained
+                .entry(name.clone())
+                .or_insert_with(|| RetainedNode {
+                    node: Arc::clone(&previous.nodes[index]),
+                    until: now + self.grace,
+                });
         }
-        for (node, _) in self.retained.values().filter(|(_, until)| *until > now) {
-            let index = view
+    }
+
+    /// Puts the last valid data of the nodes in their grace period into `view`, unless they conflict with a node there.
+    fn restore_retained(&self, view: &mut View, now: Instant) {
+        for RetainedNode { node, until } in self.retained.values() {
+            if *until <= now {
+                continue;
+            }
+            let Err(position) = view
                 .nodes
-                .binary_search_by(|other| other.name.cmp(&node.name));
-            let Err(index) = index else { continue };
+                .binary_search_by(|other| other.name.cmp(&node.name))
+            else {
+                // The view has a valid node with this name.
+                continue;
+            };
             if !view.nodes.iter().any(|other| conflict(node, other)) {
-                view.nodes.insert(index, Arc::clone(node));
+                view.nodes.insert(position, Arc::clone(node));
             }
         }
     }
 
     /// When the grace period of an excluded node ends, so that [`ViewTracker::update`] must be called again.
     pub fn next_expiry(&self, now: Instant) -> Option<Instant> {
-        let deadlines = self.retained.values().map(|(_, until)| *until);
+        let deadlines = self.retained.values().map(|retained| retained.until);
         deadlines.filter(|until| *until > now).min()
     }
 }

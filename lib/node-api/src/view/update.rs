@@ -27,14 +27,19 @@ impl View {
             .unwrap_or_else(|| Self::new(nodes.iter().cloned(), cluster_cidrs))
     }
 
-    /// `None` if a full evaluation is necessary.
+    /// The view for `nodes`, made by replacing only the nodes that differ. `None` if a full evaluation is necessary:
+    /// there are many changes, an invalid node or a possible conflict, or `nodes` is not sorted.
     fn updated(mut self, nodes: &[Arc<Node>], cluster_cidrs: &[IpNetwork]) -> Option<Self> {
         let (old, new) = changed_ranges(&self.nodes, nodes);
+        // The unchanged parts are sorted, so it is enough to test the changed part with one more node on each side.
         let with_neighbours = &nodes[new.start.saturating_sub(1)..nodes.len().min(new.end + 1)];
         if !self.conflicts.is_empty() || !with_neighbours.is_sorted_by(|a, b| a.name < b.name) {
             return None;
         }
-        let (mut replacement, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
+        // The nodes that take the place of the range `old`.
+        let mut replacement = Vec::new();
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         let pairs = self.nodes[old.clone()]
             .iter()
             .merge_join_by(&nodes[new], |a, b| a.name.cmp(&b.name));
@@ -46,8 +51,11 @@ impl View {
                 _ if removed.len().max(added.len()) == MAX_CHANGES => return None,
                 pair => {
                     let (old, new) = pair.left_and_right();
-                    removed.extend(old);
+                    if let Some(old) = old {
+                        removed.push(old);
+                    }
                     if let Some(new) = new {
+                        // The full evaluation records why a node is invalid.
                         let new = validate(Arc::clone(new), cluster_cidrs).ok()?;
                         added.push(Arc::clone(&new));
                         replacement.push(new);
@@ -56,7 +64,9 @@ impl View {
             }
         }
         let index = &mut self.index;
-        removed.into_iter().for_each(|node| index.remove(node));
+        for node in removed {
+            index.remove(node);
+        }
         for node in &added {
             if index.may_conflict(node) {
                 return None;
@@ -70,10 +80,12 @@ impl View {
 
 /// Whether two nodes with different names have a value in common that must be unique.
 pub(super) fn conflict(a: &Node, b: &Node) -> bool {
+    if a.name == b.name {
+        return false;
+    }
     let overlaps = |cidr| b.pod_cidrs.iter().any(|other| overlap(cidr, *other));
-    (a.vtep_mac == b.vtep_mac
+    a.vtep_mac == b.vtep_mac
         || a.endpoints.iter().any(|ip| b.endpoints.contains(ip))
         || tunnel_keys(a).any(|key| tunnel_keys(b).any(|other| key == other))
-        || a.pod_cidrs.iter().any(|cidr| overlaps(*cidr)))
-        && a.name != b.name
+        || a.pod_cidrs.iter().any(|cidr| overlaps(*cidr))
 }

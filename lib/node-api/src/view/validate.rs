@@ -53,7 +53,7 @@ pub enum InvalidNode {
     OutsideClusterCidr(IpNetwork),
 }
 
-/// Returns the node with its CIDRs in the form that routes have, without host bits.
+/// Validates a node, and returns it with its CIDRs in the form that routes have, without host bits.
 ///
 /// # Errors
 /// Why every node rejects it.
@@ -64,9 +64,9 @@ pub fn validate(
     if !is_name(&node.name) {
         return Err(InvalidNode::Name);
     }
-    let [first, ..] = node.vtep_mac;
-    if first & 1 != 0 || node.vtep_mac == [0; 6] {
-        return Err(InvalidNode::VtepMac(Mac::from(node.vtep_mac)));
+    let vtep_mac = Mac::from(node.vtep_mac);
+    if vtep_mac.is_multicast() || vtep_mac.bytes() == [0; 6] {
+        return Err(InvalidNode::VtepMac(vtep_mac));
     }
     if let Some(ip) = node.endpoints.iter().find(|ip| !is_host(**ip)) {
         return Err(InvalidNode::Endpoint(*ip));
@@ -112,6 +112,7 @@ pub fn validate_pod_cidr(
     cidr: IpNetwork,
     cluster_cidrs: &[IpNetwork],
 ) -> Result<IpNetwork, InvalidNode> {
+    // This cannot fail: the prefix length is that of a valid network.
     let network = IpNetwork::new(cidr.network(), cidr.prefix()).unwrap_or(cidr);
     if network.prefix() == 0 || !is_host(network.ip()) {
         return Err(InvalidNode::PodCidr(network));

@@ -45,17 +45,23 @@ impl AddressRange {
 
     /// The fewest CIDRs that contain exactly these addresses.
     pub fn networks(&self) -> impl Iterator<Item = IpNetwork> {
-        let largest_at = |start: IpAddr| {
-            (0..=IpNetwork::from(start).prefix())
-                .filter_map(|prefix| IpNetwork::new(start, prefix).ok())
-                .find(|network| network.network() == start && last_of(*network) <= self.last)
-        };
-        iter::successors(largest_at(self.first), move |previous| {
-            largest_at(self.after(last_of(*previous))?)
+        iter::successors(self.largest_network_at(self.first), move |previous| {
+            let start = self.after(last_of(*previous))?;
+            self.largest_network_at(start)
         })
+    }
+
+    /// The largest CIDR that begins at `start` and ends within the range.
+    fn largest_network_at(&self, start: IpAddr) -> Option<IpNetwork> {
+        let longest_prefix = IpNetwork::from(start).prefix();
+        // Each of these prefix lengths is valid for the family.
+        (0..=longest_prefix)
+            .filter_map(|prefix| IpNetwork::new(start, prefix).ok())
+            .find(|network| network.network() == start && last_of(*network) <= self.last)
     }
 }
 
+/// The highest address of a network.
 fn last_of(network: IpNetwork) -> IpAddr {
     let first = network.network();
     with_bits(first, bits(first) | !bits(network.mask()))
@@ -79,7 +85,7 @@ fn with_bits(model: IpAddr, bits: u128) -> IpAddr {
 /// Why a text is not a range.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidRange {
-    /// It has neither form.
+    /// The text is neither a CIDR nor `FIRST-LAST`.
     #[error(
         "{0:?} is not a range of addresses: write it as 192.0.2.16/28, 192.0.2.7/32 or 192.0.2.10-192.0.2.19"
     )]
@@ -110,10 +116,10 @@ impl TryFrom<String> for AddressRange {
                 _ => Err(InvalidRange::Syntax(text)),
             };
         };
-        let (Ok(first), Ok(last)) = (
-            first.trim().parse::<IpAddr>(),
-            last.trim().parse::<IpAddr>(),
-        ) else {
+        let Ok(first) = first.trim().parse::<IpAddr>() else {
+            return Err(InvalidRange::Syntax(text));
+        };
+        let Ok(last) = last.trim().parse::<IpAddr>() else {
             return Err(InvalidRange::Syntax(text));
         };
         if first.is_ipv4() != last.is_ipv4() {
