@@ -10,7 +10,7 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 
 pub use self::leased::LeasedAddress;
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
@@ -19,9 +19,10 @@ const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 
+/// The name of the object in errors.
 const ABOUT: &str = "an address";
 /// Length of `struct ifaddrmsg`.
-const HEADER: usize = 8;
+const HEADER_LENGTH: usize = 8;
 
 // include/uapi/linux/if_addr.h
 const IFA_ADDRESS: u16 = 1;
@@ -48,9 +49,9 @@ pub struct Address {
     pub duplicate: bool,
     /// IPv4: the link has an earlier address in the same subnet. IPv6: a temporary address (RFC 8981).
     pub secondary: bool,
-    /// IPv6: its preferred lifetime has expired.
+    /// IPv6: the preferred lifetime has expired.
     pub deprecated: bool,
-    /// It has no lifetime. IPv6: it is not from a router advertisement or DHCP.
+    /// The address does not expire. IPv6: it is not from a router advertisement or DHCP.
     pub permanent: bool,
 }
 
@@ -104,10 +105,12 @@ pub fn delete(index: u32, network: IpNetwork) -> Request {
     )
 }
 
+/// The name of an address in errors.
 fn object(index: u32, network: IpNetwork) -> String {
     format!("address {network} of link {index}")
 }
 
+/// What the requests to add and to delete an address have in common.
 fn message(index: u32, network: IpNetwork) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.index = index;
@@ -134,19 +137,25 @@ fn broadcast(network: IpNetwork) -> Option<Ipv4Addr> {
     }
 }
 
+/// The addresses of the link with this index, or of all links.
 pub(crate) fn list(socket: &mut Socket, index: Option<u32>) -> Result<Vec<Address>> {
     let mut message = AddressMessage::default();
-    message.header.index = index.unwrap_or_default();
+    // The index 0 selects all links. Linux before 4.20 ignores the index, so the reply is filtered again.
+    message.header.index = index.unwrap_or(0);
     socket.dump(RTM_GETADDR, &emit(&message), "addresses", |_, payload| {
         let found = parse(payload)?;
         Ok(found.filter(|address| index.is_none_or(|index| index == address.index)))
     })
 }
 
+/// Parses an address; `None` if it is neither a valid IPv4 nor a valid IPv6 address.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
-    let (mut local, mut address, mut flags) = (None, None, u32::from(header[2]));
-    each(ABOUT, attributes, &mut |kind, value| {
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let [_family, prefix_length, first_flags, _scope, index @ ..] = *header;
+    let mut local = None;
+    let mut address = None;
+    let mut flags = u32::from(first_flags);
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             IFA_LOCAL => local = ip(value),
             IFA_ADDRESS => address = ip(value),
@@ -157,11 +166,15 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
     })?;
     // On a point-to-point link, IFA_ADDRESS is the address of the peer and IFA_LOCAL that of the link. IPv6 usually
     // sends IFA_ADDRESS only.
-    let network = local
-        .or(address)
-        .and_then(|ip| IpNetwork::new(ip, header[1]).ok());
-    Ok(network.map(|network| Address {
-        index: number(&header[4..]),
+    let Some(own) = local.or(address) else {
+        return Ok(None);
+    };
+    // The kernel accepts no prefix that is longer than its address.
+    let Ok(network) = IpNetwork::new(own, prefix_length) else {
+        return Ok(None);
+    };
+    Ok(Some(Address {
+        index: u32::from_ne_bytes(index),
         network,
         tentative: flags & IFA_F_TENTATIVE != 0 && flags & IFA_F_OPTIMISTIC == 0,
         duplicate: flags & IFA_F_DADFAILED != 0,

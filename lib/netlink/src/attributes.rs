@@ -1,28 +1,85 @@
-//! Parsers for the attributes of the kernel's replies. They read only the required attributes: with the parsers of the
-//! packet crates, which read all of them, the program is an eighth larger.
+//! Encodes and parses netlink attributes: a length, a type and a value, padded to a multiple of four bytes.
+//!
+//! The parsers of this crate read only the required attributes. With the parsers of the packet crates, which read all
+//! of them, the program is an eighth larger.
 
 use std::net::IpAddr;
 
 use base::Mac;
-use netlink_packet_core::{DecodeError, NlaBuffer, NlasIterator, Parseable};
+use netlink_packet_core::{
+    DecodeError, DefaultNla, NLA_F_NESTED, NLA_TYPE_MASK, NlaBuffer, NlasIterator, Parseable,
+};
 
 use crate::error::{Error, Result};
+use crate::request::emit;
 
-/// Calls `take` with the type and the value of each attribute. `about` names the object in errors.
-pub(crate) fn each(
+/// Length of `struct nlattr`, which precedes each value.
+pub(crate) const ATTRIBUTE_HEADER_LENGTH: usize = 4;
+
+/// Encodes one attribute.
+pub(crate) fn encode_attribute(kind: u16, value: Vec<u8>) -> Vec<u8> {
+    emit(&DefaultNla::new(kind, value))
+}
+
+/// Encodes an attribute whose value consists of encoded attributes.
+pub(crate) fn encode_nested(kind: u16, attributes: Vec<u8>) -> Vec<u8> {
+    encode_attribute(kind | NLA_F_NESTED, attributes)
+}
+
+/// An address in network byte order.
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(v4) => v4.octets().to_vec(),
+        IpAddr::V6(v6) => v6.octets().to_vec(),
+    }
+}
+
+/// Calls `visit` with the type and the value of each attribute. A malformed attribute is an error, in which `about`
+/// names the object.
+pub(crate) fn try_each_attribute(
     about: &'static str,
     attributes: &[u8],
-    take: &mut dyn FnMut(u16, &[u8]) -> Result<()>,
+    visit: &mut dyn FnMut(u16, &[u8]) -> Result<()>,
 ) -> Result<()> {
     for attribute in NlasIterator::new(attributes) {
         let attribute = attribute.map_err(Error::decode(about))?;
-        take(attribute.kind(), attribute.value())?;
+        visit(attribute.kind(), attribute.value())?;
     }
     Ok(())
 }
 
-/// All attributes of a nested attribute, parsed by a packet crate.
-pub(crate) fn all<T>(about: &'static str, nested: &[u8]) -> Result<Vec<T>>
+/// The type and the value of each attribute, up to the first malformed one. Unlike with `NlasIterator`, the values
+/// outlive the iterator.
+pub fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        // `struct nlattr`: the length, which includes this header, and the type with two flags.
+        let &[length_0, length_1, kind_0, kind_1] = rest.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([length_0, length_1]));
+        let kind = u16::from_ne_bytes([kind_0, kind_1]) & NLA_TYPE_MASK;
+        let value = rest.get(ATTRIBUTE_HEADER_LENGTH..length)?;
+        // The last attribute may lack its padding.
+        rest = skip(rest, length.next_multiple_of(4));
+        Some((kind, value))
+    })
+}
+
+/// The value of the first attribute of a type; empty if there is none.
+pub(crate) fn find_attribute(attributes: &[u8], wanted: u16) -> &[u8] {
+    let found = each_attribute(attributes).find(|(kind, _)| *kind == wanted);
+    found.map(|(_, value)| value).unwrap_or_default()
+}
+
+/// The value at the end of a `path` of nested attribute types, the outermost first; empty if there is none.
+pub(crate) fn find_nested<'a>(attributes: &'a [u8], path: &[u16]) -> &'a [u8] {
+    let mut value = attributes;
+    for kind in path {
+        value = find_attribute(value, *kind);
+    }
+    value
+}
+
+/// All attributes of a nested attribute, parsed by a packet crate. `about` names the object in errors.
+pub(crate) fn parse_nested<T>(about: &'static str, nested: &[u8]) -> Result<Vec<T>>
 where
     T: for<'a> Parseable<NlaBuffer<&'a [u8]>>,
 {
@@ -31,13 +88,29 @@ where
     all.map_err(Error::decode(about))
 }
 
-/// Splits a message into its fixed header and its attributes.
-pub(crate) fn split<'a, const N: usize>(
+/// Splits a message into its fixed header of `N` bytes and its attributes. `about` names the object in errors.
+pub(crate) fn split_header<'a, const N: usize>(
     about: &'static str,
     payload: &'a [u8],
 ) -> Result<(&'a [u8; N], &'a [u8])> {
-    let short = || Error::decode(about)("a message that is cut short".into());
-    payload.split_first_chunk().ok_or_else(short)
+    let too_short = || Error::decode(about)("a message that is cut short".into());
+    payload.split_first_chunk().ok_or_else(too_short)
+}
+
+/// What follows the first `length` bytes; empty if there are no more.
+pub(crate) fn skip(bytes: &[u8], length: usize) -> &[u8] {
+    bytes.get(length..).unwrap_or_default()
+}
+
+/// The number at an offset of a structure, in host byte order; `None` if the structure is too short.
+pub(crate) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
+    let bytes = structure.get(offset..)?.first_chunk()?;
+    Some(u32::from_ne_bytes(*bytes))
+}
+
+/// A value of exactly `N` bytes; `None` for any other length.
+pub(crate) fn as_array<const N: usize>(value: &[u8]) -> Option<[u8; N]> {
+    value.try_into().ok()
 }
 
 /// Text that ends with a zero byte or with the attribute.
@@ -46,18 +119,20 @@ pub fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(&value[..end.unwrap_or(value.len())]).into_owned()
 }
 
-/// An attribute of four bytes as a number; 0 for any other length.
+/// A value of four bytes as a number in host byte order; 0 for any other length.
 pub(crate) fn number(value: &[u8]) -> u32 {
-    value.try_into().map_or(0, u32::from_ne_bytes)
+    as_array(value).map_or(0, u32::from_ne_bytes)
 }
 
 /// A hardware address of six bytes; `None` for any other length.
 pub(crate) fn mac(value: &[u8]) -> Option<Mac> {
-    <[u8; 6]>::try_from(value).ok().map(Mac::from)
+    as_array::<6>(value).map(Mac::from)
 }
 
 /// An IPv4 or IPv6 address; `None` for any other length.
 pub fn ip(value: &[u8]) -> Option<IpAddr> {
-    let v4 = || <[u8; 4]>::try_from(value).ok().map(IpAddr::from);
-    v4().or_else(|| <[u8; 16]>::try_from(value).ok().map(IpAddr::from))
+    match as_array::<4>(value) {
+        Some(v4) => Some(v4.into()),
+        None => as_array::<16>(value).map(IpAddr::from),
+    }
 }

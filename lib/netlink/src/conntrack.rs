@@ -1,4 +1,7 @@
 //! Lists and deletes conntrack entries.
+//!
+//! An entry is read in one of three forms: as a [`Connection`] with addresses and ports; as [`Addresses`], which is
+//! cheap enough for each entry of a large table; or as [`Tracked`], with its state.
 
 mod open;
 pub(crate) mod state;
@@ -6,7 +9,7 @@ pub(crate) mod state;
 use std::net::IpAddr;
 
 use base::IpFamily;
-use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable};
+use netlink_packet_core::{NlasIterator, Parseable};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, IPTuple, ProtoTuple, Protocol, Tuple as TuplePart,
 };
@@ -14,7 +17,9 @@ use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
 pub use self::open::OpenConnection;
 pub use self::state::{BE_LIBERAL, DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState, Tracked};
-use crate::attributes;
+use crate::attributes::{
+    encode_attribute, encode_nested, ip, skip, split_header, try_each_attribute,
+};
 use crate::error::{Error, Result};
 use crate::request::{Bytes, Request, emit};
 use crate::socket::Socket;
@@ -24,7 +29,21 @@ const SUBSYSTEM: u16 = 1 << 8;
 const GET: u16 = SUBSYSTEM | 1;
 const DELETE: u16 = SUBSYSTEM | 2;
 /// Length of `struct nfgenmsg`, the header before the attributes.
-const HEADER: usize = 4;
+const HEADER_LENGTH: usize = 4;
+/// The query for the entries of all address families.
+const ALL_ENTRIES: [u8; HEADER_LENGTH] = [0; HEADER_LENGTH];
+/// The name of the object in errors.
+const ABOUT: &str = "a connection";
+
+// include/uapi/linux/netfilter/nfnetlink_conntrack.h
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+/// The bit of `CTA_STATUS` that says that packets have passed in both directions.
+const IPS_SEEN_REPLY: u32 = 1 << 1;
 
 /// Addresses and ports of the packets of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +59,7 @@ pub struct Tuple {
 }
 
 impl Tuple {
-    /// Those of an answer to these packets.
+    /// The tuple of an answer to these packets.
     #[must_use]
     pub fn reversed(&self) -> Self {
         Self {
@@ -51,7 +70,8 @@ impl Tuple {
         }
     }
 
-    /// Those after destination NAT and before source NAT, if these packets leave as `leaving`. The hook `forward` sees them.
+    /// The tuple that the hook `forward` sees, after destination NAT and before source NAT, if these packets leave the
+    /// host as `leaving`.
     #[must_use]
     pub fn routed(&self, leaving: &Self) -> Self {
         Self {
@@ -84,9 +104,9 @@ pub struct Addresses {
     pub responder: IpAddr,
     /// Destination of the reply direction: the source after SNAT.
     pub reply_destination: IpAddr,
-    /// Whether it is a TCP connection in the state `TIME_WAIT` or `CLOSE`.
+    /// Whether the entry is a TCP connection in the state `TIME_WAIT` or `CLOSE`.
     pub is_closed: bool,
-    /// Whether it is one in the state `SYN_SENT`.
+    /// Whether the entry is a TCP connection in the state `SYN_SENT`.
     pub is_unanswered: bool,
 }
 
@@ -102,9 +122,9 @@ impl Addresses {
     }
 }
 
-/// A conntrack entry of any protocol and zone, as the message that deletes it.
+/// Identifies a conntrack entry of any protocol and zone: the payload of the message that deletes it.
 #[derive(Clone, Debug)]
-pub struct Entry(Vec<u8>);
+pub struct EntryKey(Vec<u8>);
 
 /// A netfilter socket for the conntrack entries of one network namespace.
 #[derive(Debug)]
@@ -134,55 +154,56 @@ impl Handle {
         protocol: u8,
         port: Option<u16>,
     ) -> Result<Vec<Connection>> {
-        let mut parts = vec![ProtoTuple::Protocol(Protocol::from(protocol))];
-        parts.extend(port.map(ProtoTuple::DestinationPort));
-        let wanted = ConntrackAttribute::CtaTupleOrig(vec![TuplePart::Proto(parts)]);
-        let mut query = message(netfilter_family(family), &wanted);
-        query.extend(filter(port.is_some()));
-        let found = self
+        let mut fields = vec![ProtoTuple::Protocol(Protocol::from(protocol))];
+        fields.extend(port.map(ProtoTuple::DestinationPort));
+        let partial_tuple = ConntrackAttribute::CtaTupleOrig(vec![TuplePart::Proto(fields)]);
+        let mut query = message(family, &partial_tuple);
+        query.extend(protocol_filter(port));
+        let mut found = self
             .0
             .dump(GET, &query, "connections", |_, payload| parse(payload))?;
-        let wanted = |connection: &Connection| {
+        found.retain(|connection| {
             connection.protocol == protocol
                 && port.is_none_or(|port| connection.original.destination_port == port)
-        };
-        Ok(found.into_iter().filter(wanted).collect())
+        });
+        Ok(found)
     }
 
-    /// The entries of both address families that `is_wanted` selects, from one walk through the table. Equals `conntrack -L`.
+    /// The entries of both address families that `is_wanted` selects, from one walk through the table. Equals
+    /// `conntrack -L`.
     ///
     /// The kernel's filter compares one address of one direction, and would need a walk for each of them.
     ///
     /// # Errors
     /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
-    pub fn entries(&mut self, is_wanted: impl FnMut(&Addresses) -> bool) -> Result<Vec<Entry>> {
+    pub fn entries(&mut self, is_wanted: impl FnMut(&Addresses) -> bool) -> Result<Vec<EntryKey>> {
         self.walk(&[], is_wanted)
     }
 
-    /// The same among the TCP entries in the state `SYN_SENT`. Since Linux 5.15, the kernel leaves out the entries with a reply.
+    /// The TCP entries in the state `SYN_SENT` that `is_wanted` selects. Since Linux 5.15, the kernel leaves out the
+    /// entries with a reply.
     ///
     /// # Errors
     /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
     pub fn unanswered(
         &mut self,
         mut is_wanted: impl FnMut(&Addresses) -> bool,
-    ) -> Result<Vec<Entry>> {
-        /// `CTA_STATUS`, `CTA_STATUS_MASK`, `IPS_SEEN_REPLY`.
-        const STATUS: u16 = 3;
-        const STATUS_MASK: u16 = 26;
-        const SEEN_REPLY: u32 = 1 << 1;
-        let filter = [(STATUS, 0), (STATUS_MASK, SEEN_REPLY)]
-            .map(|(kind, bits)| emit(&DefaultNla::new(kind, bits.to_be_bytes().to_vec())));
-        self.walk(&filter.concat(), |entry| {
+    ) -> Result<Vec<EntryKey>> {
+        const CTA_STATUS_MASK: u16 = 26;
+        // Selects the entries with `status & IPS_SEEN_REPLY == 0`.
+        let status = encode_attribute(CTA_STATUS, 0_u32.to_be_bytes().to_vec());
+        let mask = encode_attribute(CTA_STATUS_MASK, IPS_SEEN_REPLY.to_be_bytes().to_vec());
+        self.walk(&[status, mask].concat(), |entry| {
             entry.is_unanswered && is_wanted(entry)
         })
     }
 
+    /// Lists the entries of both address families that pass the kernel's `filter`, encoded attributes, and `is_wanted`.
     fn walk(
         &mut self,
         filter: &[u8],
         mut is_wanted: impl FnMut(&Addresses) -> bool,
-    ) -> Result<Vec<Entry>> {
+    ) -> Result<Vec<EntryKey>> {
         let mut query = emit(&NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0));
         query.extend(filter);
         self.0.dump(GET, &query, "connections", |_, payload| {
@@ -194,10 +215,10 @@ impl Handle {
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn delete_entries(&mut self, entries: Vec<Entry>) -> Result<()> {
-        let request =
-            |Entry(message)| Request::new(DELETE, 0, &Bytes(message), "delete", "a connection");
-        let requests: Vec<_> = entries.into_iter().map(request).collect();
+    pub fn delete_entries(&mut self, entries: Vec<EntryKey>) -> Result<()> {
+        let deletion =
+            |EntryKey(message)| Request::new(DELETE, 0, &Bytes(message), "delete", ABOUT);
+        let requests: Vec<_> = entries.into_iter().map(deletion).collect();
         match self.0.execute(&requests) {
             Err(error) if error.is_not_found() => Ok(()),
             outcome => outcome,
@@ -209,12 +230,9 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn connection(&mut self, protocol: u8, packet: &Tuple) -> Result<Option<Connection>> {
-        let query = message(
-            netfilter_family(IpFamily::of(packet.source)),
-            &ConntrackAttribute::CtaTupleOrig(tuple(protocol, packet)),
-        );
-        let object = || format!("the connection of {}", packet.source);
-        Ok(self.0.get(GET, &query, object, parse)?.flatten())
+        let query = by_tuple(protocol, packet);
+        let found = self.0.get(GET, &query, || object(packet), parse)?;
+        Ok(found.flatten())
     }
 
     /// Deletes entries. It is not an error if one has expired. Equals `conntrack -D`.
@@ -223,19 +241,9 @@ impl Handle {
     /// The kernel's error.
     pub fn delete(&mut self, connections: &[Connection]) -> Result<()> {
         for connection in connections {
-            let request = Request::new(
-                DELETE,
-                0,
-                &Bytes(message(
-                    netfilter_family(IpFamily::of(connection.original.source)),
-                    &ConntrackAttribute::CtaTupleOrig(tuple(
-                        connection.protocol,
-                        &connection.original,
-                    )),
-                )),
-                "delete",
-                format!("the connection of {}", connection.original.source),
-            );
+            let original = &connection.original;
+            let message = Bytes(by_tuple(connection.protocol, original));
+            let request = Request::new(DELETE, 0, &message, "delete", object(original));
             match self.0.execute(&[request]) {
                 Err(error) if error.is_not_found() => {}
                 outcome => outcome?,
@@ -245,23 +253,35 @@ impl Handle {
     }
 }
 
-/// `CTA_FILTER`: compare the protocol and, if `by_port`, the destination port of the original direction.
-fn filter(by_port: bool) -> Vec<u8> {
-    /// `CTA_FILTER`, `CTA_FILTER_ORIG_FLAGS`, `CTA_FILTER_REPLY_FLAGS`, nfnetlink_conntrack.h.
-    const FILTER: u16 = 25;
-    const ORIGINAL: u16 = 1;
-    const REPLY: u16 = 2;
-    /// `CTA_FILTER_F_CTA_PROTO_NUM`, `CTA_FILTER_F_CTA_PROTO_DST_PORT`, net/netfilter/nf_conntrack_netlink.c.
-    const PROTOCOL: u32 = 1 << 3;
-    const DESTINATION_PORT: u32 = 1 << 5;
-    let flags = PROTOCOL | if by_port { DESTINATION_PORT } else { 0 };
-    let mut data = emit(&DefaultNla::new(ORIGINAL, flags.to_ne_bytes().to_vec()));
-    data.extend(emit(&DefaultNla::new(REPLY, 0_u32.to_ne_bytes().to_vec())));
-    emit(&DefaultNla::new(FILTER | NLA_F_NESTED, data))
+/// The name of a packet's entry in errors.
+fn object(packet: &Tuple) -> String {
+    format!("the connection of {}", packet.source)
 }
 
-fn tuple(protocol: u8, packet: &Tuple) -> Vec<TuplePart> {
-    vec![
+/// The attribute that makes the kernel compare the protocol of each entry with the tuple in the query, and also the
+/// destination port of the original direction if the query has a `port`.
+fn protocol_filter(port: Option<u16>) -> Vec<u8> {
+    const CTA_FILTER: u16 = 25;
+    const CTA_FILTER_ORIG_FLAGS: u16 = 1;
+    const CTA_FILTER_REPLY_FLAGS: u16 = 2;
+    /// `CTA_FILTER_F_CTA_PROTO_NUM`, `CTA_FILTER_F_CTA_PROTO_DST_PORT`, net/netfilter/nf_conntrack_netlink.c.
+    const BY_PROTOCOL: u32 = 1 << 3;
+    const BY_DESTINATION_PORT: u32 = 1 << 5;
+    let mut compared = BY_PROTOCOL;
+    if port.is_some() {
+        compared |= BY_DESTINATION_PORT;
+    }
+    let mut directions = encode_attribute(CTA_FILTER_ORIG_FLAGS, compared.to_ne_bytes().to_vec());
+    directions.extend(encode_attribute(
+        CTA_FILTER_REPLY_FLAGS,
+        0_u32.to_ne_bytes().to_vec(),
+    ));
+    encode_nested(CTA_FILTER, directions)
+}
+
+/// The message that selects the entry to which a packet belongs.
+fn by_tuple(protocol: u8, packet: &Tuple) -> Vec<u8> {
+    let tuple = vec![
         TuplePart::Ip(vec![
             IPTuple::SourceAddress(packet.source),
             IPTuple::DestinationAddress(packet.destination),
@@ -271,82 +291,92 @@ fn tuple(protocol: u8, packet: &Tuple) -> Vec<TuplePart> {
             ProtoTuple::SourcePort(packet.source_port),
             ProtoTuple::DestinationPort(packet.destination_port),
         ]),
-    ]
+    ];
+    message(
+        IpFamily::of(packet.source),
+        &ConntrackAttribute::CtaTupleOrig(tuple),
+    )
 }
 
-fn netfilter_family(family: IpFamily) -> NetfilterProtoFamily {
-    family.choose(NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6)
-}
-
-fn message(family: NetfilterProtoFamily, attribute: &ConntrackAttribute) -> Vec<u8> {
+/// Encodes `struct nfgenmsg` and one attribute.
+fn message(family: IpFamily, attribute: &ConntrackAttribute) -> Vec<u8> {
+    let family = family.choose(NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6);
     let mut bytes = emit(&NetfilterHeader::new(family, 0, 0));
     bytes.extend(emit(attribute));
     bytes
 }
 
-/// Parses only the addresses of an entry, because a table has up to millions of them. `None` if it is not wanted.
+/// The key of the entry in a message; `None` unless `is_wanted` selects the entry.
 pub(crate) fn parse_entry(
     payload: &[u8],
     is_wanted: &mut dyn FnMut(&Addresses) -> bool,
-) -> Result<Option<Entry>> {
-    /// `CTA_TUPLE_ORIG`, `CTA_TUPLE_REPLY`, `CTA_PROTOINFO`, `CTA_ID`, `CTA_ZONE`.
-    const ORIGINAL: u16 = 1;
-    const REPLY: u16 = 2;
-    const PROTOCOL_STATE: u16 = 4;
-    const ID: u16 = 12;
-    const ZONE: u16 = 18;
-    /// `TCP_CONNTRACK_SYN_SENT`, `TCP_CONNTRACK_TIME_WAIT`, `TCP_CONNTRACK_CLOSE`.
-    const SYN_SENT: u8 = 1;
-    const TIME_WAIT: u8 = 7;
-    const CLOSE: u8 = 8;
-    let (header, body) = attributes::split::<HEADER>("a connection", payload)?;
-    let (mut original, mut reply, mut state) = (None, None, None);
-    attributes::each("a connection", body, &mut |kind, value| {
-        match kind {
-            ORIGINAL => original = tuple_addresses(value)?,
-            REPLY => reply = tuple_addresses(value)?,
-            PROTOCOL_STATE => state = tcp_state(value)?,
-            _ => {}
-        }
-        Ok(())
-    })?;
-    // A request without a tuple would delete all entries.
-    let Some(((initiator, destination), (responder, reply_destination))) = original.zip(reply)
-    else {
+) -> Result<Option<EntryKey>> {
+    const CTA_ID: u16 = 12;
+    const CTA_ZONE: u16 = 18;
+    // An entry without tuples gets no key: a request without a tuple would delete all entries.
+    let Some(addresses) = parse_addresses(payload)? else {
         return Ok(None);
-    };
-    let addresses = Addresses {
-        initiator,
-        destination,
-        responder,
-        reply_destination,
-        is_closed: matches!(state, Some(TIME_WAIT | CLOSE)),
-        is_unanswered: state == Some(SYN_SENT),
     };
     if !is_wanted(&addresses) {
         return Ok(None);
     }
-    let mut message = header.to_vec();
-    attributes::each("a connection", body, &mut |kind, value| {
-        let kind = match kind {
-            ORIGINAL => ORIGINAL | NLA_F_NESTED,
-            ID | ZONE => kind,
-            _ => return Ok(()),
-        };
-        message.extend(emit(&DefaultNla::new(kind, value.to_vec())));
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let mut key = header.to_vec();
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
+        match kind {
+            CTA_TUPLE_ORIG => key.extend(encode_nested(kind, value.to_vec())),
+            CTA_ID | CTA_ZONE => key.extend(encode_attribute(kind, value.to_vec())),
+            _ => {}
+        }
         Ok(())
     })?;
-    Ok(Some(Entry(message)))
+    Ok(Some(EntryKey(key)))
 }
 
-fn tcp_state(protocol_state: &[u8]) -> Result<Option<u8>> {
-    /// `CTA_PROTOINFO_TCP`; in it `CTA_PROTOINFO_TCP_STATE`.
-    const TCP: u16 = 1;
-    const STATE: u16 = 1;
+/// Parses only the addresses and the TCP state of an entry, because a table has up to millions of entries. `None` if
+/// the entry lacks a tuple.
+fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
+    const TCP_CONNTRACK_SYN_SENT: u8 = 1;
+    const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
+    const TCP_CONNTRACK_CLOSE: u8 = 8;
+    let (_, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let mut original = None;
+    let mut reply = None;
     let mut state = None;
-    attributes::each("a connection", protocol_state, &mut |protocol, fields| {
-        attributes::each("a connection", fields, &mut |kind, value| {
-            if let (TCP, STATE, [number]) = (protocol, kind, value) {
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
+        match kind {
+            CTA_TUPLE_ORIG => original = tuple_addresses(value)?,
+            CTA_TUPLE_REPLY => reply = tuple_addresses(value)?,
+            CTA_PROTOINFO => state = tcp_state(value)?,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    let Some((initiator, destination)) = original else {
+        return Ok(None);
+    };
+    let Some((responder, reply_destination)) = reply else {
+        return Ok(None);
+    };
+    Ok(Some(Addresses {
+        initiator,
+        destination,
+        responder,
+        reply_destination,
+        is_closed: matches!(state, Some(TCP_CONNTRACK_TIME_WAIT | TCP_CONNTRACK_CLOSE)),
+        is_unanswered: state == Some(TCP_CONNTRACK_SYN_SENT),
+    }))
+}
+
+/// The number of the TCP state in the value of `CTA_PROTOINFO`; `None` for other protocols.
+fn tcp_state(protocol_info: &[u8]) -> Result<Option<u8>> {
+    let mut state = None;
+    try_each_attribute(ABOUT, protocol_info, &mut |protocol, fields| {
+        try_each_attribute(ABOUT, fields, &mut |kind, value| {
+            if protocol == CTA_PROTOINFO_TCP
+                && kind == CTA_PROTOINFO_TCP_STATE
+                && let [number] = value
+            {
                 state = Some(*number);
             }
             Ok(())
@@ -357,21 +387,21 @@ fn tcp_state(protocol_state: &[u8]) -> Result<Option<u8>> {
 
 /// Source and destination of an encoded tuple.
 fn tuple_addresses(tuple: &[u8]) -> Result<Option<(IpAddr, IpAddr)>> {
-    /// `CTA_TUPLE_IP`; in it `CTA_IP_V4_SRC`, `CTA_IP_V4_DST`, `CTA_IP_V6_SRC`, `CTA_IP_V6_DST`.
-    const IP: u16 = 1;
-    const SOURCE_V4: u16 = 1;
-    const DESTINATION_V4: u16 = 2;
-    const SOURCE_V6: u16 = 3;
-    const DESTINATION_V6: u16 = 4;
-    let (mut source, mut destination) = (None, None);
-    attributes::each("a connection", tuple, &mut |kind, value| {
-        if kind != IP {
+    const CTA_TUPLE_IP: u16 = 1;
+    const CTA_IP_V4_SRC: u16 = 1;
+    const CTA_IP_V4_DST: u16 = 2;
+    const CTA_IP_V6_SRC: u16 = 3;
+    const CTA_IP_V6_DST: u16 = 4;
+    let mut source = None;
+    let mut destination = None;
+    try_each_attribute(ABOUT, tuple, &mut |part, fields| {
+        if part != CTA_TUPLE_IP {
             return Ok(());
         }
-        attributes::each("a connection", value, &mut |kind, value| {
+        try_each_attribute(ABOUT, fields, &mut |kind, value| {
             match kind {
-                SOURCE_V4 | SOURCE_V6 => source = attributes::ip(value),
-                DESTINATION_V4 | DESTINATION_V6 => destination = attributes::ip(value),
+                CTA_IP_V4_SRC | CTA_IP_V6_SRC => source = ip(value),
+                CTA_IP_V4_DST | CTA_IP_V6_DST => destination = ip(value),
                 _ => {}
             }
             Ok(())
@@ -382,30 +412,34 @@ fn tuple_addresses(tuple: &[u8]) -> Result<Option<(IpAddr, IpAddr)>> {
 
 /// Parses an entry; `None` for a protocol without ports.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Connection>> {
-    let body = payload.get(HEADER..).unwrap_or_default();
-    let (mut original, mut reply) = (None, None);
-    for attribute in NlasIterator::new(body) {
-        let attribute = attribute.map_err(Error::decode("a connection"))?;
-        match ConntrackAttribute::parse(&attribute).map_err(Error::decode("a connection"))? {
-            ConntrackAttribute::CtaTupleOrig(tuple) => original = direction(&tuple),
-            ConntrackAttribute::CtaTupleReply(tuple) => reply = direction(&tuple),
+    let mut original = None;
+    let mut reply = None;
+    for attribute in NlasIterator::new(skip(payload, HEADER_LENGTH)) {
+        let attribute = attribute.map_err(Error::decode(ABOUT))?;
+        match ConntrackAttribute::parse(&attribute).map_err(Error::decode(ABOUT))? {
+            ConntrackAttribute::CtaTupleOrig(parts) => original = protocol_and_tuple(&parts),
+            ConntrackAttribute::CtaTupleReply(parts) => reply = protocol_and_tuple(&parts),
             _ => {}
         }
     }
-    let Some(((protocol, original), (_, reply))) = original.zip(reply) else {
+    let Some((protocol, original)) = original else {
         return Ok(None);
     };
-    Ok(Some(Connection {
+    Ok(reply.map(|(_, reply)| Connection {
         protocol,
         original,
         reply,
     }))
 }
 
-fn direction(tuple: &[TuplePart]) -> Option<(u8, Tuple)> {
-    let (mut source, mut destination) = (None, None);
-    let (mut protocol, mut source_port, mut destination_port) = (None, None, None);
-    for part in tuple {
+/// Converts one direction from the form of the packet crate; `None` if it has no ports.
+fn protocol_and_tuple(parts: &[TuplePart]) -> Option<(u8, Tuple)> {
+    let mut source = None;
+    let mut destination = None;
+    let mut protocol = None;
+    let mut source_port = None;
+    let mut destination_port = None;
+    for part in parts {
         match part {
             TuplePart::Ip(addresses) => {
                 for address in addresses {
@@ -429,11 +463,11 @@ fn direction(tuple: &[TuplePart]) -> Option<(u8, Tuple)> {
             _ => {}
         }
     }
-    let direction = Tuple {
+    let tuple = Tuple {
         source: source?,
         source_port: source_port?,
         destination: destination?,
         destination_port: destination_port?,
     };
-    Some((protocol?, direction))
+    Some((protocol?, tuple))
 }

@@ -27,10 +27,12 @@ impl Device {
     /// The device with a path below `/sys/devices`; `None` if it does not exist or if the path leads out of that
     /// directory.
     pub fn at(path: &str) -> Option<Self> {
+        // A path that cannot be resolved names no device, which the caller reports.
         let path = fs::canonicalize(path).ok()?;
         (path.starts_with("/sys/devices") && path.is_dir()).then_some(Self(path))
     }
 
+    /// The device with this name on a bus; `None` if it does not exist.
     fn on_bus(bus: &str, name: &str) -> Option<Self> {
         // A name with a slash could lead to another directory.
         let path = Path::new("/sys/bus").join(bus).join("devices").join(name);
@@ -39,6 +41,7 @@ impl Device {
 
     /// The name of the device's driver; `None` without a driver. Equals `readlink DEVICE/driver`.
     pub fn driver(&self) -> Option<String> {
+        // Anyone may read this symbolic link, so an error means that it does not exist.
         let driver = fs::read_link(self.0.join("driver")).ok()?;
         Some(driver.file_name()?.to_string_lossy().into_owned())
     }
@@ -49,10 +52,10 @@ impl Device {
     /// # Errors
     /// If the directory cannot be read.
     pub fn links(&self) -> Result<Vec<String>> {
-        let mut links = names(&self.0.join("net"))?;
-        for name in names(&self.0)? {
+        let mut links = file_names(&self.0.join("net"))?;
+        for name in file_names(&self.0)? {
             if name.starts_with("virtio") {
-                links.extend(names(&self.0.join(name).join("net"))?);
+                links.extend(file_names(&self.0.join(name).join("net"))?);
             }
         }
         links.sort_unstable();
@@ -60,7 +63,8 @@ impl Device {
     }
 }
 
-fn names(dir: &Path) -> Result<Vec<String>> {
+/// The names in a directory; none if it does not exist.
+fn file_names(dir: &Path) -> Result<Vec<String>> {
     let failed = || Error::io(format!("read {}", dir.display()));
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

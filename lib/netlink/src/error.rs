@@ -17,7 +17,7 @@ pub enum Error {
     Kernel {
         /// The operation: `create`, `delete`, `set`, `read` …
         verb: &'static str,
-        /// Its object: `link veth12`, `route 10.0.0.0/24` …
+        /// The object of the operation: `link veth12`, `route 10.0.0.0/24` …
         object: String,
         /// The error number.
         errno: Errno,
@@ -109,8 +109,8 @@ impl Error {
             || matches!(self.errno(), Some(Errno::EBUSY | Errno::ENOBUFS))
     }
 
-    /// Whether the kernel rejected a transaction because another process has changed its objects. Unlike [`Error::is_busy`], it is false if
-    /// the socket failed.
+    /// Whether the kernel rejected a transaction because another process has changed its objects. Unlike with
+    /// [`Error::is_busy`], a failure of the socket does not count.
     pub fn is_concurrent_change(&self) -> bool {
         !matches!(self, Self::Io { .. }) && (self.is_busy() || self.is_not_found())
     }
@@ -126,6 +126,7 @@ impl Error {
         move |source| Self::Io { doing, source }
     }
 
+    /// Converts the error of a parser. `about` names the object that the message describes.
     pub(crate) fn decode(about: &'static str) -> impl FnOnce(DecodeError) -> Self {
         move |source| Self::Decode { about, source }
     }

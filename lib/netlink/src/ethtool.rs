@@ -1,28 +1,26 @@
-//! The offloads of links. The numbers are those of include/uapi/linux/ethtool_netlink.h.
+//! Reads and switches the offloads of links, which ethtool calls features.
 
-use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator};
-
-use crate::attributes::text;
+use crate::attributes::{
+    each_attribute, encode_attribute, encode_nested, find_attribute, find_nested, skip, text,
+};
 use crate::error::Result;
-use crate::generic::{self, HEADER};
-use crate::nft::rule::find;
-use crate::request::{Bytes, Request, emit};
+use crate::generic::{self, HEADER_LENGTH};
+use crate::request::{Bytes, Request};
 
-/// `struct genlmsghdr` with `ETHTOOL_MSG_FEATURES_GET` and the version.
-const GET_FEATURES: [u8; HEADER] = [11, 1, 0, 0];
-/// Likewise, with `ETHTOOL_MSG_FEATURES_SET`.
-const SET_FEATURES: [u8; HEADER] = [12, 1, 0, 0];
-/// `ETHTOOL_A_FEATURES_HEADER`, and in that `ETHTOOL_A_HEADER_DEV_INDEX`.
-const REQUEST: u16 = 1;
-const INDEX: u16 = 1;
-/// `ETHTOOL_A_FEATURES_ACTIVE`, in that `ETHTOOL_A_BITSET_BITS`, and in each of these `ETHTOOL_A_BITSET_BIT_NAME`.
-const ACTIVE: u16 = 4;
-const BITS: u16 = 3;
-const NAME: u16 = 2;
-/// `ETHTOOL_A_FEATURES_WANTED`, `ETHTOOL_A_BITSET_BITS_BIT` and the flag `ETHTOOL_A_BITSET_BIT_VALUE`.
-const WANTED: u16 = 3;
-const BIT: u16 = 1;
-const IS_ON: u16 = 3;
+// include/uapi/linux/ethtool_netlink.h
+const ETHTOOL_GENL_NAME: &str = "ethtool";
+const ETHTOOL_GENL_VERSION: u8 = 1;
+const ETHTOOL_MSG_FEATURES_GET: u8 = 11;
+const ETHTOOL_MSG_FEATURES_SET: u8 = 12;
+const ETHTOOL_A_FEATURES_HEADER: u16 = 1;
+const ETHTOOL_A_FEATURES_WANTED: u16 = 3;
+const ETHTOOL_A_FEATURES_ACTIVE: u16 = 4;
+const ETHTOOL_A_HEADER_DEV_INDEX: u16 = 1;
+const ETHTOOL_A_BITSET_BITS: u16 = 3;
+const ETHTOOL_A_BITSET_BITS_BIT: u16 = 1;
+const ETHTOOL_A_BITSET_BIT_NAME: u16 = 2;
+/// A flag without a value: the bit is set if the attribute is present.
+const ETHTOOL_A_BITSET_BIT_VALUE: u16 = 3;
 
 /// The feature that merges arriving segments.
 pub const GRO: &str = "rx-gro";
@@ -32,42 +30,52 @@ pub const GRO: &str = "rx-gro";
 /// # Errors
 /// The kernel's error.
 pub fn active_features(index: u32) -> Result<Vec<String>> {
-    let (mut socket, family) = generic::open("ethtool")?;
-    let query = [GET_FEATURES.into(), header(index)].concat();
+    let (mut socket, family) = generic::open(ETHTOOL_GENL_NAME)?;
+    let query = message(ETHTOOL_MSG_FEATURES_GET, index);
     let object = || format!("the features of link {index}");
-    let names = socket.get(family, &query, object, |payload| {
-        let bits = find(
-            &find(payload.get(HEADER..).unwrap_or_default(), ACTIVE),
-            BITS,
-        );
-        let bits = NlasIterator::new(&bits).filter_map(std::result::Result::ok);
-        Ok(bits.map(|bit| text(&find(bit.value(), NAME))).collect())
-    })?;
+    let names = socket.get(family, &query, object, |payload| Ok(parse_active(payload)))?;
+    // `None` is a missing link.
     Ok(names.unwrap_or_default())
 }
 
-/// Switches a feature on or off. Equals `ethtool -K NAME FEATURE on|off`.
+/// Switches a feature on or off. Equals `ethtool -K NAME FEATURE on|off`. A feature that the driver cannot change
+/// stays as it is, without an error.
 ///
 /// # Errors
 /// The kernel's error.
 pub fn set_feature(index: u32, feature: &str, is_on: bool) -> Result<()> {
-    let (mut socket, family) = generic::open("ethtool")?;
-    let mut bit = emit(&DefaultNla::new(NAME, format!("{feature}\0").into()));
+    let (mut socket, family) = generic::open(ETHTOOL_GENL_NAME)?;
+    let mut bit = encode_attribute(ETHTOOL_A_BITSET_BIT_NAME, format!("{feature}\0").into());
     if is_on {
-        bit.extend(emit(&DefaultNla::new(IS_ON, Vec::new())));
+        bit.extend(encode_attribute(ETHTOOL_A_BITSET_BIT_VALUE, Vec::new()));
     }
-    let wanted = nested(WANTED, nested(BITS, nested(BIT, bit)));
-    let message = Bytes([SET_FEATURES.into(), header(index), wanted].concat());
+    // The features that the list leaves out do not change.
+    let bits = encode_nested(
+        ETHTOOL_A_BITSET_BITS,
+        encode_nested(ETHTOOL_A_BITSET_BITS_BIT, bit),
+    );
+    let mut message = message(ETHTOOL_MSG_FEATURES_SET, index);
+    message.extend(encode_nested(ETHTOOL_A_FEATURES_WANTED, bits));
     let object = format!("the feature {feature} of link {index}");
-    socket.execute(&[Request::new(family, 0, &message, "change", object)])
+    socket.execute(&[Request::new(family, 0, &Bytes(message), "change", object)])
 }
 
-/// The attribute that selects a link.
-fn header(index: u32) -> Vec<u8> {
-    let link = emit(&DefaultNla::new(INDEX, index.to_ne_bytes().into()));
-    nested(REQUEST, link)
+/// `struct genlmsghdr`, and the attribute that selects a link.
+fn message(command: u8, index: u32) -> Vec<u8> {
+    let mut bytes = vec![command, ETHTOOL_GENL_VERSION, 0, 0];
+    let link = encode_attribute(ETHTOOL_A_HEADER_DEV_INDEX, index.to_ne_bytes().into());
+    bytes.extend(encode_nested(ETHTOOL_A_FEATURES_HEADER, link));
+    bytes
 }
 
-fn nested(kind: u16, attributes: Vec<u8>) -> Vec<u8> {
-    emit(&DefaultNla::new(kind | NLA_F_NESTED, attributes))
+/// The names of the active features in a reply. Their bit set has no mask, so it lists only the bits that are set.
+fn parse_active(payload: &[u8]) -> Vec<String> {
+    let attributes = skip(payload, HEADER_LENGTH);
+    let bits = find_nested(
+        attributes,
+        &[ETHTOOL_A_FEATURES_ACTIVE, ETHTOOL_A_BITSET_BITS],
+    );
+    each_attribute(bits)
+        .map(|(_, bit)| text(find_attribute(bit, ETHTOOL_A_BITSET_BIT_NAME)))
+        .collect()
 }

@@ -9,6 +9,7 @@ use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 
+use crate::attributes;
 use crate::error::{Error, Result};
 use crate::neighbour::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 use crate::request::{Request, emit};
@@ -23,7 +24,7 @@ pub struct FdbEntry {
     pub mac: Mac,
     /// Underlay address of the peer.
     pub dst: IpAddr,
-    /// UDP port of the peer, unless it is that of the device.
+    /// UDP port of the peer; `None` for the port of the device.
     pub port: Option<u16>,
 }
 
@@ -34,7 +35,8 @@ impl FdbEntry {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Adds a destination to the all-zero MAC, which stands for all others. Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
+    /// Adds a destination to the all-zero MAC, which stands for all others. Equals
+    /// `bridge fdb append MAC dev NAME dst IP self permanent`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
@@ -66,29 +68,30 @@ impl FdbEntry {
     }
 }
 
-/// The entries of one VXLAN device that have a destination.
+/// The entries of one VXLAN device that have a destination; none if the device does not exist.
 pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<FdbEntry>> {
     let mut message = NeighbourMessage::default();
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = dev;
-    let rows = socket.dump(RTM_GETNEIGH, &emit(&message), "the FDB", |_, payload| {
+    let entries = socket.dump(RTM_GETNEIGH, &emit(&message), "the FDB", |_, payload| {
         let found = parse(payload)?;
-        Ok(found.filter(|row| row.dev == dev))
+        Ok(found.filter(|entry| entry.dev == dev))
     });
-    match rows {
+    match entries {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
-        rows => rows,
+        entries => entries,
     }
 }
 
+/// Parses an FDB entry; `None` if it has no destination, as those of bridges.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     let message = NeighbourMessage::parse(payload).map_err(Error::decode("an FDB entry"))?;
-    let (mut mac, mut dst, mut port) = (None, None, None);
+    let mut mac = None;
+    let mut dst = None;
+    let mut port = None;
     for attribute in message.attributes {
         match attribute {
-            NeighbourAttribute::LinkLayerAddress(bytes) => {
-                mac = <[u8; 6]>::try_from(bytes).ok().map(Mac::from)
-            }
+            NeighbourAttribute::LinkLayerAddress(bytes) => mac = attributes::mac(&bytes),
             NeighbourAttribute::Destination(address) => dst = ip(address),
             NeighbourAttribute::Port(number) => port = Some(number),
             _ => {}
@@ -102,16 +105,12 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     }))
 }
 
-/// The packet crate does not parse addresses in messages of the family AF_BRIDGE.
+/// Converts a destination. The packet crate leaves it as bytes in messages of the family `AF_BRIDGE`.
 fn ip(address: NeighbourAddress) -> Option<IpAddr> {
     match address {
         NeighbourAddress::Inet(v4) => Some(v4.into()),
         NeighbourAddress::Inet6(v6) => Some(v6.into()),
-        NeighbourAddress::Other(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                .ok()
-        }
+        NeighbourAddress::Other(bytes) => attributes::ip(&bytes),
         _ => None,
     }
 }

@@ -1,13 +1,14 @@
-//! Probes for kernel features. Each one makes the request that needs the feature, so that the kernel also loads its modules.
+//! Probes for kernel features. Each one makes the request that needs the feature, so that the kernel also loads its
+//! modules.
 
 use std::net::Ipv4Addr;
 use std::thread;
 
-use base::IpFamily;
+use base::{IpFamily, Protocol};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::nft::{self, DataMap, Expr, Family, Hook, Key, ServiceKey, Table, Transaction, Type};
 use crate::{Handle, conntrack, tc};
 
@@ -18,7 +19,7 @@ pub struct Feature {
     pub name: &'static str,
     /// The modules that provide it, as arguments of `modprobe -a`.
     pub modules: &'static str,
-    /// Returns whether the kernel has it.
+    /// Returns whether the kernel has the feature.
     probe: fn() -> Result<bool>,
 }
 
@@ -31,13 +32,13 @@ impl PartialEq for Feature {
 impl Eq for Feature {}
 
 /// Links of type `veth`.
-pub const VETH: Feature = feature("veth", "veth", || link_kind("veth"));
+pub const VETH: Feature = feature("veth", "veth", || has_link_kind("veth"));
 /// Links of type `bridge`.
-pub const BRIDGE: Feature = feature("bridge", "bridge", || link_kind("bridge"));
+pub const BRIDGE: Feature = feature("bridge", "bridge", || has_link_kind("bridge"));
 /// Links of type `vxlan`.
-pub const VXLAN: Feature = feature("VXLAN", "vxlan", || link_kind("vxlan"));
+pub const VXLAN: Feature = feature("VXLAN", "vxlan", || has_link_kind("vxlan"));
 /// Links of type `wireguard`.
-pub const WIREGUARD: Feature = feature("WireGuard", "wireguard", || link_kind("wireguard"));
+pub const WIREGUARD: Feature = feature("WireGuard", "wireguard", || has_link_kind("wireguard"));
 /// `ip nexthop`, which is part of the IPv4 stack.
 pub const NEXTHOPS: Feature = feature("nexthop objects (Linux 5.3)", "", || {
     is_supported(Handle::new()?.nexthops(0).map(drop))
@@ -123,7 +124,7 @@ const fn feature(
 }
 
 impl Feature {
-    /// What an operator can do if the kernel lacks it.
+    /// What an operator can do if the kernel lacks the feature.
     pub fn remedy(&self) -> String {
         match self.modules {
             "" => "use a kernel that has it".to_owned(),
@@ -132,27 +133,36 @@ impl Feature {
     }
 }
 
-/// Those of `features` that the kernel does not have. Each probe runs in a temporary network namespace of a separate thread.
+/// The `features` that the kernel does not have. Each probe runs in a temporary network namespace of a separate thread.
 ///
-/// Returns `None` if that cannot be determined, for example without `CAP_SYS_ADMIN`.
+/// Returns `None` if that cannot be determined, for example without `CAP_SYS_ADMIN`. The cause is left out: the probes
+/// only improve messages, and the request that needs a missing feature reports its own error.
 pub fn missing(features: &[Feature]) -> Option<Vec<Feature>> {
-    let probe_all = || {
-        let mut missing = Vec::new();
-        for feature in features {
-            unshare(CloneFlags::CLONE_NEWNET).ok()?;
-            if !(feature.probe)().or_else(absent_if_unsupported).ok()? {
-                missing.push(*feature);
-            }
-        }
-        Some(missing)
-    };
     thread::scope(|scope| {
-        let thread = thread::Builder::new().spawn_scoped(scope, probe_all).ok()?;
-        thread.join().ok()?
+        let prober =
+            thread::Builder::new().spawn_scoped(scope, || probe_in_new_namespaces(features));
+        // The result is unknown if the thread cannot start, if it panics, or if a probe fails.
+        let probed = prober.ok()?.join().ok()?;
+        probed.ok()
     })
 }
 
-/// Probes [`BRIDGE_FILTER`] in the namespace of the calling thread, which requires `CAP_NET_ADMIN` only and leaves the ruleset as it is.
+/// The `features` that the kernel does not have. Moves the calling thread to a new network namespace for each probe.
+fn probe_in_new_namespaces(features: &[Feature]) -> Result<Vec<Feature>> {
+    let mut missing = Vec::new();
+    for feature in features {
+        unshare(CloneFlags::CLONE_NEWNET)
+            .map_err(|errno| Error::io("make a network namespace")(errno.into()))?;
+        let is_present = (feature.probe)().or_else(absent_if_unsupported)?;
+        if !is_present {
+            missing.push(*feature);
+        }
+    }
+    Ok(missing)
+}
+
+/// Probes [`BRIDGE_FILTER`] in the namespace of the calling thread, which requires `CAP_NET_ADMIN` only and leaves the
+/// ruleset as it is.
 ///
 /// # Errors
 /// Any error of the kernel that does not mean that the feature is missing.
@@ -160,7 +170,7 @@ pub fn has_bridge_filter() -> Result<bool> {
     accepts(Family::Bridge, Hook::BRIDGE_PREROUTING, |_| Expr::accept())
 }
 
-/// Probes [`LIMITED_LOG`] in the same way.
+/// Probes [`LIMITED_LOG`] in the namespace of the calling thread, as [`has_bridge_filter`] does.
 ///
 /// # Errors
 /// Any error of the kernel that does not mean that the feature is missing.
@@ -171,7 +181,7 @@ pub fn has_limited_log() -> Result<bool> {
     )
 }
 
-fn link_kind(kind: &str) -> Result<bool> {
+fn has_link_kind(kind: &str) -> Result<bool> {
     Handle::new()?.supports_link_kind(kind)
 }
 
@@ -191,22 +201,22 @@ fn has_dnat() -> Result<bool> {
     })
 }
 
+/// Looks up an arbitrary connection, which need not exist.
 fn has_conntrack_netlink() -> Result<bool> {
-    /// `IPPROTO_UDP`.
-    const UDP: u8 = 17;
     let packet = conntrack::Tuple {
         source: Ipv4Addr::LOCALHOST.into(),
         source_port: 1,
         destination: Ipv4Addr::LOCALHOST.into(),
         destination_port: 1,
     };
-    match conntrack::Handle::new()?.connection(UDP, &packet) {
+    match conntrack::Handle::new()?.connection(Protocol::Udp.number(), &packet) {
         // The reply for an unknown subsystem (`nfnetlink_rcv_msg`, net/netfilter/nfnetlink.c).
         Err(error) if error.errno() == Some(Errno::EINVAL) => Ok(false),
         found => is_supported(found.map(drop)),
     }
 }
 
+/// Shapes the loopback link, so the calling thread must be in a temporary namespace.
 fn has_shaping() -> Result<bool> {
     let bucket = tc::TokenBucket {
         rate: 1_000_000,
@@ -218,14 +228,21 @@ fn has_shaping() -> Result<bool> {
         tc::add_ingress_qdisc(LOOPBACK),
         tc::redirect_ingress(LOOPBACK, LOOPBACK),
     ];
-    Ok(is_supported(Handle::new()?.execute(requests))? && link_kind("ifb")?)
+    let outcome = Handle::new()?.execute(requests);
+    if !is_supported(outcome)? {
+        return Ok(false);
+    }
+    has_link_kind("ifb")
 }
 
+/// Whether the kernel accepts a rule at this hook in a table of the family `inet`.
 fn accepts_rule(hook: Hook, rule: Expr) -> Result<bool> {
     accepts(Family::Inet, hook, |_| rule)
 }
 
-/// Whether the kernel accepts a table with one rule. The last message fails on purpose, so that the kernel commits nothing and sends no event.
+/// Whether the kernel accepts a table with one rule. `rule` returns that rule, and adds the sets that it needs.
+///
+/// The last message fails on purpose, so that the kernel commits nothing and sends no event.
 fn accepts(
     family: Family,
     hook: Hook,
@@ -242,6 +259,7 @@ fn accepts(
     let rule = rule(&mut transaction);
     transaction.add_rule(CHAIN, rule, None);
     transaction.add_set(SET, Type::InterfaceName);
+    // Two equal keys fail with `EEXIST`. The kernel reports the first error, so all before them has been accepted.
     let duplicates = [SET; 2].map(|name| Key::interface(name).into());
     transaction.add_elements(SET, &duplicates);
     match nft::Handle::new()?.commit(&transaction) {
@@ -250,12 +268,14 @@ fn accepts(
     }
 }
 
+/// Converts the outcome of a request that needs a feature to whether the kernel has the feature.
 fn is_supported(outcome: Result<()>) -> Result<bool> {
     outcome.map(|()| true).or_else(absent_if_unsupported)
 }
 
-/// The kernel returns `ENOENT` for an unknown type of chain, expression, queueing discipline or filter.
-fn absent_if_unsupported(error: crate::Error) -> Result<bool> {
+/// Converts an error that means "feature missing" to `Ok(false)`. The kernel returns `ENOENT` for an unknown type of
+/// chain, expression, queueing discipline or filter.
+fn absent_if_unsupported(error: Error) -> Result<bool> {
     if error.is_unsupported() || error.is_not_found() {
         Ok(false)
     } else {

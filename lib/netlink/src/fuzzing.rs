@@ -1,10 +1,10 @@
 //! Passes arbitrary bytes to each parser of kernel messages; none of them may panic. Used by the tests of this crate
-//! and by `fuzz/`, not compiled into programs.
+//! and by `fuzz/`, not compiled into programs. Results and errors are discarded, because only a panic is a finding.
 
 use netlink_packet_core::NlasIterator;
 
 use crate::nft::{Family, Table};
-use crate::socket::wire::split;
+use crate::socket::wire::split_message;
 use crate::{
     address, conntrack, fdb, link, neighbour, nexthop, nflog, nft, route, rule, socket, tc,
 };
@@ -14,10 +14,12 @@ const TABLE: Table = Table {
     name: "heddle_cni",
 };
 
-/// Parses all messages of a datagram and returns their number. `further` is the parser of a crate that uses [`crate::raw`].
+/// Parses all messages of a datagram and returns their number. `further` is the parser of a crate that uses
+/// [`crate::raw`].
 pub fn datagram(bytes: &[u8], further: fn(&[u8])) -> usize {
-    let (mut rest, mut messages) = (bytes, 0);
-    while let Ok((message, behind)) = split(rest) {
+    let mut rest = bytes;
+    let mut messages = 0;
+    while let Ok((message, behind)) = split_message(rest) {
         let _ = socket::refusal(&message);
         payload(message.payload);
         further(message.payload);
@@ -34,7 +36,7 @@ fn payload(bytes: &[u8]) {
     let _ = conntrack::parse_entry(bytes, &mut |_| true);
     let _ = fdb::parse(bytes);
     let _ = link::mdb::parse(bytes);
-    let _ = link::read::link(bytes);
+    let _ = link::read::parse(bytes);
     let _ = link::settings::parse(bytes);
     let _ = neighbour::parse(bytes);
     let _ = nexthop::parse(bytes);
@@ -61,7 +63,7 @@ fn payload(bytes: &[u8]) {
 mod tests {
     use proptest::prelude::*;
 
-    use crate::socket::push;
+    use crate::socket::push_message;
 
     fn datagram(bytes: &[u8]) -> usize {
         super::datagram(bytes, foreign_rules::fuzzing::payload)
@@ -94,7 +96,7 @@ mod tests {
         prop::collection::vec(message, 0..4).prop_map(|messages| {
             let mut bytes = Vec::new();
             for (kind, flags, header, attributes) in messages {
-                push(&mut bytes, kind, flags, 1, &[header, attributes].concat());
+                push_message(&mut bytes, kind, flags, 1, &[header, attributes].concat());
             }
             bytes
         })
@@ -129,7 +131,7 @@ mod tests {
             let element = attribute(1, &attribute(2, inner));
             let list = [vec![0; 4], attribute(3, &element)].concat();
             let mut bytes = Vec::new();
-            push(&mut bytes, 0x0a0c, 0, 1, &list);
+            push_message(&mut bytes, 0x0a0c, 0, 1, &list);
             assert_eq!(datagram(&bytes), 1);
         }
     }
@@ -139,12 +141,12 @@ mod tests {
     fn longest_datagrams_are_parsed() {
         let mut shortest = Vec::new();
         while shortest.len() < 64 * 1024 {
-            push(&mut shortest, 16, 0, 1, &[]);
+            push_message(&mut shortest, 16, 0, 1, &[]);
         }
         assert_eq!(datagram(&shortest), 4096);
         let attributes = [4, 0, 1, 0].repeat(16 * 1024);
         let mut one = Vec::new();
-        push(&mut one, 16, 0, 1, &attributes);
+        push_message(&mut one, 16, 0, 1, &attributes);
         assert_eq!(datagram(&one), 1);
     }
 }

@@ -5,18 +5,19 @@ use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
 use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
 use nix::errno::Errno;
 
+use crate::attributes::{as_array, find_attribute, skip};
 use crate::error::{Error, Result};
-use crate::nft::rule::find;
 use crate::request::emit;
 use crate::socket::Socket;
 
 /// Length of `struct genlmsghdr`.
-pub const HEADER: usize = 4;
+pub const HEADER_LENGTH: usize = 4;
 /// `GENL_ID_CTRL` and `CTRL_ATTR_FAMILY_ID`, include/uapi/linux/genetlink.h.
 const CONTROLLER: u16 = 16;
 const FAMILY_ID: u16 = 1;
 
-/// A socket, and the number of the family. `ENOENT` if the kernel lacks it.
+/// Opens a socket and looks up the family `name`. Returns the socket and the number of the family, which is the type of
+/// its messages. Fails with `ENOENT` if the kernel lacks the family.
 pub fn open(name: &str) -> Result<(Socket, u16)> {
     let mut socket = Socket::open(netlink_sys::protocols::NETLINK_GENERIC)?;
     let query = GenlMessage::from_payload(GenlCtrl {
@@ -25,8 +26,8 @@ pub fn open(name: &str) -> Result<(Socket, u16)> {
     });
     let object = || format!("netlink family {name}");
     let family = socket.get(CONTROLLER, &emit(&query), object, |payload| {
-        let id = find(payload.get(HEADER..).unwrap_or_default(), FAMILY_ID);
-        Ok(id.try_into().ok().map(u16::from_ne_bytes))
+        let id = find_attribute(skip(payload, HEADER_LENGTH), FAMILY_ID);
+        Ok(as_array(id).map(u16::from_ne_bytes))
     })?;
     let family = family.flatten().ok_or_else(|| Error::Kernel {
         verb: "find",

@@ -48,8 +48,8 @@ impl Handle {
         self.0.execute(&requests)
     }
 
-    /// The id by which links of this namespace refer to another one ([`Link::peer_netns_id`]); `None` if none does. Equals
-    /// `ip netns list-id`.
+    /// The id by which links of this namespace refer to another one ([`Link::peer_netns_id`]); `None` if none does.
+    /// Equals `ip netns list-id`.
     ///
     /// # Errors
     /// The kernel's error.
@@ -167,22 +167,22 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn wait_forwarding(&mut self, port: &str, timeout: Duration) -> Result<bool> {
-        wait::forwarding(&mut self.0, port, timeout)
+        wait::until_forwarding(&mut self.0, port, timeout)
     }
 
-    /// Waits until a link that was set up without a carrier can send. The kernel drops its packets until a worker has noticed the carrier
-    /// (`linkwatch_do_dev`, net/core/link_watch.c). Returns false if it cannot within `timeout`. The calling thread must be in the namespace
-    /// of the handle.
+    /// Waits until a link that was set up without a carrier can send. The kernel drops its packets until a worker has
+    /// noticed the carrier (`linkwatch_do_dev`, net/core/link_watch.c). Returns false if it cannot within `timeout`.
+    /// The calling thread must be in the namespace of the handle.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn wait_operational(&mut self, name: &str, timeout: Duration) -> Result<bool> {
-        wait::operational(&mut self.0, name, timeout)
+        wait::until_operational(&mut self.0, name, timeout)
     }
 
-    /// Waits until the kernel accepts packets to an IPv6 address of a link. It acknowledges a new address earlier, and adds the local
-    /// route in the background (`addrconf_dad_work`, net/ipv6/addrconf.c). Returns false if there is none within `timeout`. The calling
-    /// thread must be in the namespace of the handle.
+    /// Waits until the kernel accepts packets to an IPv6 address of a link. The kernel acknowledges a new address
+    /// earlier, and adds the local route in the background (`addrconf_dad_work`, net/ipv6/addrconf.c). Returns false if
+    /// there is no such route within `timeout`. The calling thread must be in the namespace of the handle.
     ///
     /// # Errors
     /// The kernel's error.
@@ -192,7 +192,7 @@ impl Handle {
         address: Ipv6Addr,
         timeout: Duration,
     ) -> Result<bool> {
-        wait::local_route(&mut self.0, index, address.into(), timeout)
+        wait::until_local_route(&mut self.0, index, address.into(), timeout)
     }
 
     /// The addresses of one link, or of all links. Equals `ip address show [dev NAME]`.
@@ -293,7 +293,7 @@ impl Handle {
         nexthop::list(&mut self.0, protocol)
     }
 
-    /// Whether any route has several next hops.
+    /// Whether a route of any table has several next hops, or a group of nexthops exists.
     ///
     /// # Errors
     /// The kernel's error.

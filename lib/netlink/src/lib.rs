@@ -1,11 +1,11 @@
 //! Access to the kernel: links, addresses, routes, nftables, network namespaces and sysctls.
 //!
-//! All functions block. The documentation of each request names the equivalent `ip`, `bridge`, `nft`, `tc` or `wg` command. The
-//! crate does not depend on CNI and contains no policy.
+//! All functions block. The documentation of each request names the equivalent `ip`, `bridge`, `nft`, `tc` or `wg`
+//! command. The crate does not depend on CNI and contains no policy.
 //!
-//! A [`Handle`] is a netlink socket in one network namespace. It executes [`Request`]s, which the modules of their objects
-//! create ([`link`], [`address`], [`route`]), several of them in one system call. nftables has a separate handle with
-//! atomic transactions: [`nft`].
+//! A [`Handle`] is a netlink socket in one network namespace. It executes [`Request`]s, which the modules of their
+//! objects create ([`link`], [`address`], [`route`]), several of them in one system call. nftables has a separate
+//! handle with atomic transactions: [`nft`].
 //!
 //! # Layout
 //!
@@ -17,6 +17,7 @@
 //! - [`conntrack`]: conntrack entries
 //! - [`wireguard`]: keys and peers of WireGuard devices
 //! - [`ethtool`]: the offloads of links; [`xfrm`]: IPsec policies
+//! - [`multihoming`]: a second interface of a container in the subnet of its first one
 //! - [`features`]: probes for kernel features
 //! - `monitor`, `wait`: notifications about changes
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files

@@ -1,4 +1,4 @@
-//! Notifications of the kernel. They only say that something changed; read the new state with a
+//! Notifications of the kernel. An [`Event`] only says that something has changed; read the new state with a
 //! [`Handle`](crate::Handle).
 
 use std::os::fd::{AsFd, BorrowedFd};
@@ -6,25 +6,58 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink_packet_core::NLM_F_REPLACE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::attributes;
+use crate::attributes::{number, try_each_attribute, u32_at};
 use crate::error::{Error, Result};
 use crate::link::mdb::{RTM_DELMDB, RTM_NEWMDB};
 use crate::link::message::{RTM_DELLINK, RTM_NEWLINK, RTM_SETLINK};
 use crate::route::read::output_link;
-use crate::socket::{Incoming, Socket};
+use crate::socket::{Incoming, Received, Socket};
 
-/// Multicast groups of include/uapi/linux/rtnetlink.h: links, neighbours, addresses and routes of both families, nexthops.
-const GROUPS: [u32; 7] = [1, 3, 5, 7, 9, 11, 32];
-/// `RTNLGRP_IPV4_IFADDR`, `RTNLGRP_IPV6_IFADDR`.
-const ADDRESSES: [u32; 2] = [5, 9];
-/// `RTNLGRP_LINK`.
-const LINKS: [u32; 1] = [1];
-/// `RTNLGRP_LINK`, `RTNLGRP_TC`.
-const LINKS_AND_QDISCS: [u32; 2] = [1, 4];
-/// `RTNLGRP_LINK`, `RTNLGRP_NEIGH`, `RTNLGRP_MDB`.
-const MULTICAST: [u32; 3] = [1, 3, 26];
-/// `RTNLGRP_IPV4_NETCONF`, `RTNLGRP_IPV6_NETCONF`, `RTNLGRP_IPV4_RULE`, `RTNLGRP_IPV6_RULE`.
-const SETTINGS: [u32; 4] = [24, 25, 8, 19];
+// Multicast groups and message types, include/uapi/linux/rtnetlink.h.
+const RTNLGRP_LINK: u32 = 1;
+const RTNLGRP_NEIGH: u32 = 3;
+const RTNLGRP_TC: u32 = 4;
+const RTNLGRP_IPV4_IFADDR: u32 = 5;
+const RTNLGRP_IPV4_ROUTE: u32 = 7;
+const RTNLGRP_IPV4_RULE: u32 = 8;
+const RTNLGRP_IPV6_IFADDR: u32 = 9;
+const RTNLGRP_IPV6_ROUTE: u32 = 11;
+const RTNLGRP_IPV6_RULE: u32 = 19;
+const RTNLGRP_IPV4_NETCONF: u32 = 24;
+const RTNLGRP_IPV6_NETCONF: u32 = 25;
+const RTNLGRP_MDB: u32 = 26;
+const RTNLGRP_NEXTHOP: u32 = 32;
+const RTM_NEWADDR: u16 = 20;
+const RTM_GETADDR: u16 = 22;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_GETROUTE: u16 = 26;
+const RTM_NEWNEIGH: u16 = 28;
+const RTM_GETNEIGH: u16 = 30;
+const RTM_NEWRULE: u16 = 32;
+const RTM_DELRULE: u16 = 33;
+const RTM_NEWQDISC: u16 = 36;
+const RTM_DELQDISC: u16 = 37;
+const RTM_NEWNETCONF: u16 = 80;
+const RTM_NEWNEXTHOP: u16 = 104;
+const RTM_GETNEXTHOP: u16 = 106;
+
+/// The groups of [`Monitor::route`].
+const ROUTING_GROUPS: [u32; 7] = [
+    RTNLGRP_LINK,
+    RTNLGRP_NEIGH,
+    RTNLGRP_IPV4_IFADDR,
+    RTNLGRP_IPV4_ROUTE,
+    RTNLGRP_IPV6_IFADDR,
+    RTNLGRP_IPV6_ROUTE,
+    RTNLGRP_NEXTHOP,
+];
+/// The groups for [`Event::Forwarding`] and [`Event::Rule`].
+const SETTINGS_GROUPS: [u32; 4] = [
+    RTNLGRP_IPV4_NETCONF,
+    RTNLGRP_IPV6_NETCONF,
+    RTNLGRP_IPV4_RULE,
+    RTNLGRP_IPV6_RULE,
+];
 
 /// The changed object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,14 +72,16 @@ pub enum Event {
     Group(u32),
     /// A route.
     Route {
-        /// Its protocol number.
+        /// The protocol number of the route.
         protocol: u8,
-        /// Its link, if the change affects no other one. `None` for a replacement, a default route, and a route without a single link.
+        /// The link of the route, if the change affects no other link. `None` for a replacement, a default route, and a
+        /// route without a single link.
         only_link: Option<u32>,
     },
     /// A nexthop with this protocol number.
     Nexthop(u8),
-    /// The setting for forwarding of the link with this index, also of a new link. `None` for the settings `all` and `default`.
+    /// The setting for forwarding of the link with this index, also of a new link. `None` for the settings `all` and
+    /// `default`.
     Forwarding(Option<u32>),
     /// A routing rule.
     Rule,
@@ -61,6 +96,7 @@ pub struct Monitor {
     parse: Parser,
 }
 
+/// Converts a message to an event; `None` for a message that the subscriber does not need.
 type Parser = fn(&Incoming) -> Option<Event>;
 
 impl Monitor {
@@ -69,7 +105,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn route() -> Result<Self> {
-        Self::route_groups(&GROUPS, any_event)
+        Self::subscribe(&ROUTING_GROUPS, any_event)
     }
 
     /// As [`Monitor::route`], and to [`Event::Forwarding`] and [`Event::Rule`].
@@ -77,7 +113,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn route_and_forwarding() -> Result<Self> {
-        Self::route_groups(&[&GROUPS[..], &SETTINGS].concat(), any_event)
+        Self::subscribe(&[&ROUTING_GROUPS[..], &SETTINGS_GROUPS].concat(), any_event)
     }
 
     /// Subscribes to addresses in the network namespace of the calling thread.
@@ -85,7 +121,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn addresses() -> Result<Self> {
-        Self::route_groups(&ADDRESSES, any_event)
+        Self::subscribe(&[RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR], any_event)
     }
 
     /// Subscribes to links in the network namespace of the calling thread.
@@ -93,7 +129,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn links() -> Result<Self> {
-        Self::route_groups(&LINKS, link_event)
+        Self::subscribe(&[RTNLGRP_LINK], link_event)
     }
 
     /// As [`Monitor::links`]. A change of a queueing discipline is reported as one of its link.
@@ -101,7 +137,7 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn links_and_qdiscs() -> Result<Self> {
-        Self::route_groups(&LINKS_AND_QDISCS, link_event)
+        Self::subscribe(&[RTNLGRP_LINK, RTNLGRP_TC], link_event)
     }
 
     /// Subscribes to links, and to neighbours and FDB and MDB entries, in the network namespace of the calling thread.
@@ -109,14 +145,14 @@ impl Monitor {
     /// # Errors
     /// If no socket can be opened.
     pub fn multicast() -> Result<Self> {
-        Self::route_groups(&MULTICAST, any_event)
+        Self::subscribe(&[RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_MDB], any_event)
     }
 
-    fn route_groups(groups: &[u32], parse: Parser) -> Result<Self> {
+    fn subscribe(groups: &[u32], parse: Parser) -> Result<Self> {
         let mut socket = Socket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
-        groups
-            .iter()
-            .try_for_each(|&group| socket.subscribe(group))?;
+        for group in groups {
+            socket.subscribe(*group)?;
+        }
         socket.set_non_blocking()?;
         Ok(Self { socket, parse })
     }
@@ -132,12 +168,16 @@ impl Monitor {
                 .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
             poll(&mut descriptors, PollTimeout::NONE)
                 .map_err(|errno| Error::io("wait for events of the kernel")(errno.into()))?;
-            if descriptors[0].any() != Some(false) {
+            let [polled_other, _] = &descriptors;
+            // `None` is an event that `nix` does not know, which also ends the wait.
+            let is_other_idle = polled_other.any() == Some(false);
+            if !is_other_idle {
                 return Ok(());
             }
             self.socket.receive(|message| {
-                is_deleted |=
-                    message.kind == RTM_DELLINK && link_event(&message) == Some(Event::Link(link));
+                if message.kind == RTM_DELLINK && link_index(&message) == Some(link) {
+                    is_deleted = true;
+                }
                 Ok(())
             })?;
         }
@@ -151,9 +191,14 @@ impl Monitor {
     /// If reading from the socket fails.
     pub fn drain(&mut self, mut each: impl FnMut(Event)) -> Result<()> {
         let parse = self.parse;
-        self.socket.drain(&mut |message| {
-            let event = message.map_or(Some(Event::Overrun), parse);
-            event.into_iter().for_each(&mut each);
+        self.socket.drain(&mut |received| {
+            let event = match received {
+                Received::Message(message) => parse(&message),
+                Received::Overrun => Some(Event::Overrun),
+            };
+            if let Some(event) = event {
+                each(event);
+            }
         })
     }
 }
@@ -164,63 +209,79 @@ impl AsFd for Monitor {
     }
 }
 
+/// The event for a message about a link or one of its queueing disciplines; `None` for other messages.
 fn link_event(message: &Incoming) -> Option<Event> {
     match message.kind {
-        // struct ifinfomsg, struct tcmsg
-        RTM_NEWLINK..=RTM_SETLINK | 36..=37 => link_index(message).map(Event::Link),
+        RTM_NEWLINK..=RTM_SETLINK | RTM_NEWQDISC..=RTM_DELQDISC => {
+            link_index(message).map(Event::Link)
+        }
         _ => None,
     }
 }
 
+/// The event for a message of any group; `None` if the message is of an unknown type, or too short.
 fn any_event(message: &Incoming) -> Option<Event> {
-    let payload = message.payload;
+    /// The offset of `nh_protocol` in `struct nhmsg`.
+    const NEXTHOP_PROTOCOL: usize = 2;
     match message.kind {
-        // struct ifaddrmsg
-        20..=22 => link_index(message).map(Event::Address),
-        // struct rtmsg: the second byte is the prefix length, the sixth the protocol
-        24..=26 => {
-            let is_confined = *payload.get(1)? > 0 && message.flags & NLM_F_REPLACE == 0;
-            Some(Event::Route {
-                protocol: *payload.get(5)?,
-                only_link: output_link(payload).filter(|_| is_confined),
-            })
-        }
-        // struct ndmsg
-        28..=30 => link_index(message).map(Event::Neighbour),
-        // struct fib_rule_hdr
-        32..=33 => Some(Event::Rule),
-        // struct netconfmsg
-        80 => forwarding_event(payload.get(4..)?),
-        // struct br_port_msg
+        RTM_NEWADDR..=RTM_GETADDR => link_index(message).map(Event::Address),
+        RTM_NEWROUTE..=RTM_GETROUTE => route_event(message),
+        RTM_NEWNEIGH..=RTM_GETNEIGH => link_index(message).map(Event::Neighbour),
+        RTM_NEWRULE..=RTM_DELRULE => Some(Event::Rule),
+        RTM_NEWNETCONF => forwarding_event(message),
         RTM_NEWMDB | RTM_DELMDB => link_index(message).map(Event::Group),
-        // struct nhmsg: the third byte is the protocol
-        104..=106 => payload.get(2).copied().map(Event::Nexthop),
+        RTM_NEWNEXTHOP..=RTM_GETNEXTHOP => message
+            .payload
+            .get(NEXTHOP_PROTOCOL)
+            .copied()
+            .map(Event::Nexthop),
         _ => link_event(message),
     }
 }
 
-fn forwarding_event(settings: &[u8]) -> Option<Event> {
-    /// `NETCONFA_IFINDEX` and `NETCONFA_FORWARDING`, include/uapi/linux/netconf.h.
-    const INDEX: u16 = 1;
-    const FORWARDING: u16 = 2;
+fn route_event(message: &Incoming) -> Option<Event> {
+    // The start of `struct rtmsg`.
+    let &[_family, prefix_length, _, _, _table, protocol] = message.payload.first_chunk()?;
+    let is_default_route = prefix_length == 0;
+    // The replaced route may have had another link.
+    let is_replacement = message.flags & NLM_F_REPLACE != 0;
+    let only_link = if is_default_route || is_replacement {
+        None
+    } else {
+        output_link(message.payload)
+    };
+    Some(Event::Route {
+        protocol,
+        only_link,
+    })
+}
+
+/// The event for a message about the settings of a link; `None` if forwarding is not among them.
+fn forwarding_event(message: &Incoming) -> Option<Event> {
+    /// Length of `struct netconfmsg` with its padding.
+    const HEADER_LENGTH: usize = 4;
+    // include/uapi/linux/netconf.h
+    const NETCONFA_IFINDEX: u16 = 1;
+    const NETCONFA_FORWARDING: u16 = 2;
+    let settings = message.payload.get(HEADER_LENGTH..)?;
     let mut index = None;
-    let mut is_forwarding = false;
-    let parsed = attributes::each("settings of a link", settings, &mut |kind, value| {
+    let mut has_forwarding = false;
+    let parsed = try_each_attribute("settings of a link", settings, &mut |kind, value| {
         match kind {
             // `all` and `default` have negative numbers.
-            INDEX => {
-                index = Some(attributes::number(value)).filter(|index| index.cast_signed() > 0)
-            }
-            FORWARDING => is_forwarding = true,
+            NETCONFA_IFINDEX => index = Some(number(value)).filter(|index| index.cast_signed() > 0),
+            NETCONFA_FORWARDING => has_forwarding = true,
             _ => {}
         }
         Ok(())
     });
-    (parsed.is_ok() && is_forwarding).then_some(Event::Forwarding(index))
+    // A malformed message is skipped, like one of an unknown type: the kernel sends none.
+    (parsed.is_ok() && has_forwarding).then_some(Event::Forwarding(index))
 }
 
+/// The index of the link that a message is about.
 fn link_index(message: &Incoming) -> Option<u32> {
-    Some(u32::from_ne_bytes(
-        message.payload.get(4..8)?.try_into().ok()?,
-    ))
+    /// The offset is the same in `struct ifinfomsg`, `ifaddrmsg`, `ndmsg`, `tcmsg` and `br_port_msg`.
+    const INDEX_OFFSET: usize = 4;
+    u32_at(message.payload, INDEX_OFFSET)
 }

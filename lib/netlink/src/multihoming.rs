@@ -1,11 +1,11 @@
 //! A second interface of a container in the subnet of its first one.
 //!
-//! The source check drops a packet that leaves by another interface than the one with its source address. So a rule selects a routing table
-//! by that address, and each interface uses only its own addresses in ARP. In the main table, the routes have a high metric: they take
-//! over when the first interface is removed.
+//! The source check drops a packet that leaves by another interface than the one with its source address. So a rule
+//! selects a routing table by that address, and each interface uses only its own addresses in ARP. In the main table,
+//! the routes have a high metric: they take over when the first interface is removed.
 //!
-//! With one subnet for all networks, the main table gives each packet the address of the first interface. [`route_peers`] corrects that for
-//! new connections, and `replies` for the replies of UDP servers.
+//! With one subnet for all networks, the main table gives each packet the address of the first interface.
+//! [`route_peers`] corrects that for new connections, and `replies` for the replies of UDP servers.
 
 mod peers;
 mod replies;
@@ -19,18 +19,20 @@ pub use self::peers::{PeerRoute, PeerRoutes, route_peers};
 use crate::error::Result;
 use crate::handle::Handle;
 use crate::netns::Netns;
+use crate::request::Request;
 use crate::route::Route;
 use crate::rule::Rule;
 use crate::{Link, address, link, sysctl};
 
-/// Marks the rules.
+/// The protocol number that marks the routing rules of this module.
 const PROTOCOL: u8 = 177;
-/// The sum with the index of the interface is its metric and the number of its table. IPv6's default metric is 1,024.
+/// This number plus the index of an interface is the metric of its routes and the number of its routing table. IPv6's
+/// default metric is 1,024.
 const BASE: u32 = 2000;
-/// Before the rule for the main table, and after those of VPN clients.
+/// The priority of the rules: before the rule for the main table, and after those of VPN clients.
 const PRIORITY: u32 = 32_000;
 
-/// The configuration of such an interface.
+/// The configuration of a container's second or later interface in one subnet.
 #[derive(Debug)]
 pub struct AdditionalInterface {
     /// Each address with the prefix length of the subnet, and its gateway.
@@ -40,24 +42,26 @@ pub struct AdditionalInterface {
 }
 
 impl AdditionalInterface {
-    /// Sets the link up, and adds what it lacks. `handle` is one in `netns`.
+    /// Sets the link up, and adds the addresses, routes and rules that it lacks. `handle` must be open in `netns`.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn configure(&self, netns: &Netns, handle: &mut Handle, link: &Link) -> Result<()> {
         netns.run(|| self.set_sysctls(&link.name))??;
-        let number = BASE + link.index;
-        let existing = handle.addresses(None)?;
-        let exists = |ip| existing.iter().any(|address| address.network.ip() == ip);
-        let rules = handle
+        let addresses = handle.addresses(None)?;
+        let has_address = |ip| addresses.iter().any(|address| address.network.ip() == ip);
+        let own_rules = handle
             .rules()?
             .into_iter()
             .filter(|rule| rule.protocol == Some(PROTOCOL) && rule.priority == Some(PRIORITY));
-        let (rules, stale): (Vec<_>, Vec<_>) = rules.partition(|rule| exists(rule.source.ip()));
+        // A rule outlives the interface that had its source address.
+        let (valid_rules, stale_rules): (Vec<_>, Vec<_>) =
+            own_rules.partition(|rule| has_address(rule.source.ip()));
+
         let mut batch = vec![link::set_up_by_name("lo"), link::set_up(link.index)];
-        batch.extend(stale.iter().map(Rule::delete));
+        batch.extend(stale_rules.iter().map(Rule::delete));
         for &(own, gateway) in &self.addresses {
-            if !exists(own.ip()) {
+            if !has_address(own.ip()) {
                 let flags = address::Flags {
                     nodad: true,
                     noprefixroute: true,
@@ -65,38 +69,20 @@ impl AdditionalInterface {
                 };
                 batch.push(address::add(link.index, own, flags));
             }
-            let subnet = IpNetwork::new(own.network(), own.prefix()).unwrap_or(own);
-            let routed = self
-                .destinations
-                .iter()
-                .filter(|destination| IpFamily::of(destination.ip()) == IpFamily::of(gateway));
-            for (destination, gw) in [(subnet, None)]
-                .into_iter()
-                .chain(routed.map(|destination| (*destination, Some(gateway))))
-            {
-                batch.extend([None, Some(number)].map(|table| {
-                    Route {
-                        gw,
-                        dev: Some(link.index),
-                        priority: Some(number),
-                        table,
-                        ..Route::to(destination)
-                    }
-                    .replace()
-                }));
-            }
+            self.push_routes(&mut batch, link.index, own, gateway);
             let rule = Rule {
                 source: own.ip().into(),
-                table: number,
+                table: BASE + link.index,
                 priority: Some(PRIORITY),
                 protocol: Some(PROTOCOL),
             };
-            if !rules.contains(&rule) {
+            if !valid_rules.contains(&rule) {
                 batch.push(rule.create());
             }
         }
         handle.execute(batch)?;
-        let has_other_interface = existing
+
+        let has_other_interface = addresses
             .iter()
             .any(|address| address.index != link.index && !address.network.ip().is_loopback());
         if has_other_interface {
@@ -105,6 +91,35 @@ impl AdditionalInterface {
         Ok(())
     }
 
+    /// Appends the requests for the routes of the address `own` on the link `index`: to its subnet, and through `gateway`
+    /// to the destinations of that family. Each route goes into the main table and into the table of the link.
+    fn push_routes(&self, batch: &mut Vec<Request>, index: u32, own: IpNetwork, gateway: IpAddr) {
+        let metric = BASE + index;
+        let own_table = BASE + index;
+        let mut push_route = |destination: IpNetwork, gw: Option<IpAddr>| {
+            for table in [None, Some(own_table)] {
+                let route = Route {
+                    gw,
+                    dev: Some(index),
+                    priority: Some(metric),
+                    table,
+                    ..Route::to(destination)
+                };
+                batch.push(route.replace());
+            }
+        };
+        // Cannot fail, because the prefix length is that of a valid network.
+        let subnet = IpNetwork::new(own.network(), own.prefix()).unwrap_or(own);
+        push_route(subnet, None);
+        for destination in &self.destinations {
+            if IpFamily::of(destination.ip()) == IpFamily::of(gateway) {
+                push_route(*destination, Some(gateway));
+            }
+        }
+    }
+
+    /// Makes each interface use only its own addresses in ARP, and enables IPv6 on the link `name` if it needs it. The
+    /// calling thread must be in the container's namespace.
     fn set_sysctls(&self, name: &str) -> Result<()> {
         sysctl::ensure("net/ipv4/conf/all/arp_ignore", "1")?;
         sysctl::ensure("net/ipv4/conf/all/arp_announce", "2")?;

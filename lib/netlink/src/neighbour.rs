@@ -13,6 +13,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::route::RouteProtocol;
 
 pub use self::solicitation::{Reachability, Solicitation};
+use crate::attributes;
 use crate::error::{Error, Result};
 use crate::request::{Request, emit};
 use crate::socket::Socket;
@@ -24,7 +25,7 @@ pub(crate) const RTM_GETNEIGH: u16 = 30;
 /// A permanent neighbour, existing or new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Neighbour {
-    /// Index of the link on which it is reached.
+    /// Index of the link on which the neighbour is reached.
     pub dev: u32,
     /// IP address.
     pub ip: IpAddr,
@@ -39,15 +40,12 @@ impl Neighbour {
     /// `ip neighbour replace IP lladdr MAC dev NAME nud permanent [protocol P]`.
     pub fn replace(&self) -> Request {
         let mut message = self.message();
-        message
-            .attributes
-            .push(NeighbourAttribute::LinkLayerAddress(
-                self.mac.bytes().to_vec(),
-            ));
-        message.attributes.extend(
-            self.protocol
-                .map(|protocol| NeighbourAttribute::Protocol(RouteProtocol::from(protocol))),
-        );
+        let mac = NeighbourAttribute::LinkLayerAddress(self.mac.bytes().to_vec());
+        message.attributes.push(mac);
+        if let Some(protocol) = self.protocol {
+            let protocol = NeighbourAttribute::Protocol(RouteProtocol::from(protocol));
+            message.attributes.push(protocol);
+        }
         self.request(
             RTM_NEWNEIGH,
             NLM_F_CREATE | NLM_F_REPLACE,
@@ -76,10 +74,12 @@ impl Neighbour {
     }
 }
 
+/// The name of a neighbour in errors.
 fn object(dev: u32, ip: IpAddr) -> String {
     format!("neighbour {ip} on link {dev}")
 }
 
+/// A message about the neighbour `ip` on the link `dev`.
 fn message(dev: u32, ip: IpAddr, state: NeighbourState) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
     message.header.ifindex = dev;
@@ -105,17 +105,19 @@ pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<Neighbour>> {
 
 /// The MAC of a neighbour in any state; `None` if it is unknown.
 pub(crate) fn mac(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<Mac>> {
-    let mut attributes = get(socket, dev, ip)?
-        .into_iter()
-        .flat_map(|message| message.attributes);
-    Ok(attributes.find_map(|attribute| match attribute {
-        NeighbourAttribute::LinkLayerAddress(bytes) => {
-            <[u8; 6]>::try_from(bytes).ok().map(Mac::from)
-        }
-        _ => None,
-    }))
+    let Some(entry) = get(socket, dev, ip)? else {
+        return Ok(None);
+    };
+    Ok(entry
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            NeighbourAttribute::LinkLayerAddress(bytes) => attributes::mac(bytes),
+            _ => None,
+        }))
 }
 
+/// The kernel's entry for a neighbour in any state; `None` if it has none.
 fn get(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<NeighbourMessage>> {
     let query = emit(&message(dev, ip, NeighbourState::None));
     socket.get(
@@ -126,23 +128,25 @@ fn get(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<NeighbourMess
     )
 }
 
+/// Parses a neighbour; `None` unless it is permanent and has an IP address and a MAC.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Neighbour>> {
     let message = NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour"))?;
-    let (mut ip, mut mac, mut protocol) = (None, None, None);
+    if message.header.state != NeighbourState::Permanent {
+        return Ok(None);
+    }
+    let mut ip = None;
+    let mut mac = None;
+    let mut protocol = None;
     for attribute in message.attributes {
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => ip = Some(v4.into()),
             NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) => ip = Some(v6.into()),
-            NeighbourAttribute::LinkLayerAddress(bytes) => {
-                mac = <[u8; 6]>::try_from(bytes).ok().map(Mac::from)
-            }
-            NeighbourAttribute::Protocol(by) => protocol = Some(u8::from(by)),
+            NeighbourAttribute::LinkLayerAddress(bytes) => mac = attributes::mac(&bytes),
+            NeighbourAttribute::Protocol(owner) => protocol = Some(u8::from(owner)),
             _ => {}
         }
     }
-    let permanent = message.header.state == NeighbourState::Permanent;
-    let known = ip.zip(mac).filter(|_| permanent);
-    Ok(known.map(|(ip, mac)| Neighbour {
+    Ok(ip.zip(mac).map(|(ip, mac)| Neighbour {
         dev: message.header.ifindex,
         ip,
         mac,

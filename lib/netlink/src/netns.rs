@@ -11,6 +11,7 @@ use std::{fs, thread};
 
 use netlink_packet_core::Parseable;
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{FsType, fstatfs};
@@ -37,7 +38,7 @@ impl Netns {
     /// [`Error::NotNetns`] if the path does not exist or is another kind of file. After a reboot, the mount point of a
     /// namespace is an empty regular file.
     pub fn open(path: &Path) -> Result<Self> {
-        let wrong = |why| Error::NotNetns {
+        let not_netns = |why| Error::NotNetns {
             path: path.to_owned(),
             why,
         };
@@ -47,15 +48,15 @@ impl Netns {
             .custom_flags(nix::libc::O_NONBLOCK)
             .open(path);
         let file = open.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => wrong("there is no such file"),
-            io::ErrorKind::NotADirectory => wrong("a part of the path is not a directory"),
+            io::ErrorKind::NotFound => not_netns("there is no such file"),
+            io::ErrorKind::NotADirectory => not_netns("a part of the path is not a directory"),
             _ => Error::io(format!("open {}", path.display()))(error),
         })?;
         let stat = fstatfs(&file)
             .map_err(|errno| Error::io(format!("look at {}", path.display()))(errno.into()))?;
         match stat.filesystem_type() {
             NSFS_MAGIC => Ok(Self(file)),
-            _ => Err(wrong("it is a file of another kind")),
+            _ => Err(not_netns("it is a file of another kind")),
         }
     }
 
@@ -64,28 +65,20 @@ impl Netns {
     /// # Errors
     /// Without `CAP_SYS_ADMIN`, or if `path` exists.
     pub fn create(path: &Path) -> Result<Self> {
-        let doing = |what: &str| Error::io(format!("{what} {}", path.display()));
+        let failed_to = |action: &str| Error::io(format!("{action} {}", path.display()));
         let directory = path.parent().unwrap_or(Path::new("/"));
-        fs::create_dir_all(directory).map_err(doing("make the directory of"))?;
-        File::create_new(path).map_err(doing("make"))?;
-        // `unshare` changes the namespace of a separate thread; the calling thread keeps its own.
-        let made = thread::scope(|scope| {
-            let maker = scope.spawn(|| {
-                unshare(CloneFlags::CLONE_NEWNET)?;
-                let none: Option<&str> = None;
-                mount(
-                    Some("/proc/thread-self/ns/net"),
-                    path,
-                    none,
-                    MsFlags::MS_BIND,
-                    none,
-                )
-            });
-            maker.join().unwrap_or(Err(nix::errno::Errno::EINTR))
+        fs::create_dir_all(directory).map_err(failed_to("make the directory of"))?;
+        File::create_new(path).map_err(failed_to("make"))?;
+        // A separate thread enters the new namespace, so that the calling thread keeps its own.
+        let mounted = thread::scope(|scope| {
+            let thread = scope.spawn(|| enter_and_mount_new_namespace(path));
+            // A panic of the thread has printed its own message.
+            thread.join().unwrap_or(Err(Errno::EINTR))
         });
-        if let Err(errno) = made {
-            fs::remove_file(path).ok();
-            return Err(doing("make a network namespace at")(errno.into()));
+        if let Err(errno) = mounted {
+            // The first error is the one to report. An empty file that stays is not taken for a namespace.
+            let _ = fs::remove_file(path);
+            return Err(failed_to("make a network namespace at")(errno.into()));
         }
         Self::open(path)
     }
@@ -96,13 +89,14 @@ impl Netns {
     /// # Errors
     /// If `path` cannot be unmounted or removed.
     pub fn remove(path: &Path) -> Result<()> {
-        let doing = || Error::io(format!("remove {}", path.display()));
+        let failed = || Error::io(format!("remove {}", path.display()));
         match umount2(path, MntFlags::MNT_DETACH) {
-            Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
-            Err(errno) => return Err(doing()(errno.into())),
+            // `EINVAL`: nothing is mounted there.
+            Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
+            Err(errno) => return Err(failed()(errno.into())),
         }
         match fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(doing()(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed()(error)),
             _ => Ok(()),
         }
     }
@@ -133,9 +127,15 @@ impl Netns {
     /// # Errors
     /// If `fstat` fails.
     pub fn is_same(&self, other: &Self) -> Result<bool> {
-        let identity = |netns: &Self| netns.0.metadata().map(|meta| (meta.dev(), meta.ino()));
-        let same = || Ok(identity(self)? == identity(other)?);
-        same().map_err(Error::io("compare network namespaces"))
+        Ok(self.device_and_inode()? == other.device_and_inode()?)
+    }
+
+    /// The two numbers that identify a namespace (namespaces(7)).
+    fn device_and_inode(&self) -> Result<(u64, u64)> {
+        match self.0.metadata() {
+            Ok(metadata) => Ok((metadata.dev(), metadata.ino())),
+            Err(error) => Err(Error::io("compare network namespaces")(error)),
+        }
     }
 
     /// Runs `inside` with the calling thread in this namespace, then returns to the previous one, also after a panic.
@@ -147,15 +147,29 @@ impl Netns {
         let previous = Self::current()?;
         setns(&self.0, CloneFlags::CLONE_NEWNET)
             .map_err(|errno| Error::io("enter the network namespace")(errno.into()))?;
-        // Not before the namespace was entered: without CAP_SYS_ADMIN, returning fails, too.
-        let home = Home(&previous);
+        // The guard must not exist before the namespace was entered: without CAP_SYS_ADMIN, returning fails, too.
+        let return_guard = ReturnGuard(&previous);
         let outcome = inside();
-        drop(home);
+        drop(return_guard);
         Ok(outcome)
     }
 }
 
-/// The id of `netns` in the namespace of the socket.
+/// Moves the calling thread to a new network namespace, and mounts that on the file `path`.
+fn enter_and_mount_new_namespace(path: &Path) -> nix::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET)?;
+    let file_system: Option<&str> = None;
+    let options: Option<&str> = None;
+    mount(
+        Some("/proc/thread-self/ns/net"),
+        path,
+        file_system,
+        MsFlags::MS_BIND,
+        options,
+    )
+}
+
+/// The id of `netns` in the namespace of the socket; `None` if it has none there.
 pub(crate) fn id(socket: &mut Socket, netns: &Netns) -> Result<Option<i32>> {
     let mut message = NsidMessage::default();
     let fd = netns.as_fd().as_raw_fd().cast_unsigned();
@@ -163,17 +177,16 @@ pub(crate) fn id(socket: &mut Socket, netns: &Netns) -> Result<Option<i32>> {
     let object = || "id of a network namespace".to_owned();
     let id = socket.get(RTM_GETNSID, &emit(&message), object, |payload| {
         let reply = NsidMessage::parse(payload).map_err(Error::decode("a namespace id"))?;
-        let ids = reply
+        Ok(reply
             .attributes
             .iter()
-            .filter_map(|attribute| match attribute {
-                NsidAttribute::Id(id) => Some(*id),
+            .find_map(|attribute| match attribute {
+                // A namespace without an id has -1 (`NETNSA_NSID_NOT_ASSIGNED`).
+                NsidAttribute::Id(id) if *id >= 0 => Some(*id),
                 _ => None,
-            });
-        // -1 if it has none (`NETNSA_NSID_NOT_ASSIGNED`).
-        Ok(ids.into_iter().find(|id| *id >= 0))
-    });
-    id.map(Option::flatten)
+            }))
+    })?;
+    Ok(id.flatten())
 }
 
 impl AsFd for Netns {
@@ -183,18 +196,20 @@ impl AsFd for Netns {
 }
 
 impl From<File> for Netns {
-    /// From an open file of `/proc/PID/ns`.
+    /// Takes an open file of `/proc/PID/ns`.
     fn from(file: File) -> Self {
         Self(file)
     }
 }
 
-/// Returns to the namespace when dropped.
-struct Home<'a>(&'a Netns);
+/// Returns the calling thread to this namespace when dropped.
+struct ReturnGuard<'a>(&'a Netns);
 
-impl Drop for Home<'_> {
+impl Drop for ReturnGuard<'_> {
     fn drop(&mut self) {
-        if setns(self.0, CloneFlags::CLONE_NEWNET).is_err() {
+        let returned = setns(self.0, CloneFlags::CLONE_NEWNET);
+        if returned.is_err() {
+            // The thread would otherwise apply the host's changes to the pod.
             std::process::abort();
         }
     }

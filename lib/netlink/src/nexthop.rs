@@ -3,8 +3,10 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator};
+use base::IpFamily;
+use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 
+use crate::attributes::{as_array, ip, octets, try_each_attribute};
 use crate::error::{Error, Result};
 use crate::request::{Bytes, Request, emit};
 use crate::socket::Socket;
@@ -19,7 +21,7 @@ const NHA_GATEWAY: u16 = 6;
 /// `RTNH_F_ONLINK`, include/uapi/linux/rtnetlink.h.
 const ONLINK: u32 = 4;
 /// Length of `struct nhmsg`.
-const HEADER: usize = 8;
+const HEADER_LENGTH: usize = 8;
 const AF_UNSPEC: u8 = 0;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -57,17 +59,14 @@ impl Nexthop {
         self.request(RTM_NEWNEXTHOP, flags, self.payload(), "replace")
     }
 
+    /// The message that describes the whole nexthop.
     fn payload(&self) -> Vec<u8> {
-        let family = if self.gw.is_ipv4() { AF_INET } else { AF_INET6 };
-        let gateway = match self.gw {
-            IpAddr::V4(v4) => v4.octets().to_vec(),
-            IpAddr::V6(v6) => v6.octets().to_vec(),
-        };
+        let family = IpFamily::of(self.gw).choose(AF_INET, AF_INET6);
         let flags = if self.onlink { ONLINK } else { 0 };
         let attributes = [
             DefaultNla::new(NHA_ID, self.id.to_ne_bytes().to_vec()),
             DefaultNla::new(NHA_OIF, self.dev.to_ne_bytes().to_vec()),
-            DefaultNla::new(NHA_GATEWAY, gateway),
+            DefaultNla::new(NHA_GATEWAY, octets(self.gw)),
         ];
         message(family, self.protocol, flags, &attributes)
     }
@@ -89,12 +88,14 @@ impl Nexthop {
     }
 }
 
+/// Encodes `struct nhmsg` and attributes.
 fn message(family: u8, protocol: u8, flags: u32, attributes: &[DefaultNla]) -> Vec<u8> {
-    let mut bytes = vec![family, 0, protocol, 0];
+    let scope = 0;
+    let reserved = 0;
+    let mut bytes = vec![family, scope, protocol, reserved];
     bytes.extend(flags.to_ne_bytes());
     for attribute in attributes {
         bytes.extend(emit(attribute));
-        bytes.resize(bytes.len().next_multiple_of(4), 0);
     }
     bytes
 }
@@ -109,33 +110,31 @@ pub(crate) fn list(socket: &mut Socket, protocol: u8) -> Result<Vec<Nexthop>> {
 
 /// Parses a nexthop with a gateway; `None` for groups, blackholes and nexthops without a gateway.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Nexthop>> {
-    let (Some(header), Some(attributes)) = (payload.get(..HEADER), payload.get(HEADER..)) else {
-        return Err(Error::decode("a nexthop")("it is cut short".into()));
+    const ABOUT: &str = "a nexthop";
+    let Some((header, attributes)) = payload.split_first_chunk::<HEADER_LENGTH>() else {
+        return Err(Error::decode(ABOUT)("it is cut short".into()));
     };
-    let (mut id, mut dev, mut gw) = (None, None, None);
-    for attribute in NlasIterator::new(attributes) {
-        let attribute = attribute.map_err(Error::decode("a nexthop"))?;
-        let value = attribute.value();
-        let number = || value.try_into().ok().map(u32::from_ne_bytes);
-        match attribute.kind() {
-            NHA_ID => id = number(),
-            NHA_OIF => dev = number(),
-            NHA_GATEWAY => {
-                let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
-                gw = v4
-                    .or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from))
-                    .ok();
-            }
+    let [_family, _scope, protocol, _reserved, flags @ ..] = *header;
+    let mut id = None;
+    let mut dev = None;
+    let mut gw = None;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
+        match kind {
+            NHA_ID => id = as_array(value).map(u32::from_ne_bytes),
+            NHA_OIF => dev = as_array(value).map(u32::from_ne_bytes),
+            NHA_GATEWAY => gw = ip(value),
             _ => {}
         }
-    }
-    let flags = header.get(4..8).and_then(|bytes| bytes.try_into().ok());
-    let onlink = flags.map(u32::from_ne_bytes).unwrap_or_default() & ONLINK != 0;
-    Ok(id.zip(dev).zip(gw).map(|((id, dev), gw)| Nexthop {
+        Ok(())
+    })?;
+    let (Some(id), Some(dev), Some(gw)) = (id, dev, gw) else {
+        return Ok(None);
+    };
+    Ok(Some(Nexthop {
         id,
         gw,
         dev,
-        protocol: header[2],
-        onlink,
+        protocol,
+        onlink: u32::from_ne_bytes(flags) & ONLINK != 0,
     }))
 }

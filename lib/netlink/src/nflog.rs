@@ -1,4 +1,5 @@
-//! Receives the packets that rules copy to a group with [`Expr::log`](crate::nft::Expr::log). Equals `tcpdump -i nflog:GROUP`.
+//! Receives the packets that rules copy to a group with [`Expr::log`](crate::nft::Expr::log). Equals
+//! `tcpdump -i nflog:GROUP`.
 //!
 //! Kernel side: `net/netfilter/nfnetlink_log.c`, `include/uapi/linux/netfilter/nfnetlink_log.h`.
 
@@ -11,10 +12,11 @@ use netlink_packet_netfilter::nflog::{ConfigCmd, ConfigFlags, ConfigMode, Config
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
 pub use self::headers::Headers;
+use crate::attributes::{as_array, each_attribute};
 use crate::error::Result;
-use crate::nft::message::{body, each_attribute};
+use crate::nft::message::body;
 use crate::request::{Bytes, Request, emit};
-use crate::socket::Socket;
+use crate::socket::{Received, Socket};
 
 /// `NFULNL_MSG_PACKET` and `NFULNL_MSG_CONFIG` of `NFNL_SUBSYS_ULOG`.
 const PACKET: u16 = 0x0400;
@@ -23,7 +25,7 @@ const CONFIGURE: u16 = 0x0401;
 const COPIED_BYTES: u32 = 128;
 /// The kernel collects packets for at most this many hundredths of a second.
 const FLUSH_TIMEOUT: u32 = 1;
-/// These bytes hold about 40,000 packets, and are allocated only while in use.
+/// The size of the receive queue in bytes. It holds about 40,000 packets, and is allocated only while in use.
 const QUEUE_SIZE: usize = 4 << 20;
 
 /// The only listener of a group. Poll it for reading, then call [`Listener::drain`].
@@ -38,9 +40,10 @@ pub struct Listener {
 pub struct Packet<'a> {
     /// The prefix of the rule.
     pub prefix: &'a [u8],
-    /// The time since the Unix epoch. The kernel reports none for the hooks `output` and `postrouting`, and older ones rarely do.
+    /// The time since the Unix epoch. The kernel reports none for the hooks `output` and `postrouting`, and older ones
+    /// rarely do.
     pub time: Option<Duration>,
-    /// Its addresses and ports at the hook of the rule.
+    /// The addresses and ports at the hook of the rule.
     pub headers: Headers,
     /// The copied part, from the IP header on.
     pub bytes: &'a [u8],
@@ -56,7 +59,7 @@ impl Listener {
         Self::bind_with(group, COPIED_BYTES, batch_limit)
     }
 
-    /// The same for whole packets. Each copy is pending before the packet goes on.
+    /// As [`Self::bind`], but copies whole packets. Each copy is in the receive queue before its packet goes on.
     ///
     /// # Errors
     /// As [`Self::bind`].
@@ -67,7 +70,8 @@ impl Listener {
         Ok(listener)
     }
 
-    /// `batch_limit` says for how long, or how many, packets the kernel collects before it sends them.
+    /// Binds to a group and configures it. `batch_limit` says for how long the kernel collects packets before it sends
+    /// them, or how many.
     fn bind_with(group: u16, copied_bytes: u32, batch_limit: ConfigNla) -> Result<Self> {
         let mut message = emit(&NetfilterHeader::new(
             NetfilterProtoFamily::Unspec,
@@ -97,21 +101,25 @@ impl Listener {
         Ok(Self { socket, losses })
     }
 
-    /// Calls `each` with pending packets, without blocking, and returns the number of those that the kernel could not deliver. If there
-    /// are more than one call handles, the socket stays readable.
+    /// Calls `each` with pending packets, without blocking, and returns the number of those that the kernel could not
+    /// deliver. If there are more than one call handles, the socket stays readable.
     ///
     /// # Errors
     /// If reading from the socket fails.
     pub fn drain(&mut self, mut each: impl FnMut(Packet)) -> Result<u64> {
         let mut lost = 0;
-        self.socket.drain(&mut |message| match message {
-            Some(message) if message.kind == PACKET => {
-                let (sequence, packet) = parse(message.payload);
-                lost += sequence.map_or(0, |sequence| self.losses.before(sequence));
-                packet.into_iter().for_each(&mut each);
+        self.socket.drain(&mut |received| match received {
+            Received::Message(message) if message.kind == PACKET => {
+                let logged = parse(message.payload);
+                if let Some(sequence) = logged.sequence {
+                    lost += self.losses.record_packet(sequence);
+                }
+                if let Some(packet) = logged.packet {
+                    each(packet);
+                }
             }
-            Some(_) => {}
-            None => lost += self.losses.overrun(),
+            Received::Message(_) => {}
+            Received::Overrun => lost += self.losses.record_overrun(),
         })?;
         Ok(lost)
     }
@@ -123,43 +131,56 @@ impl AsFd for Listener {
     }
 }
 
-/// Counts the gaps in the sequence numbers. A gap shows only with the next packet, so an overrun counts as one loss in advance.
+/// Counts the gaps in the sequence numbers. A gap shows only with the next packet, so an overrun counts as one loss in
+/// advance.
 #[derive(Debug, Default)]
 struct Losses {
+    /// The sequence number that the next packet has if none is lost.
     next: u32,
+    /// The losses that were counted for overruns, and that no gap has shown yet.
     in_advance: u64,
 }
 
 impl Losses {
-    fn overrun(&mut self) -> u64 {
+    /// Records an overrun, and returns the number of losses to count for it.
+    fn record_overrun(&mut self) -> u64 {
         self.in_advance += 1;
         1
     }
 
-    fn before(&mut self, sequence: u32) -> u64 {
+    /// Records a received packet, and returns the number of lost packets before it that were not counted yet.
+    fn record_packet(&mut self, sequence: u32) -> u64 {
         let gap = u64::from(sequence.wrapping_sub(self.next));
         self.next = sequence.wrapping_add(1);
-        let counted = gap.min(self.in_advance);
-        self.in_advance -= counted;
-        gap - counted
+        let already_counted = gap.min(self.in_advance);
+        self.in_advance -= already_counted;
+        gap - already_counted
     }
 }
 
-/// The sequence number of a message, and its packet if that is an IP packet. The parser of the packet crate would copy
-/// each packet.
-pub(crate) fn parse(payload: &[u8]) -> (Option<u32>, Option<Packet<'_>>) {
-    /// `NFULA_TIMESTAMP`, `NFULA_PAYLOAD`, `NFULA_PREFIX`, `NFULA_SEQ`.
-    const TIMESTAMP: u16 = 3;
-    const PAYLOAD: u16 = 9;
-    const PREFIX: u16 = 10;
-    const SEQUENCE: u16 = 12;
-    let (mut sequence, mut time, mut bytes, mut prefix) = (None, None, &[][..], &[][..]);
+/// The content of a message about a logged packet.
+pub(crate) struct LogMessage<'a> {
+    sequence: Option<u32>,
+    /// `None` if the packet is no IP packet.
+    packet: Option<Packet<'a>>,
+}
+
+/// Parses a message about a logged packet. The parser of the packet crate would copy each packet.
+pub(crate) fn parse(payload: &[u8]) -> LogMessage<'_> {
+    const NFULA_TIMESTAMP: u16 = 3;
+    const NFULA_PAYLOAD: u16 = 9;
+    const NFULA_PREFIX: u16 = 10;
+    const NFULA_SEQ: u16 = 12;
+    let mut sequence = None;
+    let mut time = None;
+    let mut bytes: &[u8] = &[];
+    let mut prefix: &[u8] = &[];
     for (kind, value) in each_attribute(body(payload)) {
         match kind {
-            TIMESTAMP => time = timestamp(value),
-            PAYLOAD => bytes = value,
-            PREFIX => prefix = value.strip_suffix(&[0]).unwrap_or(value),
-            SEQUENCE => sequence = value.try_into().ok().map(u32::from_be_bytes),
+            NFULA_TIMESTAMP => time = timestamp(value),
+            NFULA_PAYLOAD => bytes = value,
+            NFULA_PREFIX => prefix = value.strip_suffix(&[0]).unwrap_or(value),
+            NFULA_SEQ => sequence = as_array(value).map(u32::from_be_bytes),
             _ => {}
         }
     }
@@ -169,15 +190,15 @@ pub(crate) fn parse(payload: &[u8]) -> (Option<u32>, Option<Packet<'_>>) {
         time,
         headers,
     });
-    (sequence, packet)
+    LogMessage { sequence, packet }
 }
 
-/// `struct nfulnl_msg_packet_timestamp`.
+/// Parses `struct nfulnl_msg_packet_timestamp`; `None` if it has another length or is out of range.
 fn timestamp(value: &[u8]) -> Option<Duration> {
     let (seconds, microseconds) = value.split_first_chunk()?;
-    let microseconds = u64::from_be_bytes(microseconds.try_into().ok()?);
-    Duration::from_secs(u64::from_be_bytes(*seconds))
-        .checked_add(Duration::from_micros(microseconds))
+    let seconds = Duration::from_secs(u64::from_be_bytes(*seconds));
+    let microseconds = Duration::from_micros(u64::from_be_bytes(as_array(microseconds)?));
+    seconds.checked_add(microseconds)
 }
 
 #[cfg(test)]
@@ -187,13 +208,13 @@ mod tests {
     #[test]
     fn each_lost_packet_counts_once() {
         let mut losses = Losses::default();
-        assert_eq!(losses.before(0), 0);
-        assert_eq!(losses.before(3), 2);
+        assert_eq!(losses.record_packet(0), 0);
+        assert_eq!(losses.record_packet(3), 2);
         // The kernel reports an overrun before the packets that are still queued.
-        assert_eq!(losses.overrun(), 1);
-        assert_eq!(losses.before(4), 0);
-        assert_eq!(losses.before(15), 9);
+        assert_eq!(losses.record_overrun(), 1);
+        assert_eq!(losses.record_packet(4), 0);
+        assert_eq!(losses.record_packet(15), 9);
         losses.next = u32::MAX;
-        assert_eq!(losses.before(1), 2);
+        assert_eq!(losses.record_packet(1), 2);
     }
 }

@@ -4,22 +4,23 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use netlink_packet_core::{DefaultNla, NLM_F_REQUEST};
+use netlink_packet_core::NLM_F_REQUEST;
 
+use crate::attributes::{encode_attribute, find_attribute};
 use crate::error::Result;
-use crate::nft::message::{attribute, body};
-use crate::request::{Bytes, Request, emit};
-use crate::socket::Socket;
-use crate::socket::wire::push;
+use crate::nft::message::body;
+use crate::request::{Bytes, Request};
+use crate::socket::{Received, Socket, push_message};
 
 /// `NFQNL_MSG_PACKET`, `NFQNL_MSG_VERDICT`, `NFQNL_MSG_CONFIG` and `NFQNL_MSG_VERDICT_BATCH` of `NFNL_SUBSYS_QUEUE`.
 const PACKET: u16 = 0x0300;
 const VERDICT: u16 = 0x0301;
 const CONFIGURE: u16 = 0x0302;
 const VERDICTS_UP_TO: u16 = 0x0303;
-/// `NFQA_CFG_QUEUE_MAXLEN`.
-const MAX_LENGTH: u16 = 3;
-/// Beyond these limits, packets pass without being held.
+/// The attribute with the maximum number of held packets. With [`HOLD_NONE`], all packets pass.
+const NFQA_CFG_QUEUE_MAXLEN: u16 = 3;
+const HOLD_NONE: [u8; 4] = [0; 4];
+/// The limits for held packets, by number and by the bytes of the receive queue. Further packets pass without being held.
 const MAX_PACKETS: u32 = 8192;
 const QUEUE_SIZE: usize = 4 << 20;
 
@@ -36,14 +37,23 @@ impl Queue {
     /// # Errors
     /// `EPERM` if the queue has a reader, `EINVAL` without the module `nfnetlink_queue`.
     pub fn bind(number: u16) -> Result<Self> {
-        /// `NFQA_CFG_CMD` with `NFQNL_CFG_CMD_BIND`; `NFQA_CFG_PARAMS` with 65,535 bytes and `NFQNL_COPY_PACKET`; `NFQA_CFG_MASK` and
-        /// `NFQA_CFG_FLAGS` with `NFQA_CFG_F_FAIL_OPEN`. No packet is held yet, because it would precede the acknowledgement.
+        const NFQA_CFG_CMD: u16 = 1;
+        const NFQA_CFG_PARAMS: u16 = 2;
+        const NFQA_CFG_MASK: u16 = 4;
+        const NFQA_CFG_FLAGS: u16 = 5;
+        /// `struct nfqnl_msg_config_cmd` with `NFQNL_CFG_CMD_BIND`.
+        const BIND: [u8; 4] = [1, 0, 0, 0];
+        /// `struct nfqnl_msg_config_params` with 65,535 bytes and `NFQNL_COPY_PACKET`.
+        const COPY_WHOLE_PACKETS: [u8; 5] = [0, 0, 0xff, 0xff, 2];
+        /// `NFQA_CFG_F_FAIL_OPEN`: packets pass if the queue is full.
+        const FAIL_OPEN: [u8; 4] = 1_u32.to_be_bytes();
         const SETTINGS: [(u16, &[u8]); 5] = [
-            (1, &[1, 0, 0, 0]),
-            (2, &[0, 0, 0xff, 0xff, 2]),
-            (4, &[0, 0, 0, 1]),
-            (5, &[0, 0, 0, 1]),
-            (MAX_LENGTH, &[0; 4]),
+            (NFQA_CFG_CMD, &BIND),
+            (NFQA_CFG_PARAMS, &COPY_WHOLE_PACKETS),
+            (NFQA_CFG_MASK, &FAIL_OPEN),
+            (NFQA_CFG_FLAGS, &FAIL_OPEN),
+            // No packet is held yet, because its message would precede the acknowledgement.
+            (NFQA_CFG_QUEUE_MAXLEN, &HOLD_NONE),
         ];
         let mut queue = Self {
             socket: Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?,
@@ -65,22 +75,29 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Calls `each` with the id and the content of new packets, without blocking. If there are more than one call handles, the socket
-    /// stays readable.
+    /// Calls `each` with the id and the content of new packets, without blocking. If there are more than one call
+    /// handles, the socket stays readable.
     ///
     /// # Errors
     /// If reading from the socket fails.
     pub fn drain(&mut self, mut each: impl FnMut(u32, &[u8])) -> Result<()> {
-        /// `NFQA_PACKET_HDR`, which begins with the id, and `NFQA_PAYLOAD`.
-        const HEADER: u16 = 1;
-        const PAYLOAD: u16 = 10;
-        self.socket.drain(&mut |message| {
-            if let Some(attributes) = message
-                .filter(|message| message.kind == PACKET)
-                .map(|message| body(message.payload))
-                && let Some(id) = attribute(attributes, HEADER).first_chunk()
-            {
-                each(u32::from_be_bytes(*id), attribute(attributes, PAYLOAD));
+        const NFQA_PACKET_HDR: u16 = 1;
+        const NFQA_PAYLOAD: u16 = 10;
+        self.socket.drain(&mut |received| {
+            // Overruns are switched off. The kernel lets a packet pass if it cannot deliver its message.
+            let Received::Message(message) = received else {
+                return;
+            };
+            if message.kind != PACKET {
+                return;
+            }
+            let attributes = body(message.payload);
+            // `struct nfqnl_msg_packet_hdr` begins with the id.
+            if let Some(id) = find_attribute(attributes, NFQA_PACKET_HDR).first_chunk() {
+                each(
+                    u32::from_be_bytes(*id),
+                    find_attribute(attributes, NFQA_PAYLOAD),
+                );
             }
         })
     }
@@ -98,9 +115,14 @@ impl Queue {
     /// # Errors
     /// If writing to the socket fails.
     pub fn release_all(&mut self) -> Result<()> {
-        self.send(CONFIGURE, (MAX_LENGTH, &[0; 4]))?;
-        // Ids wrap around, and "up to" covers half of them. So one of these follows the last id, which may be unread.
-        (0..4).try_for_each(|quarter| self.accept(VERDICTS_UP_TO, quarter << 30))
+        const QUARTER_OF_ALL_IDS: u32 = 1 << 30;
+        self.send(CONFIGURE, NFQA_CFG_QUEUE_MAXLEN, &HOLD_NONE)?;
+        // The last id may be unread. Ids wrap around, and "up to" covers half of them, so one of four evenly spaced ids
+        // follows all held packets.
+        for quarter in 0..4 {
+            self.accept(VERDICTS_UP_TO, quarter * QUARTER_OF_ALL_IDS)?;
+        }
+        Ok(())
     }
 
     /// Holds further packets, as after [`Self::bind`].
@@ -108,41 +130,37 @@ impl Queue {
     /// # Errors
     /// If writing to the socket fails.
     pub fn hold(&mut self) -> Result<()> {
-        self.send(CONFIGURE, (MAX_LENGTH, &MAX_PACKETS.to_be_bytes()))
+        self.send(CONFIGURE, NFQA_CFG_QUEUE_MAXLEN, &MAX_PACKETS.to_be_bytes())
     }
 
+    /// Sends the verdict "accept": with the message type [`VERDICT`] for the packet `id`, with [`VERDICTS_UP_TO`] also
+    /// for all before it.
     fn accept(&mut self, kind: u16, id: u32) -> Result<()> {
-        /// `NFQA_VERDICT_HDR`, `NF_ACCEPT`.
-        const HEADER: u16 = 2;
-        const ACCEPT: u32 = 1;
-        self.send(
-            kind,
-            (HEADER, [ACCEPT, id].map(u32::to_be_bytes).as_flattened()),
-        )
+        const NFQA_VERDICT_HDR: u16 = 2;
+        const NF_ACCEPT: u32 = 1;
+        // `struct nfqnl_msg_verdict_hdr`.
+        let verdict = [NF_ACCEPT.to_be_bytes(), id.to_be_bytes()];
+        self.send(kind, NFQA_VERDICT_HDR, verdict.as_flattened())
     }
 
-    fn send(&mut self, kind: u16, attribute: (u16, &[u8])) -> Result<()> {
+    /// Sends a message of type `kind` with one attribute, and asks for no acknowledgement.
+    fn send(&mut self, kind: u16, attribute: u16, value: &[u8]) -> Result<()> {
+        let sequence = 0;
+        let payload = self.message(&[(attribute, value)]);
         let mut bytes = Vec::new();
-        push(
-            &mut bytes,
-            kind,
-            NLM_F_REQUEST,
-            0,
-            &self.message(&[attribute]),
-        );
+        push_message(&mut bytes, kind, NLM_F_REQUEST, sequence, &payload);
         self.socket.send(&bytes)
     }
 
-    /// `struct nfgenmsg` for all address families, and the attributes.
+    /// Encodes a message about this queue, with attributes that are given by type and value.
     fn message(&self, attributes: &[(u16, &[u8])]) -> Vec<u8> {
-        let attributes = attributes
-            .iter()
-            .flat_map(|(kind, value)| emit(&DefaultNla::new(*kind, value.to_vec())));
-        [0, 0]
-            .into_iter()
-            .chain(self.number.to_be_bytes())
-            .chain(attributes)
-            .collect()
+        // `struct nfgenmsg`: all address families, version 0, and the number of the queue.
+        let [high, low] = self.number.to_be_bytes();
+        let mut bytes = vec![0, 0, high, low];
+        for (kind, value) in attributes {
+            bytes.extend(encode_attribute(*kind, value.to_vec()));
+        }
+        bytes
     }
 }
 

@@ -12,6 +12,10 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! `expr` encodes the expressions of rules; `chain`, `set` and `element` encode the other objects. A [`Transaction`]
+//! collects them as messages, which [`Handle::commit`] sends in one batch. A [`Fingerprint`] shows whether a table still
+//! is as it was written, and [`Notifications`] say when to check that.
+//!
 //! Kernel side: `net/netfilter/nf_tables_api.c`, `include/uapi/linux/netfilter/nf_tables.h`.
 
 pub(crate) mod chain;

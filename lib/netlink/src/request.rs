@@ -6,15 +6,18 @@ use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_REQUEST};
 /// [`Handle::execute`](crate::Handle::execute).
 #[derive(Debug)]
 pub struct Request {
+    /// The message type.
     pub(crate) kind: u16,
     pub(crate) flags: u16,
     pub(crate) payload: Vec<u8>,
+    /// With `object`, the text of an error: "cannot VERB OBJECT".
     pub(crate) verb: &'static str,
     pub(crate) object: String,
 }
 
 impl Request {
-    /// A request of message type `kind`. `flags` are added to `NLM_F_REQUEST` and `NLM_F_ACK`.
+    /// A request of message type `kind`. `flags` are added to `NLM_F_REQUEST` and `NLM_F_ACK`. If the kernel rejects the
+    /// request, the error says "cannot VERB OBJECT".
     pub(crate) fn new(
         kind: u16,
         flags: u16,

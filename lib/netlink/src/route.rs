@@ -1,4 +1,5 @@
-//! Routes.
+//! Routes: `unicast` and `reject` have the two types and the requests that change them; `read` lists and looks up
+//! unicast routes.
 
 pub(crate) mod read;
 pub(crate) mod reject;

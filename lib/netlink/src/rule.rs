@@ -1,8 +1,7 @@
-//! Routing policy rules, which select a routing table: [`Rule`] by source address, [`DestinationRule`] by destination address.
+//! Routing policy rules, which select a routing table: [`Rule`] by source address, [`DestinationRule`] by destination
+//! address.
 
 mod destination;
-
-use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
@@ -12,9 +11,10 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 pub use self::destination::DestinationRule;
 pub(crate) use self::destination::list as list_by_destination;
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
+use crate::route::read::unspecified_address;
 use crate::socket::Socket;
 
 const RTM_NEWRULE: u16 = 32;
@@ -23,9 +23,7 @@ const RTM_GETRULE: u16 = 34;
 
 const ABOUT: &str = "a rule";
 /// Length of `struct fib_rule_hdr`.
-const HEADER: usize = 12;
-const AF_INET: u8 = 2;
-const AF_INET6: u8 = 10;
+const HEADER_LENGTH: usize = 12;
 
 // include/uapi/linux/fib_rules.h
 const FR_ACT_TO_TBL: u8 = 1;
@@ -34,7 +32,7 @@ const FRA_PRIORITY: u16 = 6;
 const FRA_TABLE: u16 = 15;
 const FRA_PROTOCOL: u16 = 21;
 
-/// A rule that selects a table, existing or new.
+/// A rule that selects a table by the source address, existing or new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// Source addresses; `0.0.0.0/0` and `::/0` match all addresses of the family.
@@ -74,10 +72,9 @@ impl Rule {
         // The table's number is in the attribute FRA_TABLE, because the field of the header has eight bits only.
         attributes.push(RuleAttribute::Table(self.table));
         attributes.extend(self.priority.map(RuleAttribute::Priority));
-        attributes.extend(
-            self.protocol
-                .map(|protocol| RuleAttribute::Protocol(RouteProtocol::from(protocol))),
-        );
+        if let Some(protocol) = self.protocol {
+            attributes.push(RuleAttribute::Protocol(RouteProtocol::from(protocol)));
+        }
         let object = format!("rule from {} to table {}", self.source, self.table);
         Request::new(kind, flags, &message, verb, object)
     }
@@ -91,16 +88,18 @@ pub(crate) fn list(socket: &mut Socket) -> Result<Vec<Rule>> {
     })
 }
 
+/// Parses a rule; `None` unless it is an IPv4 or IPv6 rule that selects a table.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Rule>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
-    let [family, _, length, _, table, _, _, action, ..] = *header;
-    let mut source: IpAddr = match family {
-        AF_INET => [0, 0, 0, 0].into(),
-        AF_INET6 => [0_u16; 8].into(),
-        _ => return Ok(None),
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let [family, _, prefix_length, _, table, _, _, action, ..] = *header;
+    // A rule for all sources has no `FRA_SRC`.
+    let Some(mut source) = unspecified_address(family) else {
+        return Ok(None);
     };
-    let (mut table, mut priority, mut protocol) = (u32::from(table), None, None);
-    each(ABOUT, attributes, &mut |kind, value| {
+    let mut table = u32::from(table);
+    let mut priority = None;
+    let mut protocol = None;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             FRA_SRC => source = ip(value).unwrap_or(source),
             FRA_TABLE => table = number(value),
@@ -110,13 +109,17 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Rule>> {
         }
         Ok(())
     })?;
-    let source = IpNetwork::new(source, length).ok();
-    Ok(source
-        .filter(|_| action == FR_ACT_TO_TBL)
-        .map(|source| Rule {
-            source,
-            table,
-            priority,
-            protocol,
-        }))
+    if action != FR_ACT_TO_TBL {
+        return Ok(None);
+    }
+    // The kernel accepts no prefix that is longer than its address.
+    let Ok(source) = IpNetwork::new(source, prefix_length) else {
+        return Ok(None);
+    };
+    Ok(Some(Rule {
+        source,
+        table,
+        priority,
+        protocol,
+    }))
 }

@@ -1,4 +1,8 @@
-//! A blocking netlink socket. It sends requests in batches and reads the reply to each of them.
+//! A blocking netlink socket, on which all handles of this crate are built.
+//!
+//! There are four kinds of exchange: [`Socket::execute`] sends changes in batches and reads an acknowledgement for
+//! each; [`Socket::get`] asks for one object; [`Socket::dump`] lists objects; [`Socket::drain`] reads events. Replies
+//! are matched to requests by their sequence numbers. `wire` encodes and splits the messages.
 
 pub(crate) mod wire;
 
@@ -10,8 +14,8 @@ use nix::errno::Errno;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, SndBufForce};
 
-use self::wire::{HEADER, NLMSG_DONE, NLMSG_ERROR, NLMSG_OVERRUN, malformed, split};
-pub(crate) use self::wire::{Incoming, push, refusal};
+use self::wire::{HEADER_LENGTH, NLMSG_DONE, NLMSG_ERROR, NLMSG_OVERRUN, malformed, split_message};
+pub(crate) use self::wire::{Incoming, KernelRefusal, push_message, refusal};
 use crate::error::{Error, Result};
 use crate::request::Request;
 
@@ -24,19 +28,37 @@ const RECEIVE_BUFFER: usize = 64 * 1024;
 const FIRST_BUFFER: usize = 8 * 1024;
 /// Maximum number of attempts to list objects that change at the same time.
 const DUMP_ATTEMPTS: usize = 32;
-/// Maximum number of datagrams that one call of [`Socket::drain`] reads, so that a flood of events cannot block the caller.
+/// Maximum number of datagrams that one call of [`Socket::drain`] reads, so that a flood of events cannot block the
+/// caller.
 const MAX_DRAINED: usize = 256;
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Debug)]
 pub struct Socket {
     socket: netlink_sys::Socket,
+    /// The sequence number of the last request.
     sequence: u32,
+    /// The last received datagram.
     buffer: Vec<u8>,
     /// Size of the next read, in bytes.
     read_size: usize,
     /// Whether replies were lost since the last `send`. The kernel drops all further ones until the rest has been read.
     overrun: bool,
+}
+
+/// What [`Socket::drain`] has read.
+pub(crate) enum Received<'a> {
+    Message(Incoming<'a>),
+    /// The receive queue was full, and messages were lost.
+    Overrun,
+}
+
+/// How one attempt to list objects has ended.
+#[derive(PartialEq, Eq)]
+enum DumpEnd {
+    Complete,
+    /// The objects changed meanwhile, or a datagram was truncated: some objects may be missing or repeated.
+    Interrupted,
 }
 
 impl Socket {
@@ -51,6 +73,7 @@ impl Socket {
             let mut socket = netlink_sys::Socket::new(protocol)?;
             if let Some(port_id) = port_id {
                 match socket.bind(&netlink_sys::SocketAddr::new(port_id, 0)) {
+                    // The kernel assigns another port id below.
                     Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                     bound => bound?,
                 }
@@ -58,9 +81,9 @@ impl Socket {
             socket.set_ext_ack(true)?;
             // Errors need not include the request, which is identified by its sequence number.
             socket.set_cap_ack(true)?;
-            // Linux before 4.20 does not filter dumps: the callers filter again.
+            // Makes the kernel filter dumps. It fails before Linux 4.20, which is harmless: the callers filter again.
             let _ = socket.set_netlink_get_strict_chk(true);
-            // This binds the socket as well.
+            // Connecting to the kernel also binds the socket, unless it is bound.
             socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
             Ok(socket)
         };
@@ -88,12 +111,14 @@ impl Socket {
         first_failure
     }
 
+    /// Sends at most [`BATCH`] requests in one system call, and reads all their acknowledgements. Returns the error of
+    /// the first request that failed.
     fn execute_batch(&mut self, batch: &[Request]) -> Result<()> {
-        let first = self.sequence.wrapping_add(1);
+        let first_sequence = self.sequence.wrapping_add(1);
         let mut bytes = Vec::new();
         for request in batch {
             self.sequence = self.sequence.wrapping_add(1);
-            push(
+            push_message(
                 &mut bytes,
                 request.kind,
                 request.flags,
@@ -102,40 +127,39 @@ impl Socket {
             );
         }
         self.send(&bytes)?;
-        let mut first_failure: Option<(usize, Errno, Option<String>)> = None;
+        // The position of the request in the batch, and its error.
+        let mut first_failure: Option<(usize, KernelRefusal)> = None;
         let mut answered = 0;
         while answered < batch.len() {
             self.receive(|message| {
-                let index = message.sequence.wrapping_sub(first) as usize;
-                if message.kind != NLMSG_ERROR || index >= batch.len() {
+                let index = message.sequence.wrapping_sub(first_sequence) as usize;
+                // An acknowledgement is an error message with the code 0.
+                let is_acknowledgement = message.kind == NLMSG_ERROR && index < batch.len();
+                if !is_acknowledgement {
                     return Ok(());
                 }
                 answered += 1;
-                if let Some((errno, text)) = refusal(&message)
+                if let Some(refusal) = refusal(&message)
                     && first_failure
                         .as_ref()
-                        .is_none_or(|(earlier, ..)| index < *earlier)
+                        .is_none_or(|(earlier, _)| index < *earlier)
                 {
-                    first_failure = Some((index, errno, text));
+                    first_failure = Some((index, refusal));
                 }
                 Ok(())
             })?;
         }
         match first_failure {
             None => Ok(()),
-            Some((index, errno, text)) => {
-                let Request { verb, object, .. } = &batch[index];
-                Err(Error::Kernel {
-                    verb,
-                    object: object.clone(),
-                    errno,
-                    text,
-                })
+            Some((index, refusal)) => {
+                let request = &batch[index];
+                Err(refusal.into_error(request.verb, request.object.clone()))
             }
         }
     }
 
-    /// Requests one object and returns the parsed reply; `None` if the object does not exist.
+    /// Requests one object and returns the parsed reply; `None` if the object does not exist. `kind` is the message type,
+    /// and `object` names the object in errors.
     pub(crate) fn get<T>(
         &mut self,
         kind: u16,
@@ -144,18 +168,13 @@ impl Socket {
         mut parse: impl FnMut(&[u8]) -> Result<T>,
     ) -> Result<Option<T>> {
         let mut read_size = self.read_size;
-        let mut sequence = self.ask(kind, 0, payload)?;
+        let mut sequence = self.send_query(kind, 0, payload)?;
         let mut answer = None;
         while answer.is_none() {
             let received = self.receive(|message| {
                 if message.sequence == sequence {
                     answer = Some(match refusal(&message) {
-                        Some((errno, text)) => Err(Error::Kernel {
-                            verb: "read",
-                            object: object(),
-                            errno,
-                            text,
-                        }),
+                        Some(refusal) => Err(refusal.into_error("read", object())),
                         None => parse(message.payload),
                     });
                 }
@@ -165,7 +184,7 @@ impl Socket {
                 // The reply was truncated: repeat the request with the larger buffer.
                 Err(Error::Decode { .. }) if answer.is_none() && self.read_size > read_size => {
                     read_size = self.read_size;
-                    sequence = self.ask(kind, 0, payload)?;
+                    sequence = self.send_query(kind, 0, payload)?;
                 }
                 outcome => outcome?,
             }
@@ -176,7 +195,8 @@ impl Socket {
         }
     }
 
-    /// Lists all objects; starts again if they changed in the meantime (`NLM_F_DUMP_INTR`).
+    /// Lists all objects; starts again if they changed in the meantime (`NLM_F_DUMP_INTR`). `parse` gets the type and
+    /// the payload of each message, and returns `None` to leave it out. `what` names the objects in errors.
     pub fn dump<T>(
         &mut self,
         kind: u16,
@@ -185,13 +205,13 @@ impl Socket {
         mut parse: impl FnMut(u16, &[u8]) -> Result<Option<T>>,
     ) -> Result<Vec<T>> {
         for _ in 0..DUMP_ATTEMPTS {
-            let mut rows = Vec::new();
-            let interrupted = self.dump_once(kind, payload, what, &mut |kind, payload| {
-                rows.extend(parse(kind, payload)?);
+            let mut objects = Vec::new();
+            let end = self.dump_once(kind, payload, what, &mut |kind, payload| {
+                objects.extend(parse(kind, payload)?);
                 Ok(())
             })?;
-            if !interrupted {
-                return Ok(rows);
+            if end == DumpEnd::Complete {
+                return Ok(objects);
             }
         }
         Err(Error::DumpInterrupted(what))
@@ -207,22 +227,22 @@ impl Socket {
     ) -> Result<()> {
         // No datagram is truncated at this size.
         self.read_size = self.read_size.max(RECEIVE_BUFFER);
-        let dumped = self.dump_once(kind, payload, what, &mut |kind, payload| {
+        self.dump_once(kind, payload, what, &mut |kind, payload| {
             each(kind, payload);
             Ok(())
-        });
-        dumped.map(drop)
+        })?;
+        Ok(())
     }
 
-    /// Starts a dump and parses its first message; `None` if there are no objects or the kernel refuses. The socket can start no other
-    /// dump afterwards.
+    /// Starts a dump and parses its first message; `None` if there are no objects or the kernel refuses. The socket can
+    /// start no other dump afterwards.
     pub(crate) fn start_of_dump<T>(
         &mut self,
         kind: u16,
         payload: &[u8],
         parse: impl Fn(&[u8]) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.ask(kind, NLM_F_DUMP, payload)?;
+        self.send_query(kind, NLM_F_DUMP, payload)?;
         let mut first = None;
         self.receive(|message| {
             if first.is_none() && !matches!(message.kind, NLMSG_DONE | NLMSG_ERROR) {
@@ -233,17 +253,18 @@ impl Socket {
         Ok(first)
     }
 
-    /// Returns whether the dump was interrupted or truncated.
+    /// Lists the objects once, and calls `each` with the type and the payload of each message.
     fn dump_once(
         &mut self,
         kind: u16,
         payload: &[u8],
         what: &'static str,
         each: &mut dyn FnMut(u16, &[u8]) -> Result<()>,
-    ) -> Result<bool> {
+    ) -> Result<DumpEnd> {
         let read_size = self.read_size;
-        let sequence = self.ask(kind, NLM_F_DUMP, payload)?;
-        let (mut interrupted, mut done) = (false, false);
+        let sequence = self.send_query(kind, NLM_F_DUMP, payload)?;
+        let mut end = DumpEnd::Complete;
+        let mut done = false;
         // Return a parse error only after the whole dump has been read. Otherwise the rest would be taken for the
         // reply to the next request.
         let mut failure = None;
@@ -252,17 +273,14 @@ impl Socket {
                 if message.sequence != sequence {
                     return Ok(());
                 }
-                interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
+                if message.flags & NLM_F_DUMP_INTR != 0 {
+                    end = DumpEnd::Interrupted;
+                }
                 match message.kind {
                     NLMSG_DONE | NLMSG_ERROR => {
                         done = true;
-                        if let Some((errno, text)) = refusal(&message) {
-                            failure = Some(Error::Kernel {
-                                verb: "list",
-                                object: what.to_owned(),
-                                errno,
-                                text,
-                            });
+                        if let Some(refusal) = refusal(&message) {
+                            failure = Some(refusal.into_error("list", what.to_owned()));
                         }
                     }
                     kind => {
@@ -274,12 +292,17 @@ impl Socket {
                 Ok(())
             });
             match received {
-                // The reply was truncated: repeat the request with the larger buffer.
-                Err(Error::Decode { .. }) if self.read_size > read_size => interrupted = true,
+                // A datagram was truncated: read the rest, then let the caller repeat the dump with the larger buffer.
+                Err(Error::Decode { .. }) if self.read_size > read_size => {
+                    end = DumpEnd::Interrupted
+                }
                 outcome => outcome?,
             }
         }
-        failure.map_or(Ok(interrupted), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(end),
+        }
     }
 
     /// The address of the socket.
@@ -290,18 +313,20 @@ impl Socket {
         Ok(address.port_number())
     }
 
-    /// Calls `each` with the pending events of a non-blocking socket, and with `None` if some were lost.
-    pub(crate) fn drain(&mut self, each: &mut dyn FnMut(Option<&Incoming>)) -> Result<()> {
+    /// Calls `each` with the pending messages of a non-blocking socket, up to [`MAX_DRAINED`] datagrams.
+    pub(crate) fn drain(&mut self, each: &mut dyn FnMut(Received)) -> Result<()> {
         for _ in 0..MAX_DRAINED {
             let received = self.receive(|message| {
-                each(Some(&message));
+                each(Received::Message(message));
                 Ok(())
             });
-            match received.as_ref().map_err(Error::errno) {
-                Ok(()) => {}
-                Err(Some(Errno::EAGAIN)) => return Ok(()),
-                Err(Some(Errno::ENOBUFS)) => each(None),
-                Err(_) => return received,
+            if let Err(error) = received {
+                match error.errno() {
+                    // Nothing is pending.
+                    Some(Errno::EAGAIN) => return Ok(()),
+                    Some(Errno::ENOBUFS) => each(Received::Overrun),
+                    _ => return Err(error),
+                }
             }
         }
         Ok(())
@@ -315,7 +340,8 @@ impl Socket {
             .map_err(Error::io("subscribe to kernel events"))
     }
 
-    /// After a reported overrun, the next request would discard the unread messages.
+    /// Stops the kernel from reporting overruns. After a reported one, the next request would discard the unread
+    /// messages.
     pub(crate) fn ignore_overruns(&self) -> Result<()> {
         self.socket
             .set_no_enobufs(true)
@@ -329,8 +355,11 @@ impl Socket {
 
     /// Sets the size of the receive queue in bytes. In a user namespace, `net.core.rmem_max` limits it.
     pub(crate) fn set_queue_size(&self, size: usize) {
-        let _ = setsockopt(&self.socket, RcvBufForce, &size)
-            .or_else(|_| setsockopt(&self.socket, RcvBuf, &size));
+        let forced = setsockopt(&self.socket, RcvBufForce, &size);
+        if forced.is_err() {
+            // Forcing needs `CAP_NET_ADMIN` on the host. If this fails, too, the socket works with the default size.
+            let _ = setsockopt(&self.socket, RcvBuf, &size);
+        }
     }
 
     /// Makes [`Socket::receive`] return `EAGAIN` instead of blocking.
@@ -341,16 +370,17 @@ impl Socket {
     }
 
     /// Reserves `count` sequence numbers and returns the first one.
-    pub(crate) fn reserve(&mut self, count: u32) -> u32 {
+    pub(crate) fn reserve_sequence_numbers(&mut self, count: u32) -> u32 {
         let first = self.sequence.wrapping_add(1);
         self.sequence = self.sequence.wrapping_add(count);
         first
     }
 
-    fn ask(&mut self, kind: u16, flags: u16, payload: &[u8]) -> Result<u32> {
+    /// Sends one request that asks for no acknowledgement, and returns its sequence number.
+    fn send_query(&mut self, kind: u16, flags: u16, payload: &[u8]) -> Result<u32> {
         self.sequence = self.sequence.wrapping_add(1);
-        let mut bytes = Vec::with_capacity(HEADER + payload.len());
-        push(
+        let mut bytes = Vec::with_capacity(HEADER_LENGTH + payload.len());
+        push_message(
             &mut bytes,
             kind,
             flags | NLM_F_REQUEST,
@@ -361,18 +391,20 @@ impl Socket {
         Ok(self.sequence)
     }
 
-    /// Sends messages that [`push`] encoded. Enlarges the send buffer if a transaction does not fit.
+    /// Sends messages that [`push_message`] encoded. Enlarges the send buffer if a transaction does not fit.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> Result<()> {
-        if std::mem::take(&mut self.overrun) {
-            self.discard();
+        if self.overrun {
+            self.overrun = false;
+            self.discard_unread();
         }
         let mut buffer_size = 0;
         loop {
             match self.socket.send(bytes, 0) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if too_long(&error) && buffer_size < bytes.len() => {
+                Err(error) if is_too_long(&error) && buffer_size < bytes.len() => {
                     buffer_size = bytes.len();
+                    // If the buffer cannot grow, the next attempt returns `EMSGSIZE` to the caller.
                     let _ = setsockopt(&self.socket, SndBufForce, &buffer_size);
                 }
                 Err(error) => return Err(Error::io("send to the kernel by netlink")(error)),
@@ -380,12 +412,13 @@ impl Socket {
         }
     }
 
-    /// Discards unread replies.
-    fn discard(&mut self) {
+    /// Reads and discards all unread replies.
+    fn discard_unread(&mut self) {
         loop {
             self.buffer.clear();
-            let left = self.socket.recv(&mut self.buffer, nix::libc::MSG_DONTWAIT);
-            if left.is_err() {
+            let read = self.socket.recv(&mut self.buffer, nix::libc::MSG_DONTWAIT);
+            // `EAGAIN` means that the queue is empty. Any lasting error shows again with the next request.
+            if read.is_err() {
                 return;
             }
         }
@@ -406,6 +439,7 @@ impl Socket {
                 }
             }
         };
+        // The datagrams are large, so later reads get the full buffer. If this one was truncated, its caller asks again.
         if length > self.read_size / 2 {
             self.read_size = self.read_size.max(RECEIVE_BUFFER).max(length);
         }
@@ -416,7 +450,7 @@ impl Socket {
         }
         let mut rest = self.buffer.as_slice();
         while !rest.is_empty() {
-            let (message, behind) = split(rest)?;
+            let (message, behind) = split_message(rest)?;
             if message.kind == NLMSG_OVERRUN {
                 return Err(malformed("messages were lost".to_owned()));
             }
@@ -433,6 +467,6 @@ impl AsFd for Socket {
     }
 }
 
-fn too_long(error: &io::Error) -> bool {
+fn is_too_long(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EMSGSIZE as i32)
 }

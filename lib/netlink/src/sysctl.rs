@@ -1,4 +1,4 @@
-//! Kernel settings in `/proc/sys`. Those below `net` are of the network namespace of the calling thread; use
+//! Kernel settings in `/proc/sys`. The settings below `net` belong to the network namespace of the calling thread; use
 //! [`crate::netns::Netns::run`] for another one.
 
 use std::fs::{self, File};
@@ -30,18 +30,7 @@ impl<P: AsRef<Path>> Tree<P> {
     /// # Errors
     /// If the setting does not exist or cannot be read.
     pub fn get(&self, key: &str) -> Result<String> {
-        let text = self.path(key).and_then(|path| {
-            let mut file = File::open(path)?;
-            let mut text = vec![0; FIRST_READ];
-            let length = file.read(&mut text)?;
-            text.truncate(length);
-            // The kernel returns as much of a setting as fits, so a shorter read has reached the end.
-            if length == FIRST_READ {
-                file.read_to_end(&mut text)?;
-            }
-            String::from_utf8(text)
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-        });
+        let text = self.path(key).and_then(read_setting);
         let text = text.map_err(Error::io(format!("read sysctl {key}")))?;
         Ok(text.trim().to_owned())
     }
@@ -64,20 +53,37 @@ impl<P: AsRef<Path>> Tree<P> {
         if self.get(key)? == value {
             return Ok(false);
         }
-        self.set(key, value).map(|()| true)
+        self.set(key, value)?;
+        Ok(true)
     }
 
-    /// Keys may come from files of earlier calls: reject those that lead out of the directory.
+    /// The file of a setting. A key that leads out of the directory is an error: keys may come from files of earlier
+    /// calls.
     fn path(&self, key: &str) -> io::Result<PathBuf> {
         let mut parts = Path::new(key).components();
-        match parts.all(|part| matches!(part, Component::Normal(_))) {
-            true => Ok(self.0.as_ref().join(key)),
-            false => Err(io::Error::new(
+        let stays_inside = parts.all(|part| matches!(part, Component::Normal(_)));
+        if stays_inside {
+            Ok(self.0.as_ref().join(key))
+        } else {
+            Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "this is no path below /proc/sys",
-            )),
+            ))
         }
     }
+}
+
+/// Reads the file of a setting, with fewer system calls than [`fs::read_to_string`].
+fn read_setting(path: PathBuf) -> io::Result<String> {
+    let mut file = File::open(path)?;
+    let mut text = vec![0; FIRST_READ];
+    let length = file.read(&mut text)?;
+    text.truncate(length);
+    // The kernel returns as much of a setting as fits, so a shorter read has reached the end.
+    if length == FIRST_READ {
+        file.read_to_end(&mut text)?;
+    }
+    String::from_utf8(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// [`Tree::get`] of `/proc/sys`.

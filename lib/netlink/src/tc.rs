@@ -5,13 +5,14 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use netlink_packet_core::{
-    DefaultNla, NLA_F_NESTED, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator,
-};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator};
 use nix::errno::Errno;
 
+use crate::attributes::{
+    as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text, u32_at,
+};
 use crate::error::{Error, Result};
-use crate::request::{Bytes, Request, emit};
+use crate::request::{Bytes, Request};
 use crate::socket::Socket;
 
 const RTM_NEWQDISC: u16 = 36;
@@ -23,22 +24,30 @@ const RTM_GETTFILTER: u16 = 46;
 /// `TC_H_ROOT`, `TC_H_INGRESS`.
 const ROOT: u32 = u32::MAX;
 const INGRESS: u32 = 0xffff_fff1;
+/// In a query: any link, or any parent.
+const ANY: u32 = 0;
 /// `ffff:`, the handle of each ingress queueing discipline.
 const INGRESS_HANDLE: u32 = 0xffff_0000;
-/// `1:`.
+/// `1:`, the handle of our token buckets.
 const BUCKET_HANDLE: u32 = 1 << 16;
 /// Length of `struct tcmsg`.
-const HEADER: usize = 20;
-const KIND: u16 = 1;
-const OPTIONS: u16 = 2;
+const HEADER_LENGTH: usize = 20;
+const TCA_KIND: u16 = 1;
+const TCA_OPTIONS: u16 = 2;
+const TCA_TBF_PARMS: u16 = 1;
+const TCA_TBF_RATE64: u16 = 4;
+const TCA_TBF_BURST: u16 = 6;
+const TCA_U32_ACT: u16 = 7;
+/// The type of an action's attribute is its position in the filter.
+const FIRST_ACTION: u16 = 1;
+const TCA_ACT_OPTIONS: u16 = 2;
+const TCA_MIRRED_PARMS: u16 = 2;
 const TBF: &str = "tbf";
 /// Name of the objects in errors.
 const QUEUES: &str = "queueing disciplines";
-/// `TCA_U32_ACT`; in an action `TCA_ACT_KIND` and `TCA_ACT_OPTIONS`, which contains `TCA_MIRRED_PARMS`.
-const ACTIONS: u16 = 7;
-const MIRRED: u16 = 2;
 /// Nanoseconds per tick in `struct tc_tbf_qopt` (`PSCHED_SHIFT`, include/net/pkt_sched.h).
 const TICK: u64 = 64;
+const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A token bucket filter (`tbf`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,18 +64,26 @@ impl TokenBucket {
     /// Makes this bucket the root queueing discipline of a link; replaces another bucket or the default. Equals
     /// `tc qdisc replace dev NAME root handle 1: tbf rate R burst B limit L`.
     pub fn request(self, index: u32) -> Request {
-        /// `TCA_TBF_PARMS`, `TCA_TBF_RATE64`, `TCA_TBF_BURST`.
-        const PARAMETERS: u16 = 1;
-        const RATE64: u16 = 4;
-        const BURST: u16 = 6;
-        let mut options = attribute(PARAMETERS, self.parameters());
+        let mut options = encode_attribute(TCA_TBF_PARMS, self.parameters());
         if self.rate > u64::from(u32::MAX) {
-            options.extend(attribute(RATE64, self.rate.to_ne_bytes().to_vec()));
+            options.extend(encode_attribute(
+                TCA_TBF_RATE64,
+                self.rate.to_ne_bytes().to_vec(),
+            ));
         }
-        options.extend(attribute(BURST, self.burst.to_ne_bytes().to_vec()));
-        let mut message = header(index, BUCKET_HANDLE, ROOT, 0);
-        message.extend(kind(TBF));
-        message.extend(nest(OPTIONS, options));
+        options.extend(encode_attribute(
+            TCA_TBF_BURST,
+            self.burst.to_ne_bytes().to_vec(),
+        ));
+        let header = TcHeader {
+            link: index,
+            handle: BUCKET_HANDLE,
+            parent: ROOT,
+            info: 0,
+        };
+        let mut message = header.encode();
+        message.extend(encode_kind(TBF));
+        message.extend(encode_nested(TCA_OPTIONS, options));
         Request::new(
             RTM_NEWQDISC,
             NLM_F_CREATE | NLM_F_REPLACE,
@@ -76,51 +93,44 @@ impl TokenBucket {
         )
     }
 
-    /// `struct tc_tbf_qopt`: two `struct tc_ratespec`, limit, burst in ticks, and burst of the peak rate.
+    /// Encodes `struct tc_tbf_qopt`. A rate or burst that exceeds its 32 bits is capped: other attributes have the exact
+    /// values.
     fn parameters(self) -> Vec<u8> {
         /// `TC_LINKLAYER_ETHERNET`: packet sizes need no correction, so no rate table is required.
         const ETHERNET: u8 = 1;
-        let ticks = u64::from(self.burst) * 1_000_000_000 / self.rate.max(1) / TICK;
+        const NO_PEAK_RATE: [u8; 12] = [0; 12];
+        const NO_PEAK_BURST: [u8; 4] = [0; 4];
+        let burst_ticks = u64::from(self.burst) * NANOSECONDS_PER_SECOND / self.rate.max(1) / TICK;
+        let burst_ticks = u32::try_from(burst_ticks).unwrap_or(u32::MAX);
         let rate = u32::try_from(self.rate).unwrap_or(u32::MAX);
+        // `struct tc_ratespec`: the second byte is the link layer, and the rate follows eight bytes.
         let mut bytes = vec![0, ETHERNET, 0, 0, 0, 0, 0, 0];
         bytes.extend(rate.to_ne_bytes());
-        bytes.extend([0; 12]);
+        bytes.extend(NO_PEAK_RATE);
         bytes.extend(self.limit.to_ne_bytes());
-        bytes.extend(u32::try_from(ticks).unwrap_or(u32::MAX).to_ne_bytes());
-        bytes.extend([0; 4]);
+        bytes.extend(burst_ticks.to_ne_bytes());
+        bytes.extend(NO_PEAK_BURST);
         bytes
     }
 
-    /// Parses a bucket; the kernel reports the burst as a duration.
+    /// Parses the options of a bucket; `None` if they lack the parameters.
     fn read(options: &[u8]) -> Option<Self> {
-        const PARAMETERS: u16 = 1;
-        const RATE64: u16 = 4;
-        let word = |bytes: &[u8], at: usize| {
-            Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
+        // Offsets in `struct tc_tbf_qopt`.
+        const RATE: usize = 8;
+        const LIMIT: usize = 24;
+        const BURST_TICKS: usize = 28;
+        let parameters = find_attribute(options, TCA_TBF_PARMS);
+        let rate = match as_array(find_attribute(options, TCA_TBF_RATE64)) {
+            Some(rate) => u64::from_ne_bytes(rate),
+            None => u64::from(u32_at(parameters, RATE)?),
         };
-        let (mut bucket, mut ticks, mut rate64) = (None, 0, None);
-        for attribute in NlasIterator::new(options).filter_map(std::result::Result::ok) {
-            match attribute.kind() {
-                PARAMETERS => {
-                    let bytes = attribute.value();
-                    ticks = u64::from(word(bytes, 28)?);
-                    bucket = Some(Self {
-                        rate: word(bytes, 8)?.into(),
-                        limit: word(bytes, 24)?,
-                        burst: 0,
-                    });
-                }
-                RATE64 => rate64 = attribute.value().try_into().ok().map(u64::from_ne_bytes),
-                _ => {}
-            }
-        }
-        let bucket = bucket?;
-        let rate = rate64.unwrap_or(bucket.rate);
-        let burst = u128::from(ticks) * u128::from(TICK) * u128::from(rate) / 1_000_000_000;
+        // The kernel reports the burst as the time that it takes at this rate.
+        let burst_nanoseconds = u128::from(u32_at(parameters, BURST_TICKS)?) * u128::from(TICK);
+        let burst = burst_nanoseconds * u128::from(rate) / u128::from(NANOSECONDS_PER_SECOND);
         Some(Self {
             rate,
             burst: u32::try_from(burst).unwrap_or(u32::MAX),
-            ..bucket
+            limit: u32_at(parameters, LIMIT)?,
         })
     }
 }
@@ -137,9 +147,16 @@ pub fn add_clsact_qdisc(index: u32) -> Request {
     add_filter_qdisc(index, "clsact")
 }
 
+/// The request that adds the queueing discipline `ingress` or `clsact`. Both take the same place on a link.
 fn add_filter_qdisc(index: u32, name: &str) -> Request {
-    let mut message = header(index, INGRESS_HANDLE, INGRESS, 0);
-    message.extend(kind(name));
+    let header = TcHeader {
+        link: index,
+        handle: INGRESS_HANDLE,
+        parent: INGRESS,
+        info: 0,
+    };
+    let mut message = header.encode();
+    message.extend(encode_kind(name));
     Request::new(
         RTM_NEWQDISC,
         NLM_F_CREATE | NLM_F_EXCL,
@@ -152,32 +169,27 @@ fn add_filter_qdisc(index: u32, name: &str) -> Request {
 /// Redirects all incoming packets of a link to the egress of another. Equals `tc filter add dev NAME ingress protocol
 /// all prio 1 u32 match u32 0 0 action mirred egress redirect dev OTHER`.
 pub fn redirect_ingress(index: u32, to: u32) -> Request {
-    /// `TCA_U32_CLASSID`, `TCA_U32_SEL`.
-    const CLASS: u16 = 1;
-    const SELECTOR: u16 = 5;
-    /// `TC_ACT_STOLEN`, `TCA_EGRESS_REDIR`, `ETH_P_ALL`.
-    const STOLEN: u32 = 4;
-    const REDIRECT: u32 = 1;
-    const ALL: u16 = 3;
-    // struct tc_u32_sel: the last selector (TC_U32_TERMINAL), with one key that matches all packets.
-    let mut selector = vec![0; 32];
-    selector[0] = 1;
-    selector[2] = 1;
-    // struct tc_mirred.
-    let fields = [0, 0, STOLEN, 0, 0, REDIRECT, to];
-    let mirred = fields
-        .iter()
-        .flat_map(|field| field.to_ne_bytes())
-        .collect();
-    let mut action = kind("mirred");
-    action.extend(nest(OPTIONS, attribute(MIRRED, mirred)));
-    let mut options = attribute(CLASS, (BUCKET_HANDLE | 1).to_ne_bytes().to_vec());
-    options.extend(attribute(SELECTOR, selector));
-    options.extend(nest(ACTIONS, nest(1, action)));
-    let priority = 1 << 16 | u32::from(ALL.to_be());
-    let mut message = header(index, 0, INGRESS_HANDLE, priority);
-    message.extend(kind("u32"));
-    message.extend(nest(OPTIONS, options));
+    const TCA_U32_CLASSID: u16 = 1;
+    const TCA_U32_SEL: u16 = 5;
+    /// `1:1`.
+    const CLASS: u32 = BUCKET_HANDLE | 1;
+    const PRIORITY: u32 = 1;
+    const ETH_P_ALL: u16 = 3;
+    let mut options = encode_attribute(TCA_U32_CLASSID, CLASS.to_ne_bytes().to_vec());
+    options.extend(encode_attribute(TCA_U32_SEL, selector_of_all_packets()));
+    options.extend(encode_nested(
+        TCA_U32_ACT,
+        encode_nested(FIRST_ACTION, redirect_action(to)),
+    ));
+    let header = TcHeader {
+        link: index,
+        handle: 0,
+        parent: INGRESS_HANDLE,
+        info: (PRIORITY << 16) | u32::from(ETH_P_ALL.to_be()),
+    };
+    let mut message = header.encode();
+    message.extend(encode_kind("u32"));
+    message.extend(encode_nested(TCA_OPTIONS, options));
     Request::new(
         RTM_NEWTFILTER,
         NLM_F_CREATE | NLM_F_EXCL,
@@ -187,11 +199,42 @@ pub fn redirect_ingress(index: u32, to: u32) -> Request {
     )
 }
 
+/// `struct tc_u32_sel` with one `struct tc_u32_key` of zeros, which matches all packets.
+fn selector_of_all_packets() -> Vec<u8> {
+    const LENGTH: usize = 32;
+    const FLAGS_OFFSET: usize = 0;
+    const KEY_COUNT_OFFSET: usize = 2;
+    /// No further selector follows.
+    const TC_U32_TERMINAL: u8 = 1;
+    let mut selector = vec![0; LENGTH];
+    selector[FLAGS_OFFSET] = TC_U32_TERMINAL;
+    selector[KEY_COUNT_OFFSET] = 1;
+    selector
+}
+
+/// The attributes of the action `mirred egress redirect dev TO`.
+fn redirect_action(to: u32) -> Vec<u8> {
+    const TC_ACT_STOLEN: u32 = 4;
+    const TCA_EGRESS_REDIR: u32 = 1;
+    // `struct tc_mirred`: index, capabilities, verdict, two reference counts, direction, link.
+    let fields = [0, 0, TC_ACT_STOLEN, 0, 0, TCA_EGRESS_REDIR, to];
+    let parameters = fields
+        .iter()
+        .flat_map(|field| field.to_ne_bytes())
+        .collect();
+    let mut action = encode_kind("mirred");
+    action.extend(encode_nested(
+        TCA_ACT_OPTIONS,
+        encode_attribute(TCA_MIRRED_PARMS, parameters),
+    ));
+    action
+}
+
 /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist.
 pub(crate) fn delete_qdiscs(socket: &mut Socket, index: u32) -> Result<()> {
     for (parent, name) in [(ROOT, TBF), (INGRESS, "ingress")] {
-        let mut message = header(index, 0, parent, 0);
-        message.extend(kind(name));
+        let mut message = TcHeader::selecting(index, parent).encode();
+        message.extend(encode_kind(name));
         let object = format!("the {name} queue of link {index}");
         let request = Request::new(RTM_DELQDISC, 0, &Bytes(message), "delete", object);
         match delete_when_unused(socket, &[request]) {
@@ -203,7 +246,8 @@ pub(crate) fn delete_qdiscs(socket: &mut Socket, index: u32) -> Result<()> {
     Ok(())
 }
 
-/// The kernel refuses to delete an ingress queue while another program changes its filters (`qdisc_graft`, net/sched/sch_api.c).
+/// Executes `deletion`, and repeats it for up to two seconds: the kernel refuses to delete an ingress queue while another
+/// program changes its filters (`qdisc_graft`, net/sched/sch_api.c).
 fn delete_when_unused(socket: &mut Socket, deletion: &[Request]) -> Result<()> {
     const RETRIES: u32 = 200;
     const PAUSE: Duration = Duration::from_millis(10);
@@ -218,11 +262,15 @@ fn delete_when_unused(socket: &mut Socket, deletion: &[Request]) -> Result<()> {
 
 /// The root queueing discipline of a link if it is a token bucket.
 pub(crate) fn token_bucket(socket: &mut Socket, index: u32) -> Result<Option<TokenBucket>> {
-    let query = header(index, 0, 0, 0);
+    let query = TcHeader::selecting(index, ANY).encode();
     let buckets = socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
-        let (found, parent, name, options) = parse(payload)?;
-        let is_wanted = found == index && parent == ROOT && name == TBF;
-        Ok(is_wanted.then(|| TokenBucket::read(&options)).flatten())
+        let qdisc = parse(payload)?;
+        // The kernel lists the queueing disciplines of all links.
+        if qdisc.header.link == index && qdisc.header.parent == ROOT && qdisc.kind == TBF {
+            Ok(TokenBucket::read(&qdisc.options))
+        } else {
+            Ok(None)
+        }
     })?;
     Ok(buckets.into_iter().next())
 }
@@ -239,93 +287,122 @@ pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool>
 pub struct Qdisc {
     /// The index of its link.
     pub link: u32,
-    /// Whether it is `ingress` or `clsact`, which have filters but no queue.
+    /// Whether the kind is `ingress` or `clsact`, which have filters but no queue.
     pub is_for_filters: bool,
-    /// Whether the kernel has chosen it. Only such a one has no handle.
+    /// Whether the kernel has chosen the queueing discipline. Only such a default has no handle.
     pub is_default: bool,
 }
 
-/// Those of all links, without the placeholder `noqueue` with which a virtual link starts.
+/// The queueing disciplines of all links, without the placeholder `noqueue` with which a virtual link starts.
 pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
-    socket.dump(RTM_GETQDISC, &header(0, 0, 0, 0), QUEUES, |_, payload| {
-        let (link, parent, name, _) = parse(payload)?;
-        let is_for_filters = parent == INGRESS;
-        Ok((name != "noqueue").then_some(Qdisc {
-            link,
-            is_for_filters,
-            is_default: payload.get(8..12) == Some(&[0; 4]),
+    let query = TcHeader::selecting(ANY, ANY).encode();
+    socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
+        let QdiscReply { header, kind, .. } = parse(payload)?;
+        Ok((kind != "noqueue").then_some(Qdisc {
+            link: header.link,
+            is_for_filters: header.parent == INGRESS,
+            is_default: header.handle == 0,
         }))
     })
 }
 
 /// Indices of the links to which ingress filters redirect packets.
 pub(crate) fn redirect_targets(socket: &mut Socket, index: u32) -> Result<Vec<u32>> {
-    let query = header(index, 0, INGRESS_HANDLE, 0);
-    let filters = socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
-        Ok(target(payload.get(HEADER..).unwrap_or_default()))
+    let query = TcHeader::selecting(index, INGRESS_HANDLE).encode();
+    let targets = socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
+        Ok(redirect_target(skip(payload, HEADER_LENGTH)))
     });
-    match filters {
+    match targets {
+        // The link or its ingress queueing discipline does not exist.
         Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => {
             Ok(Vec::new())
         }
-        filters => filters,
+        targets => targets,
     }
 }
 
 /// The link to which the first action of a filter redirects packets; `None` for other actions.
-fn target(filter: &[u8]) -> Option<u32> {
-    let find = |attributes: &[u8], kind: u16| {
-        let mut found = NlasIterator::new(attributes).filter_map(std::result::Result::ok);
-        let found = found.find(|attribute| attribute.kind() & !NLA_F_NESTED == kind)?;
-        Some(found.value().to_vec())
-    };
-    let action = find(&find(&find(filter, OPTIONS)?, ACTIONS)?, 1)?;
-    let mirred = find(&find(&action, OPTIONS)?, MIRRED)?;
-    // The last field of struct tc_mirred.
-    let index = mirred.get(24..28)?.try_into().ok()?;
-    Some(u32::from_ne_bytes(index))
+fn redirect_target(filter: &[u8]) -> Option<u32> {
+    /// The offset of `ifindex` in `struct tc_mirred`.
+    const LINK_OFFSET: usize = 24;
+    let action = find_nested(filter, &[TCA_OPTIONS, TCA_U32_ACT, FIRST_ACTION]);
+    let mirred = find_nested(action, &[TCA_ACT_OPTIONS, TCA_MIRRED_PARMS]);
+    u32_at(mirred, LINK_OFFSET)
 }
 
-/// `struct tcmsg`.
-fn header(index: u32, handle: u32, parent: u32, info: u32) -> Vec<u8> {
-    let words = [0, index, handle, parent, info];
-    words.iter().flat_map(|word| word.to_ne_bytes()).collect()
+/// `struct tcmsg`, with which each message about a queueing discipline or a filter begins.
+struct TcHeader {
+    link: u32,
+    handle: u32,
+    parent: u32,
+    /// For a filter: its priority in the upper half, and its protocol in the lower half.
+    info: u32,
 }
 
-fn attribute(number: u16, value: Vec<u8>) -> Vec<u8> {
-    emit(&DefaultNla::new(number, value))
+impl TcHeader {
+    /// The header that selects what is attached to `parent` on a link, whatever its handle is.
+    fn selecting(link: u32, parent: u32) -> Self {
+        Self {
+            link,
+            handle: 0,
+            parent,
+            info: 0,
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let family_and_padding = 0;
+        let words = [
+            family_and_padding,
+            self.link,
+            self.handle,
+            self.parent,
+            self.info,
+        ];
+        words.iter().flat_map(|word| word.to_ne_bytes()).collect()
+    }
+
+    /// Reads the words that [`Self::encode`] writes. Those that a short message lacks are 0.
+    fn parse(payload: &[u8]) -> Self {
+        let word = |position: usize| u32_at(payload, 4 * position).unwrap_or(0);
+        Self {
+            link: word(1),
+            handle: word(2),
+            parent: word(3),
+            info: word(4),
+        }
+    }
 }
 
-fn nest(number: u16, attributes: Vec<u8>) -> Vec<u8> {
-    attribute(number | NLA_F_NESTED, attributes)
-}
-
-fn kind(name: &str) -> Vec<u8> {
+/// The attribute with the name of a queueing discipline, filter or action. `TCA_ACT_KIND` equals `TCA_KIND`.
+fn encode_kind(name: &str) -> Vec<u8> {
     let mut bytes = name.as_bytes().to_vec();
     bytes.push(0);
-    attribute(KIND, bytes)
+    encode_attribute(TCA_KIND, bytes)
 }
 
-/// Parses a queueing discipline: link index, parent, kind and options.
-pub(crate) fn parse(payload: &[u8]) -> Result<(u32, u32, String, Vec<u8>)> {
-    let word = |at: usize| {
-        let bytes = payload
-            .get(at..at + 4)
-            .and_then(|bytes| bytes.try_into().ok());
-        u32::from_ne_bytes(bytes.unwrap_or_default())
+/// The kernel's description of a queueing discipline.
+pub(crate) struct QdiscReply {
+    header: TcHeader,
+    /// The name of the kind, such as `tbf`.
+    kind: String,
+    /// Attributes whose meaning depends on the kind.
+    options: Vec<u8>,
+}
+
+pub(crate) fn parse(payload: &[u8]) -> Result<QdiscReply> {
+    let mut qdisc = QdiscReply {
+        header: TcHeader::parse(payload),
+        kind: String::new(),
+        options: Vec::new(),
     };
-    let (mut name, mut options) = (String::new(), Vec::new());
-    for attribute in NlasIterator::new(payload.get(HEADER..).unwrap_or_default()) {
+    for attribute in NlasIterator::new(skip(payload, HEADER_LENGTH)) {
         let attribute = attribute.map_err(Error::decode("a queueing discipline"))?;
         match attribute.kind() {
-            KIND => {
-                name = String::from_utf8_lossy(attribute.value())
-                    .trim_end_matches('\0')
-                    .to_owned();
-            }
-            OPTIONS => options = attribute.value().to_vec(),
+            TCA_KIND => qdisc.kind = text(attribute.value()),
+            TCA_OPTIONS => qdisc.options = attribute.value().to_vec(),
             _ => {}
         }
     }
-    Ok((word(4), word(12), name, options))
+    Ok(qdisc)
 }

@@ -19,7 +19,7 @@ const LINK_EVENTS: u32 = 1;
 const IPV6_ROUTE_EVENTS: u32 = 11;
 
 /// Returns true when `port` is forwarding, false after `timeout`.
-pub(crate) fn forwarding(socket: &mut Socket, port: &str, timeout: Duration) -> Result<bool> {
+pub(crate) fn until_forwarding(socket: &mut Socket, port: &str, timeout: Duration) -> Result<bool> {
     until(socket, LINK_EVENTS, timeout, |socket| {
         let link = get_by_name(socket, port)?;
         Ok(link
@@ -29,14 +29,18 @@ pub(crate) fn forwarding(socket: &mut Socket, port: &str, timeout: Duration) -> 
 }
 
 /// Returns true when the link `name` is operational, false after `timeout`.
-pub(crate) fn operational(socket: &mut Socket, name: &str, timeout: Duration) -> Result<bool> {
+pub(crate) fn until_operational(
+    socket: &mut Socket,
+    name: &str,
+    timeout: Duration,
+) -> Result<bool> {
     until(socket, LINK_EVENTS, timeout, |socket| {
         Ok(get_by_name(socket, name)?.is_some_and(|link| link.operational))
     })
 }
 
 /// Returns true when there is a local route to `address` of the link `index`, false after `timeout`.
-pub(crate) fn local_route(
+pub(crate) fn until_local_route(
     socket: &mut Socket,
     index: u32,
     address: IpAddr,
@@ -47,7 +51,8 @@ pub(crate) fn local_route(
     })
 }
 
-/// Returns true when `condition` is true, false after `timeout`. It is evaluated after each event of the group.
+/// Returns true when `condition` is true, false after `timeout`. The condition is evaluated after each event of the
+/// multicast `group`.
 fn until(
     socket: &mut Socket,
     group: u32,
@@ -63,9 +68,14 @@ fn until(
     // Check again before each wait: there is no event for a change before the subscription.
     while !condition(socket)? {
         let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() || !readable(&events, left)? {
+        if left.is_zero() {
             return Ok(false);
         }
+        let has_event = wait_readable(&events, left)?;
+        if !has_event {
+            return Ok(false);
+        }
+        // The content of an event does not matter, because the condition asks the kernel again.
         match events.receive(|_| Ok(())) {
             // Events were lost, possibly the expected one.
             Err(error) if error.errno() == Some(Errno::ENOBUFS) => {}
@@ -75,7 +85,9 @@ fn until(
     Ok(true)
 }
 
-fn readable(events: &Socket, timeout: Duration) -> Result<bool> {
+/// Returns true when the socket is readable, false after `timeout`.
+fn wait_readable(events: &Socket, timeout: Duration) -> Result<bool> {
+    // `poll` can wait for at most 24 days.
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
     let mut descriptors = [PollFd::new(events.as_fd(), PollFlags::POLLIN)];
     let ready = poll(&mut descriptors, timeout)

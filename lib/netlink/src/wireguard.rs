@@ -14,23 +14,24 @@ use netlink_packet_wireguard::{
     WireguardPeerFlags,
 };
 
+use crate::attributes::skip;
 use crate::error::{Error, Result};
-use crate::generic::{self, HEADER};
+use crate::generic::{self, HEADER_LENGTH};
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 
 const ABOUT: &str = "a WireGuard device";
-/// Maximum number of changed peers in one request. The attribute that contains them is limited to 64 KiB, and a peer with two address
-/// families has about 200 bytes.
+/// Maximum number of changed peers in one request. The attribute that contains them is limited to 64 KiB, and a peer
+/// with two address families has about 200 bytes.
 const PEERS_PER_REQUEST: usize = 100;
-/// A temporary peer that takes addresses away from others. Replacing a peer's list would empty it for a moment, and only recent kernels
-/// can remove single addresses. No real key has the highest bit set (RFC 7748, section 5).
+/// A temporary peer that takes addresses away from others. Replacing a peer's list would empty it for a moment, and
+/// only recent kernels can remove single addresses. No real key has the highest bit set (RFC 7748, section 5).
 const DISCARDED: PublicKey = [0xff; 32];
 
 /// A public key.
 pub type PublicKey = [u8; 32];
 
-/// A private key. Its `Debug` output does not contain it.
+/// A private key. The `Debug` output does not contain the key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PrivateKey(pub [u8; 32]);
 
@@ -43,9 +44,9 @@ impl fmt::Debug for PrivateKey {
 /// The configuration of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Device {
-    /// The public key that corresponds to its private key; `None` if it has none.
+    /// The public key that corresponds to the private key; `None` if the device has none.
     pub public_key: Option<PublicKey>,
-    /// The UDP port on which it receives.
+    /// The UDP port on which the device receives.
     pub port: u16,
     /// The peers by public key.
     pub peers: BTreeMap<PublicKey, Peer>,
@@ -77,13 +78,13 @@ pub enum Change {
     SetPort(u16),
     /// Adds a peer, or replaces its settings, and starts a handshake. The allowed addresses are taken from other peers.
     SetPeer {
-        /// Its public key.
+        /// The public key of the peer.
         key: PublicKey,
         /// Where packets are sent to; `None` if the peer has to send first.
         endpoint: Option<SocketAddr>,
         /// See [`Peer::keepalive`].
         keepalive: u16,
-        /// Its addresses within the tunnel.
+        /// The peer's addresses within the tunnel.
         allowed_ips: BTreeSet<IpNetwork>,
     },
     /// Sets the endpoint of an existing peer. Unlike [`Change::SetPeer`], it drops no packet.
@@ -128,7 +129,7 @@ impl Handle {
         let parts = self
             .socket
             .dump(self.family, &emit(&query), ABOUT, |_, payload| {
-                parse::<WireguardMessage>(payload).map(Some)
+                parse(payload).map(Some)
             });
         let parts = match parts {
             Err(error) if error.is_not_found() => return Ok(None),
@@ -140,7 +141,9 @@ impl Handle {
                 WireguardAttribute::PublicKey(key) => device.public_key = Some(key),
                 WireguardAttribute::ListenPort(port) => device.port = port,
                 WireguardAttribute::Peers(peers) => {
-                    peers.into_iter().for_each(|peer| device.add(peer.0));
+                    for peer in peers {
+                        device.merge_peer(peer.0);
+                    }
                 }
                 _ => {}
             }
@@ -153,66 +156,74 @@ impl Handle {
     /// # Errors
     /// The kernel's error for the first request that failed.
     pub fn change(&mut self, index: u32, changes: &[Change]) -> Result<()> {
-        let mut requests = Vec::new();
-        let discard = changes
+        let remove_temporary_peer = Change::RemovePeer(DISCARDED);
+        let mut all_changes: Vec<&Change> = changes.iter().collect();
+        if changes
             .iter()
             .any(|change| matches!(change, Change::RemoveAllowedIps(_)))
-            .then_some(Change::RemovePeer(DISCARDED));
-        let changes: Vec<&Change> = changes.iter().chain(&discard).collect();
-        for changes in changes.chunks(PEERS_PER_REQUEST) {
-            let mut attributes = vec![WireguardAttribute::IfIndex(index)];
-            let mut peers = Vec::new();
-            for change in changes {
-                match change {
-                    Change::SetKey(key) => attributes.extend([
-                        WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers),
-                        WireguardAttribute::PrivateKey(key.0),
-                    ]),
-                    Change::SetPort(port) => attributes.push(WireguardAttribute::ListenPort(*port)),
-                    Change::SetPeer {
-                        key,
-                        endpoint,
-                        keepalive,
-                        allowed_ips,
-                    } => peers.extend(set_peer(*key, *endpoint, *keepalive, allowed_ips)),
-                    Change::SetEndpoint(key, endpoint) => {
-                        peers.push(update(*key, WireguardPeerAttribute::Endpoint(*endpoint)))
-                    }
-                    Change::SetKeepalive(key, seconds) => peers.push(update(
-                        *key,
-                        WireguardPeerAttribute::PersistentKeepalive(*seconds),
-                    )),
-                    Change::AddAllowedIps(key, networks) => {
-                        peers.push(update(*key, allowed(networks)))
-                    }
-                    Change::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
-                        WireguardPeerAttribute::PublicKey(DISCARDED),
-                        allowed(networks),
-                    ])),
-                    Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
-                        WireguardPeerAttribute::PublicKey(*key),
-                        WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
-                    ])),
-                }
-            }
-            if !peers.is_empty() {
-                attributes.push(WireguardAttribute::Peers(peers));
-            }
-            requests.push(Request::new(
-                self.family,
-                0,
-                &message(WireguardCmd::SetDevice, attributes),
-                "change",
-                format!("WireGuard device {index}"),
-            ));
+        {
+            all_changes.push(&remove_temporary_peer);
+        }
+        let mut requests = Vec::new();
+        for chunk in all_changes.chunks(PEERS_PER_REQUEST) {
+            let message = message(WireguardCmd::SetDevice, device_attributes(index, chunk));
+            let object = format!("WireGuard device {index}");
+            requests.push(Request::new(self.family, 0, &message, "change", object));
         }
         self.socket.execute(&requests)
     }
 }
 
+/// The attributes of one request that applies `changes` to the device `index`.
+fn device_attributes(index: u32, changes: &[&Change]) -> Vec<WireguardAttribute> {
+    let mut attributes = vec![WireguardAttribute::IfIndex(index)];
+    let mut peers = Vec::new();
+    for change in changes {
+        match change {
+            Change::SetKey(key) => attributes.extend([
+                WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers),
+                WireguardAttribute::PrivateKey(key.0),
+            ]),
+            Change::SetPort(port) => attributes.push(WireguardAttribute::ListenPort(*port)),
+            Change::SetPeer {
+                key,
+                endpoint,
+                keepalive,
+                allowed_ips,
+            } => peers.extend(peer_replacement(*key, *endpoint, *keepalive, allowed_ips)),
+            Change::SetEndpoint(key, endpoint) => {
+                peers.push(peer_update(
+                    *key,
+                    WireguardPeerAttribute::Endpoint(*endpoint),
+                ));
+            }
+            Change::SetKeepalive(key, seconds) => {
+                let keepalive = WireguardPeerAttribute::PersistentKeepalive(*seconds);
+                peers.push(peer_update(*key, keepalive));
+            }
+            Change::AddAllowedIps(key, networks) => {
+                peers.push(peer_update(*key, allowed_ips_attribute(networks)));
+            }
+            Change::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
+                WireguardPeerAttribute::PublicKey(DISCARDED),
+                allowed_ips_attribute(networks),
+            ])),
+            Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
+                WireguardPeerAttribute::PublicKey(*key),
+                WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
+            ])),
+        }
+    }
+    if !peers.is_empty() {
+        attributes.push(WireguardAttribute::Peers(peers));
+    }
+    attributes
+}
+
 impl Device {
-    /// The kernel repeats a peer in the next message if its allowed addresses do not fit into one.
-    fn add(&mut self, attributes: Vec<WireguardPeerAttribute>) {
+    /// Adds a peer from the kernel's reply, or completes it: the kernel repeats a peer in the next message if its allowed
+    /// addresses do not fit into one.
+    fn merge_peer(&mut self, attributes: Vec<WireguardPeerAttribute>) {
         let key = attributes.iter().find_map(|attribute| match attribute {
             WireguardPeerAttribute::PublicKey(key) => Some(*key),
             _ => None,
@@ -226,13 +237,14 @@ impl Device {
                 WireguardPeerAttribute::RxBytes(bytes) => peer.received = bytes,
                 WireguardPeerAttribute::TxBytes(bytes) => peer.sent = bytes,
                 WireguardPeerAttribute::LastHandshake(time) => {
-                    let seconds = u64::try_from(time.seconds).unwrap_or_default();
+                    // 0 means that there was no handshake. A time before the epoch counts as none, too.
+                    let seconds = u64::try_from(time.seconds).unwrap_or(0);
                     peer.last_handshake =
                         Some(Duration::from_secs(seconds)).filter(|time| !time.is_zero());
                 }
                 WireguardPeerAttribute::AllowedIps(networks) => {
                     peer.allowed_ips
-                        .extend(networks.iter().filter_map(allowed_ip));
+                        .extend(networks.iter().filter_map(parse_allowed_ip));
                 }
                 _ => {}
             }
@@ -240,9 +252,10 @@ impl Device {
     }
 }
 
-/// The second element sets the interval of the keepalives that the first one starts. The first of them is sent at once and requires a handshake
-/// (`set_peer` in drivers/net/wireguard/netlink.c).
-fn set_peer(
+/// The two list entries for [`Change::SetPeer`]. The first one switches keepalives on if the peer has an endpoint: the
+/// kernel then sends one at once, which starts a handshake (`set_peer` in drivers/net/wireguard/netlink.c). The second
+/// one sets the real interval.
+fn peer_replacement(
     key: PublicKey,
     endpoint: Option<SocketAddr>,
     keepalive: u16,
@@ -251,7 +264,7 @@ fn set_peer(
     let mut attributes = vec![
         WireguardPeerAttribute::PublicKey(key),
         WireguardPeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
-        allowed(allowed_ips),
+        allowed_ips_attribute(allowed_ips),
     ];
     if let Some(endpoint) = endpoint {
         attributes.extend([
@@ -261,11 +274,12 @@ fn set_peer(
     }
     [
         WireguardPeer(attributes),
-        update(key, WireguardPeerAttribute::PersistentKeepalive(keepalive)),
+        peer_update(key, WireguardPeerAttribute::PersistentKeepalive(keepalive)),
     ]
 }
 
-fn update(key: PublicKey, attribute: WireguardPeerAttribute) -> WireguardPeer {
+/// The list entry that changes one attribute of a peer, if that peer exists.
+fn peer_update(key: PublicKey, attribute: WireguardPeerAttribute) -> WireguardPeer {
     WireguardPeer(vec![
         WireguardPeerAttribute::PublicKey(key),
         WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
@@ -273,7 +287,7 @@ fn update(key: PublicKey, attribute: WireguardPeerAttribute) -> WireguardPeer {
     ])
 }
 
-fn allowed(networks: &BTreeSet<IpNetwork>) -> WireguardPeerAttribute {
+fn allowed_ips_attribute(networks: &BTreeSet<IpNetwork>) -> WireguardPeerAttribute {
     let allowed_ips = networks.iter().map(|network| {
         let family = match network {
             IpNetwork::V4(_) => WireguardAddressFamily::Ipv4,
@@ -288,8 +302,10 @@ fn allowed(networks: &BTreeSet<IpNetwork>) -> WireguardPeerAttribute {
     WireguardPeerAttribute::AllowedIps(allowed_ips.collect())
 }
 
-fn allowed_ip(attributes: &WireguardAllowedIp) -> Option<IpNetwork> {
-    let (mut address, mut prefix) = (None, None);
+/// `None` if the address or the prefix length is missing or invalid, which the kernel never sends.
+fn parse_allowed_ip(attributes: &WireguardAllowedIp) -> Option<IpNetwork> {
+    let mut address = None;
+    let mut prefix = None;
     for attribute in &attributes.0 {
         match attribute {
             WireguardAllowedIpAttr::IpAddr(ip) => address = Some(*ip),
@@ -307,10 +323,9 @@ fn message(
     GenlMessage::from_payload(WireguardMessage { cmd, attributes })
 }
 
-fn parse<T: ParseableParametrized<[u8], GenlHeader>>(payload: &[u8]) -> Result<T> {
-    let parse = || {
-        let header = GenlHeader::parse(payload)?;
-        T::parse_with_param(payload.get(HEADER..).unwrap_or_default(), header)
-    };
-    parse().map_err(Error::decode(ABOUT))
+/// Parses one message of the reply about a device.
+fn parse(payload: &[u8]) -> Result<WireguardMessage> {
+    let header = GenlHeader::parse(payload).map_err(Error::decode(ABOUT))?;
+    WireguardMessage::parse_with_param(skip(payload, HEADER_LENGTH), header)
+        .map_err(Error::decode(ABOUT))
 }

@@ -1,21 +1,25 @@
-//! The IPsec policies of the host. The numbers are those of include/uapi/linux/xfrm.h.
+//! Finds out whether the host has IPsec policies.
 
 use netlink_sys::protocols::NETLINK_XFRM;
 use nix::errno::Errno;
 
+use crate::attributes::{find_attribute, skip};
 use crate::error::{Error, Result};
-use crate::nft::rule::find;
 use crate::socket::Socket;
 
-/// `XFRM_MSG_GETSPDINFO`. The request and the reply begin with four bytes of flags.
-const GET_POLICY_COUNTS: u16 = 0x25;
-const FLAGS: [u8; 4] = [0; 4];
-/// `XFRMA_SPD_INFO`, a `struct xfrmu_spdinfo`.
-const COUNTS: u16 = 1;
-/// The length of its first three counts: the policies for arriving, leaving and forwarded packets. The others are those of sockets.
-const GLOBAL_COUNTS: usize = 12;
+// include/uapi/linux/xfrm.h
+const XFRM_MSG_GETSPDINFO: u16 = 0x25;
+/// The attribute with a `struct xfrmu_spdinfo`.
+const XFRMA_SPD_INFO: u16 = 1;
+/// The length of the first three counts in `struct xfrmu_spdinfo`: the policies for arriving, leaving and forwarded
+/// packets. The other counts are for the policies of single sockets.
+const GLOBAL_COUNTS_LENGTH: usize = 12;
+/// The request and the reply begin with four bytes of flags.
+const NO_FLAGS: [u8; 4] = [0; 4];
+/// The name of the object in errors.
+const ABOUT: &str = "the IPsec policies";
 
-/// Whether any policy applies to packets. Equals `ip xfrm policy count`.
+/// Whether the host has an IPsec policy, apart from those of single sockets. Equals `ip xfrm policy count`.
 ///
 /// # Errors
 /// The kernel's error.
@@ -25,15 +29,20 @@ pub fn has_policies() -> Result<bool> {
         Err(error) if error.errno() == Some(Errno::EPROTONOSUPPORT) => return Ok(false),
         opened => opened?,
     };
-    let object = || "the IPsec policies".to_owned();
-    let found = socket.get(GET_POLICY_COUNTS, &FLAGS, object, |payload| {
-        let counts = find(payload.get(FLAGS.len()..).unwrap_or_default(), COUNTS);
-        match counts.get(..GLOBAL_COUNTS) {
-            Some(counts) => Ok(counts.iter().any(|byte| *byte != 0)),
-            None => Err(Error::decode("the IPsec policies")(
-                "it is cut short".into(),
-            )),
-        }
-    })?;
+    let found = socket.get(
+        XFRM_MSG_GETSPDINFO,
+        &NO_FLAGS,
+        || ABOUT.to_owned(),
+        has_global_policy,
+    )?;
     Ok(found == Some(true))
+}
+
+/// Whether one of the counts for all packets in a reply is not zero.
+fn has_global_policy(payload: &[u8]) -> Result<bool> {
+    let counts = find_attribute(skip(payload, NO_FLAGS.len()), XFRMA_SPD_INFO);
+    let Some(global_counts) = counts.get(..GLOBAL_COUNTS_LENGTH) else {
+        return Err(Error::decode(ABOUT)("it is cut short".into()));
+    };
+    Ok(global_counts.iter().any(|byte| *byte != 0))
 }

@@ -6,18 +6,21 @@ use std::time::Duration;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
 
-use super::{ABOUT, HEADER, RTM_GETADDR, RTM_NEWADDR, delete, message, object, parse};
-use crate::attributes::{each, number, split};
+use super::{ABOUT, HEADER_LENGTH, RTM_GETADDR, RTM_NEWADDR, delete, message, object, parse};
+use crate::attributes::{number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 
 /// include/uapi/linux/if_addr.h
 const IFA_RT_PRIORITY: u16 = 9;
+/// The longest lifetime in seconds: `u32::MAX` means forever.
+const MAX_LIFETIME: u32 = u32::MAX - 1;
 
 /// A deprecated address without a subnet, which the host does not choose as the source of its packets.
 ///
-/// Its metric marks the owner: it has no effect without a prefix route, and `IFA_PROTO` requires Linux 5.18.
+/// The metric of the address marks its owner. A metric has no effect without a prefix route, and `IFA_PROTO`, which is
+/// meant for this purpose, requires Linux 5.18.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeasedAddress {
     /// Index of the link.
@@ -34,7 +37,7 @@ impl LeasedAddress {
         let mut flags = AddressFlags::Noprefixroute;
         flags.set(AddressFlags::Nodad, self.ip.is_ipv6());
         let mut lifetimes = CacheInfo::default();
-        lifetimes.ifa_valid = lifetime.as_secs().try_into().unwrap_or(u32::MAX - 1);
+        lifetimes.ifa_valid = lifetime.as_secs().try_into().unwrap_or(MAX_LIFETIME);
         message.attributes.extend([
             AddressAttribute::Flags(flags),
             AddressAttribute::CacheInfo(lifetimes),
@@ -54,31 +57,33 @@ impl LeasedAddress {
         delete(self.link, self.ip.into())
     }
 
+    /// The leased addresses of all links whose metric is `mark`.
     pub(crate) fn list(socket: &mut Socket, mark: u32) -> Result<Vec<Self>> {
-        socket.dump(
-            RTM_GETADDR,
-            &emit(&AddressMessage::default()),
-            "addresses",
-            |_, payload| {
-                let mut is_marked = false;
-                each(
-                    ABOUT,
-                    split::<HEADER>(ABOUT, payload)?.1,
-                    &mut |kind, value| {
-                        is_marked |= kind == IFA_RT_PRIORITY && number(value) == mark;
-                        Ok(())
-                    },
-                )?;
-                let leased = parse(payload)?.filter(|address| {
-                    is_marked
-                        && !address.permanent
-                        && address.network == address.network.ip().into()
-                });
-                Ok(leased.map(|address| Self {
-                    link: address.index,
-                    ip: address.network.ip(),
-                }))
-            },
-        )
+        let query = emit(&AddressMessage::default());
+        socket.dump(RTM_GETADDR, &query, "addresses", |_, payload| {
+            let is_marked = metric(payload)? == Some(mark);
+            let Some(address) = parse(payload)? else {
+                return Ok(None);
+            };
+            let has_no_subnet = address.network == address.network.ip().into();
+            let is_leased = is_marked && !address.permanent && has_no_subnet;
+            Ok(is_leased.then_some(Self {
+                link: address.index,
+                ip: address.network.ip(),
+            }))
+        })
     }
+}
+
+/// The metric of the address in a message, if it has one.
+fn metric(payload: &[u8]) -> Result<Option<u32>> {
+    let (_, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let mut metric = None;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
+        if kind == IFA_RT_PRIORITY {
+            metric = Some(number(value));
+        }
+        Ok(())
+    })?;
+    Ok(metric)
 }

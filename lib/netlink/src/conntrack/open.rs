@@ -1,13 +1,22 @@
 //! The open connections of any protocol, without a list of all entries in memory.
 
-use super::{Addresses, GET, HEADER, Handle, parse_entry};
+use super::{
+    ALL_ENTRIES, Addresses, CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, GET, HEADER_LENGTH, Handle,
+    parse_addresses,
+};
+use crate::attributes::{as_array, find_attribute, find_nested, skip};
 use crate::error::Result;
-use crate::nft::rule::find;
+
+// include/uapi/linux/netfilter/nfnetlink_conntrack.h
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
 
 /// An entry that is neither closed nor an unanswered attempt of TCP.
 #[derive(Clone, Copy, Debug)]
 pub struct OpenConnection {
-    /// Its addresses.
+    /// The addresses of both directions.
     pub addresses: Addresses,
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,
@@ -16,7 +25,7 @@ pub struct OpenConnection {
 }
 
 impl Handle {
-    /// Passes those to `visit` that `is_wanted` selects.
+    /// Calls `visit` with each open connection that `is_wanted` selects.
     ///
     /// # Errors
     /// The kernel's error.
@@ -25,24 +34,39 @@ impl Handle {
         is_wanted: impl Fn(&Addresses) -> bool,
         mut visit: impl FnMut(OpenConnection),
     ) -> Result<()> {
-        let dump = self.0.dump(GET, &[0; HEADER], "connections", |_, payload| {
-            parse_entry(payload, &mut |addresses| {
-                if !addresses.is_closed && !addresses.is_unanswered && is_wanted(addresses) {
-                    // `CTA_TUPLE_PROTO` of both directions, with the number, the source port and the destination port.
-                    let [original, reply] =
-                        [1, 2].map(|direction| find(&find(&payload[HEADER..], direction), 2));
-                    let port = |fields: &[u8], kind| {
-                        find(fields, kind).try_into().ok().map(u16::from_be_bytes)
-                    };
-                    visit(OpenConnection {
-                        addresses: *addresses,
-                        protocol: find(&original, 1).first().copied().unwrap_or(0),
-                        ports: port(&original, 3).zip(port(&reply, 2)),
-                    });
+        self.0
+            .dump(GET, &ALL_ENTRIES, "connections", |_, payload| {
+                if let Some(addresses) = parse_addresses(payload)? {
+                    let is_open = !addresses.is_closed && !addresses.is_unanswered;
+                    if is_open && is_wanted(&addresses) {
+                        visit(OpenConnection::parse(addresses, payload));
+                    }
                 }
-                false
-            })
-        });
-        dump.map(drop)
+                // The dump collects nothing.
+                Ok(None::<()>)
+            })?;
+        Ok(())
     }
+}
+
+impl OpenConnection {
+    /// Adds the protocol and the ports to the `addresses` that were read from this message.
+    fn parse(addresses: Addresses, payload: &[u8]) -> Self {
+        let attributes = skip(payload, HEADER_LENGTH);
+        let original = find_nested(attributes, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO]);
+        let reply = find_nested(attributes, &[CTA_TUPLE_REPLY, CTA_TUPLE_PROTO]);
+        let protocol = find_attribute(original, CTA_PROTO_NUM).first().copied();
+        let before_dnat = port(original, CTA_PROTO_DST_PORT);
+        let after_dnat = port(reply, CTA_PROTO_SRC_PORT);
+        Self {
+            addresses,
+            protocol: protocol.unwrap_or(0),
+            ports: before_dnat.zip(after_dnat),
+        }
+    }
+}
+
+/// A port in the value of `CTA_TUPLE_PROTO`; `None` for a protocol without ports.
+fn port(fields: &[u8], kind: u16) -> Option<u16> {
+    as_array(find_attribute(fields, kind)).map(u16::from_be_bytes)
 }

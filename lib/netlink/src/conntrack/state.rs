@@ -1,26 +1,27 @@
-//! Reads and corrects the state of single conntrack entries. The attributes are those of include/uapi/linux/netfilter/nfnetlink_conntrack.h.
+//! Reads and corrects the state of single conntrack entries.
 
-use base::IpFamily;
-use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
-use netlink_packet_netfilter::conntrack::ConntrackAttribute;
+use base::Protocol;
 
-use super::{Connection, GET, HEADER, Handle, SUBSYSTEM, Tuple, message, netfilter_family, tuple};
+use super::{
+    ALL_ENTRIES, CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE, CTA_STATUS, Connection,
+    GET, HEADER_LENGTH, Handle, IPS_SEEN_REPLY, SUBSYSTEM, Tuple, by_tuple, object,
+};
+use crate::attributes::{
+    as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text,
+};
 use crate::error::Result;
-use crate::nft::rule::find;
-use crate::request::{Bytes, Request, emit};
+use crate::request::{Bytes, Request};
 
-/// Without `NLM_F_CREATE`, it changes an existing entry.
+/// `IPCTNL_MSG_CT_NEW`. Without `NLM_F_CREATE`, this message changes an existing entry.
 const NEW: u16 = SUBSYSTEM;
-const STATUS: u16 = 3;
-const PROTOCOL_INFO: u16 = 4;
-const HELPER: u16 = 5;
-const TIMEOUT: u16 = 7;
-const COUNTERS: u16 = 9;
-/// In `CTA_PROTOINFO`: `CTA_PROTOINFO_TCP`, and in that the state and the flags of both directions.
-const TCP_INFO: u16 = 1;
-const TCP_STATE: u16 = 1;
-const TCP_FLAGS: [u16; 2] = [4, 5];
-const TCP: u8 = 6;
+
+// include/uapi/linux/netfilter/nfnetlink_conntrack.h
+const CTA_HELP: u16 = 5;
+const CTA_HELP_NAME: u16 = 1;
+const CTA_TIMEOUT: u16 = 7;
+const CTA_COUNTERS_ORIG: u16 = 9;
+const CTA_PROTOINFO_TCP_FLAGS_ORIGINAL: u16 = 4;
+const CTA_PROTOINFO_TCP_FLAGS_REPLY: u16 = 5;
 
 /// A conntrack entry with its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +53,11 @@ pub enum TcpState {
     Established = 3,
     /// After the first FIN.
     FinWait,
-    /// After its acknowledgement.
+    /// After the acknowledgement of the first FIN.
     CloseWait,
     /// After the second FIN.
     LastAck,
-    /// After its acknowledgement.
+    /// After the acknowledgement of the second FIN.
     TimeWait,
     /// After RST.
     Close,
@@ -71,7 +72,7 @@ pub struct TcpChange {
     pub set_flags: u8,
     /// Flags to be cleared in both directions.
     pub cleared_flags: u8,
-    /// The seconds until it expires.
+    /// The seconds until the entry expires.
     pub timeout: Option<u32>,
 }
 
@@ -88,11 +89,9 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn tracked(&mut self, protocol: u8, packet: &Tuple) -> Result<Option<Tracked>> {
-        let object = || format!("the connection of {}", packet.source);
-        Ok(self
-            .0
-            .get(GET, &query(protocol, packet), object, parse)?
-            .flatten())
+        let query = by_tuple(protocol, packet);
+        let found = self.0.get(GET, &query, || object(packet), parse)?;
+        Ok(found.flatten())
     }
 
     /// The entries of both address families that have one of these TCP flags.
@@ -100,8 +99,8 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn tracked_with(&mut self, tcp_flags: u8) -> Result<Vec<Tracked>> {
-        self.0.dump(GET, &[0; HEADER], "connections", |_, payload| {
-            let (_, flags) = tcp_info(payload.get(HEADER..).unwrap_or_default());
+        self.0.dump(GET, &ALL_ENTRIES, "connections", |_, payload| {
+            let flags = TcpInfo::of(skip(payload, HEADER_LENGTH)).flags();
             if flags & tcp_flags == 0 {
                 Ok(None)
             } else {
@@ -110,83 +109,95 @@ impl Handle {
         })
     }
 
-    /// Changes the entry to which a TCP packet belongs. It is not an error if it has expired. Equals `conntrack -U`.
+    /// Changes the entry to which a TCP packet belongs. An expired entry is no error. Equals `conntrack -U`.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn change_tcp(&mut self, packet: &Tuple, change: &TcpChange) -> Result<()> {
-        let attribute = |kind: u16, value: Vec<u8>| emit(&DefaultNla::new(kind, value));
-        // `struct nf_ct_tcp_flags`: the flags and their mask.
-        let flags = vec![change.set_flags, change.set_flags | change.cleared_flags];
-        let mut info = TCP_FLAGS
-            .map(|kind| attribute(kind, flags.clone()))
-            .concat();
-        info.extend(
-            change
-                .state
-                .into_iter()
-                .flat_map(|state| attribute(TCP_STATE, vec![state as u8])),
-        );
-        let mut bytes = query(TCP, packet);
-        bytes.extend(attribute(
-            PROTOCOL_INFO | NLA_F_NESTED,
-            attribute(TCP_INFO | NLA_F_NESTED, info),
-        ));
-        bytes.extend(
-            change
-                .timeout
-                .into_iter()
-                .flat_map(|seconds| attribute(TIMEOUT, seconds.to_be_bytes().into())),
-        );
-        let object = format!("the connection of {}", packet.source);
-        match self
-            .0
-            .execute(&[Request::new(NEW, 0, &Bytes(bytes), "change", object)])
-        {
+        let mut message = by_tuple(Protocol::Tcp.number(), packet);
+        message.extend(change.encode());
+        let request = Request::new(NEW, 0, &Bytes(message), "change", object(packet));
+        match self.0.execute(&[request]) {
             Err(error) if error.is_not_found() => Ok(()),
             outcome => outcome,
         }
     }
 }
 
-fn query(protocol: u8, packet: &Tuple) -> Vec<u8> {
-    message(
-        netfilter_family(IpFamily::of(packet.source)),
-        &ConntrackAttribute::CtaTupleOrig(tuple(protocol, packet)),
-    )
+impl TcpChange {
+    /// The attributes that follow the tuple in the request.
+    fn encode(&self) -> Vec<u8> {
+        // `struct nf_ct_tcp_flags`: the flags and their mask.
+        let flags = [self.set_flags, self.set_flags | self.cleared_flags];
+        let mut tcp = encode_attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags.into());
+        tcp.extend(encode_attribute(
+            CTA_PROTOINFO_TCP_FLAGS_REPLY,
+            flags.into(),
+        ));
+        if let Some(state) = self.state {
+            tcp.extend(encode_attribute(CTA_PROTOINFO_TCP_STATE, vec![state as u8]));
+        }
+        let mut attributes = encode_nested(CTA_PROTOINFO, encode_nested(CTA_PROTOINFO_TCP, tcp));
+        if let Some(seconds) = self.timeout {
+            attributes.extend(encode_attribute(CTA_TIMEOUT, seconds.to_be_bytes().into()));
+        }
+        attributes
+    }
 }
 
+/// Parses an entry with its state; `None` for a protocol without ports.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
-    /// `IPS_SEEN_REPLY`, `IPS_DST_NAT`, `IPS_SEQ_ADJUST`.
-    const SEEN_REPLY: u32 = 0x02;
-    const DESTINATION_NAT: u32 = 0x20;
-    const RENUMBERED: u32 = 0x40;
-    let body = payload.get(HEADER..).unwrap_or_default();
-    let status = u32::from_be_bytes(find(body, STATUS).try_into().unwrap_or_default());
-    let helper = crate::attributes::text(&find(&find(body, HELPER), 1));
-    let (tcp_state, tcp_flags) = tcp_info(body);
-    Ok(super::parse(payload)?.map(|connection| Tracked {
+    const IPS_DST_NAT: u32 = 0x20;
+    const IPS_SEQ_ADJUST: u32 = 0x40;
+    let Some(connection) = super::parse(payload)? else {
+        return Ok(None);
+    };
+    let attributes = skip(payload, HEADER_LENGTH);
+    let status = as_array(find_attribute(attributes, CTA_STATUS)).map_or(0, u32::from_be_bytes);
+    let helper = text(find_nested(attributes, &[CTA_HELP, CTA_HELP_NAME]));
+    let tcp = TcpInfo::of(attributes);
+    Ok(Some(Tracked {
         connection,
-        has_reply: status & SEEN_REPLY != 0,
-        is_renumbered: status & RENUMBERED != 0,
-        has_destination_nat: status & DESTINATION_NAT != 0,
-        is_counted: !find(body, COUNTERS).is_empty(),
+        has_reply: status & IPS_SEEN_REPLY != 0,
+        is_renumbered: status & IPS_SEQ_ADJUST != 0,
+        has_destination_nat: status & IPS_DST_NAT != 0,
+        is_counted: !find_attribute(attributes, CTA_COUNTERS_ORIG).is_empty(),
         helper: Some(helper).filter(|name| !name.is_empty()),
-        tcp_state,
-        tcp_flags,
+        tcp_state: tcp.state(),
+        tcp_flags: tcp.flags(),
     }))
 }
 
-fn tcp_info(body: &[u8]) -> (Option<TcpState>, u8) {
-    use TcpState::{Close, CloseWait, Established, FinWait, LastAck, Opening, TimeWait};
-    let info = find(&find(body, PROTOCOL_INFO), TCP_INFO);
-    let byte = |kind: u16| find(&info, kind).first().copied();
-    let state = byte(TCP_STATE).map(|number| {
-        let mut states = [Established, FinWait, CloseWait, LastAck, TimeWait, Close].into_iter();
-        states
-            .find(|state| *state as u8 == number)
-            .unwrap_or(Opening)
-    });
-    let [original, reply] = TCP_FLAGS.map(|kind| byte(kind).unwrap_or(0));
-    (state, original | reply)
+/// The value of `CTA_PROTOINFO_TCP`; empty for other protocols.
+struct TcpInfo<'a>(&'a [u8]);
+
+impl<'a> TcpInfo<'a> {
+    /// Finds the value among the attributes of an entry.
+    fn of(attributes: &'a [u8]) -> Self {
+        Self(find_nested(attributes, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP]))
+    }
+
+    /// `None` for other protocols. The kernel's several states of the handshake all become [`TcpState::Opening`].
+    fn state(&self) -> Option<TcpState> {
+        use TcpState::{Close, CloseWait, Established, FinWait, LastAck, Opening, TimeWait};
+        let number = self.first_byte(CTA_PROTOINFO_TCP_STATE)?;
+        let after_handshake = [Established, FinWait, CloseWait, LastAck, TimeWait, Close];
+        let state = after_handshake
+            .into_iter()
+            .find(|state| *state as u8 == number);
+        Some(state.unwrap_or(Opening))
+    }
+
+    /// The flags of both directions, combined; 0 for other protocols.
+    fn flags(&self) -> u8 {
+        let original = self
+            .first_byte(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)
+            .unwrap_or(0);
+        let reply = self.first_byte(CTA_PROTOINFO_TCP_FLAGS_REPLY).unwrap_or(0);
+        original | reply
+    }
+
+    fn first_byte(&self, kind: u16) -> Option<u8> {
+        find_attribute(self.0, kind).first().copied()
+    }
 }

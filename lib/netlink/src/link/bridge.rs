@@ -26,7 +26,7 @@ pub struct BridgeInfo {
     pub vlan_filtering: bool,
     /// Whether IGMP and MLD snooping is enabled.
     pub multicast_snooping: bool,
-    /// Whether it sends IGMP and MLD queries.
+    /// Whether the bridge sends IGMP and MLD queries.
     pub multicast_querier: bool,
 }
 
@@ -63,6 +63,7 @@ impl Bridge<'_> {
 }
 
 impl BridgeInfo {
+    /// Extracts the properties from the attributes that the kernel reports for a bridge.
     pub(super) fn read(settings: &[InfoBridge]) -> Self {
         Self {
             vlan_filtering: settings.contains(&InfoBridge::VlanFiltering(true)),
@@ -73,7 +74,7 @@ impl BridgeInfo {
 }
 
 impl QueryIntervals {
-    /// Those of a new bridge.
+    /// The intervals of a new bridge.
     pub const DEFAULT: Self = Self {
         response: Duration::from_secs(10),
         startup: Duration::from_millis(31_250),
@@ -110,12 +111,14 @@ pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
     )
 }
 
-/// Enables or disables IGMP and MLD queries, without which snooped groups expire. Equals `ip link set dev NAME type bridge mcast_querier 0|1`.
+/// Enables or disables IGMP and MLD queries, without which snooped groups expire. Equals
+/// `ip link set dev NAME type bridge mcast_querier 0|1`.
 pub fn set_multicast_querier(index: u32, on: bool) -> Request {
     let settings = vec![InfoBridge::MulticastQuerier(on)];
     set(index, settings, "set the multicast querier of")
 }
 
+/// The request that changes settings of a bridge. `verb` completes "cannot …" in errors.
 fn set(index: u32, settings: Vec<InfoBridge>, verb: &'static str) -> Request {
     let mut message = by_index(index);
     let data = InfoData::Bridge(settings);

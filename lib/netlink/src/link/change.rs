@@ -7,7 +7,8 @@ use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 use super::message::{
     IFLA_AF_SPEC, RTM_DELLINK, RTM_SETLINK, alias_attribute, by_index, by_name, set, set_flags,
 };
-use crate::request::{Request, emit};
+use crate::attributes::{encode_attribute, encode_nested};
+use crate::request::Request;
 
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
@@ -79,37 +80,31 @@ pub fn set_alias_by_name(name: &str, alias: &str) -> Request {
 /// Makes a link announce its IPv4 addresses by gratuitous ARP when it comes up. Equals
 /// `sysctl -w net.ipv4.conf.NAME.arp_notify=1`, but needs no access to `/proc`.
 pub fn enable_arp_notify(index: u32) -> Request {
-    let setting = emit(&DefaultNla::new(
-        DEVCONF_ARP_NOTIFY,
-        1_u32.to_ne_bytes().to_vec(),
-    ));
-    let settings = emit(&DefaultNla::new(IFLA_INET_CONF | NLA_F_NESTED, setting));
-    let family = emit(&DefaultNla::new(AF_INET | NLA_F_NESTED, settings));
+    let enabled = 1_u32.to_ne_bytes().to_vec();
+    let setting = encode_attribute(DEVCONF_ARP_NOTIFY, enabled);
+    let settings = encode_nested(IFLA_INET_CONF, setting);
     set(
         index,
-        LinkAttribute::Other(DefaultNla::new(IFLA_AF_SPEC | NLA_F_NESTED, family)),
+        family_settings(AF_INET, settings),
         "set arp_notify of",
     )
 }
 
 /// Disables the automatic IPv6 link-local address, for links that only queue packets: the kernel would announce it and
-/// run duplicate address detection. Fails with [`Error::is_ipv6_disabled`](crate::Error::is_ipv6_disabled) if the link has no IPv6. Equals
-/// `ip link set dev NAME addrgenmode none`.
+/// run duplicate address detection. Fails with [`Error::is_ipv6_disabled`](crate::Error::is_ipv6_disabled) if the link
+/// has no IPv6. Equals `ip link set dev NAME addrgenmode none`.
 pub fn disable_address_generation(name: &str) -> Request {
-    let mode = emit(&DefaultNla::new(
-        IFLA_INET6_ADDR_GEN_MODE,
-        vec![ADDR_GEN_MODE_NONE],
-    ));
-    let family = emit(&DefaultNla::new(AF_INET6 | NLA_F_NESTED, mode));
+    let mode = encode_attribute(IFLA_INET6_ADDR_GEN_MODE, vec![ADDR_GEN_MODE_NONE]);
     let mut message = by_name(name);
-    message
-        .attributes
-        .push(LinkAttribute::Other(DefaultNla::new(
-            IFLA_AF_SPEC | NLA_F_NESTED,
-            family,
-        )));
+    message.attributes.push(family_settings(AF_INET6, mode));
     let object = format!("link {name}");
     Request::new(RTM_SETLINK, 0, &message, "set addrgenmode of", object)
+}
+
+/// The attribute `IFLA_AF_SPEC` with encoded settings for one address family.
+fn family_settings(family: u16, settings: Vec<u8>) -> LinkAttribute {
+    let of_family = encode_nested(family, settings);
+    LinkAttribute::Other(DefaultNla::new(IFLA_AF_SPEC | NLA_F_NESTED, of_family))
 }
 
 /// Deletes a link, and the other end if it is a veth. Equals `ip link delete dev NAME`.

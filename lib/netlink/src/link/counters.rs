@@ -1,9 +1,7 @@
 //! Packet and byte counters of a link.
 
-use netlink_packet_route::link::LinkMessage;
-
 use super::message::{RTM_GETLINK, by_index};
-use super::read::Message;
+use super::read::LinkReply;
 use crate::error::Result;
 use crate::request::emit;
 use crate::socket::Socket;
@@ -32,25 +30,29 @@ pub struct Counters {
     pub tx_dropped: u64,
 }
 
+/// The counters of a link; `None` if it does not exist.
 pub(crate) fn get(socket: &mut Socket, index: u32) -> Result<Option<Counters>> {
-    let message: LinkMessage = by_index(index);
     let object = || format!("link {index}");
-    let found = socket.get(RTM_GETLINK, &emit(&message), object, |payload| {
+    socket.get(RTM_GETLINK, &emit(&by_index(index)), object, |payload| {
         let mut counters = Counters::default();
-        Message::new(payload)?.each(|kind, value| {
+        LinkReply::new(payload)?.try_each_attribute(|kind, value| {
             if kind == IFLA_STATS64 {
-                counters = read(value);
+                counters = parse_statistics(value);
             }
             Ok(())
         })?;
         Ok(counters)
-    })?;
-    Ok(found)
+    })
 }
 
-fn read(value: &[u8]) -> Counters {
+/// Parses `struct rtnl_link_stats64`, whose fields have this order. A missing field is 0.
+fn parse_statistics(value: &[u8]) -> Counters {
     let (fields, _) = value.as_chunks::<8>();
-    let field = |at: usize| fields.get(at).map_or(0, |bytes| u64::from_ne_bytes(*bytes));
+    let field = |position: usize| {
+        fields
+            .get(position)
+            .map_or(0, |bytes| u64::from_ne_bytes(*bytes))
+    };
     Counters {
         rx_packets: field(0),
         tx_packets: field(1),

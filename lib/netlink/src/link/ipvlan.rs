@@ -19,7 +19,7 @@ pub enum IpvlanMode {
 /// A new ipvlan.
 #[derive(Clone, Copy, Debug)]
 pub struct Ipvlan<'a> {
-    /// Common properties. It has the MAC of the parent link.
+    /// Common properties. The link gets the MAC of the parent link.
     pub link: NewLink<'a>,
     /// Mode.
     pub mode: IpvlanMode,
@@ -35,6 +35,7 @@ impl Ipvlan<'_> {
 }
 
 impl IpvlanMode {
+    /// The mode among the attributes that the kernel reports; `None` if it is missing or unknown.
     pub(super) fn read(settings: &[InfoIpVlan]) -> Option<Self> {
         settings.iter().find_map(|setting| match setting {
             InfoIpVlan::Mode(IpVlanMode::L2) => Some(Self::L2),

@@ -8,11 +8,11 @@ use crate::request::Request;
 /// Which macvlans of one parent link can communicate (`MACVLAN_MODE_…`, include/uapi/linux/if_link.h).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MacvlanMode {
-    /// None.
+    /// No two macvlans.
     Private,
-    /// All, through an external switch (IEEE 802.1Qbg).
+    /// All macvlans, through an external switch (IEEE 802.1Qbg).
     Vepa,
-    /// All, directly.
+    /// All macvlans, directly.
     Bridge,
     /// The parent link has only this macvlan.
     Passthru,
@@ -40,6 +40,7 @@ impl Macvlan<'_> {
 }
 
 impl MacvlanMode {
+    /// The mode among the attributes that the kernel reports; `None` if it is missing or unknown.
     pub(super) fn read(settings: &[InfoMacVlan]) -> Option<Self> {
         settings.iter().find_map(|setting| match setting {
             InfoMacVlan::Mode(MacVlanMode::Private) => Some(Self::Private),

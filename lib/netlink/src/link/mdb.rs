@@ -1,12 +1,16 @@
-//! The multicast database (MDB): the groups that a bridge has snooped, and the peers to which a VXLAN device sends a group (Linux 6.4).
+//! The multicast database (MDB): the groups that a bridge has snooped, and the peers to which a VXLAN device sends a
+//! group (Linux 6.4).
 
 use std::net::IpAddr;
 
-use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_CREATE, NLM_F_REPLACE};
+use base::IpFamily;
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{
+    as_array, encode_attribute, encode_nested, ip, number, octets, split_header, try_each_attribute,
+};
 use crate::error::Result;
-use crate::request::{Bytes, Request, emit};
+use crate::request::{Bytes, Request};
 use crate::socket::Socket;
 
 const ABOUT: &str = "an MDB entry";
@@ -17,9 +21,13 @@ const RTM_GETMDB: u16 = 86;
 const AF_BRIDGE: u8 = 7;
 // include/uapi/linux/if_bridge.h
 /// Length of `struct br_port_msg`.
-const HEADER: usize = 8;
-/// Length of `struct br_mdb_entry`.
-const ENTRY: usize = 28;
+const HEADER_LENGTH: usize = 8;
+/// Length of `struct br_mdb_entry`, and the offsets of its fields `state`, `addr.u` and `addr.proto`. The structure
+/// begins with the index of the port.
+const ENTRY_LENGTH: usize = 28;
+const STATE_OFFSET: usize = 4;
+const GROUP_OFFSET: usize = 8;
+const PROTOCOL_OFFSET: usize = 24;
 const MDB_PERMANENT: u8 = 1;
 const MDBA_MDB: u16 = 1;
 const MDBA_MDB_EATTR_DST: u16 = 6;
@@ -37,49 +45,58 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 pub struct MdbEntry {
     /// Index of the bridge or the VXLAN device.
     pub dev: u32,
-    /// The group. For a VXLAN device, the unspecified address stands for all groups without an entry that are not link-local.
+    /// The group. For a VXLAN device, the unspecified address stands for all groups without an entry that are not
+    /// link-local.
     pub group: IpAddr,
     /// For a VXLAN device, the underlay address of a peer. Packets to the unspecified address are dropped.
     pub dst: Option<IpAddr>,
-    /// UDP port of the peer, unless it is that of the device.
+    /// UDP port of the peer; `None` for the port of the device.
     pub port: Option<u16>,
 }
 
 impl MdbEntry {
-    /// Adds a peer to a group of a VXLAN device. Equals `bridge mdb replace dev NAME port NAME grp GROUP permanent dst IP`.
+    /// Adds a peer to a group of a VXLAN device. Equals
+    /// `bridge mdb replace dev NAME port NAME grp GROUP permanent dst IP`.
     pub fn replace(&self) -> Request {
         self.request(RTM_NEWMDB, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Removes it. Equals `bridge mdb delete dev NAME port NAME grp GROUP dst IP`.
+    /// Removes a peer from a group. Equals `bridge mdb delete dev NAME port NAME grp GROUP dst IP`.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELMDB, 0, "delete")
     }
 
     fn request(&self, kind: u16, flags: u16, verb: &'static str) -> Request {
-        let group = octets(self.group);
-        let mut entry = vec![0; ENTRY];
-        entry[..4].copy_from_slice(&self.dev.to_ne_bytes());
-        entry[4] = MDB_PERMANENT;
-        entry[8..8 + group.len()].copy_from_slice(&group);
-        entry[24..26].copy_from_slice(if self.group.is_ipv4() { &IPV4 } else { &IPV6 });
         let mut message = header(self.dev);
-        message.extend(emit(&DefaultNla::new(MDBA_SET_ENTRY, entry)));
+        message.extend(encode_attribute(MDBA_SET_ENTRY, self.encode_group()));
         if let Some(dst) = self.dst {
-            let mut dst = emit(&DefaultNla::new(MDBE_ATTR_DST, octets(dst)));
+            let mut peer = encode_attribute(MDBE_ATTR_DST, octets(dst));
             if let Some(port) = self.port {
-                let port = DefaultNla::new(MDBE_ATTR_DST_PORT, port.to_ne_bytes().into());
-                dst.extend(emit(&port));
+                peer.extend(encode_attribute(
+                    MDBE_ATTR_DST_PORT,
+                    port.to_ne_bytes().into(),
+                ));
             }
-            let attributes = DefaultNla::new(MDBA_SET_ENTRY_ATTRS | NLA_F_NESTED, dst);
-            message.extend(emit(&attributes));
+            message.extend(encode_nested(MDBA_SET_ENTRY_ATTRS, peer));
         }
         let object = format!("MDB entry {} of link {}", self.group, self.dev);
         Request::new(kind, flags, &Bytes(message), verb, object)
     }
+
+    /// `struct br_mdb_entry` for a permanent entry. A VXLAN device is its own port.
+    fn encode_group(&self) -> Vec<u8> {
+        let group = octets(self.group);
+        let protocol = IpFamily::of(self.group).choose(IPV4, IPV6);
+        let mut entry = vec![0; ENTRY_LENGTH];
+        entry[..STATE_OFFSET].copy_from_slice(&self.dev.to_ne_bytes());
+        entry[STATE_OFFSET] = MDB_PERMANENT;
+        entry[GROUP_OFFSET..][..group.len()].copy_from_slice(&group);
+        entry[PROTOCOL_OFFSET..][..protocol.len()].copy_from_slice(&protocol);
+        entry
+    }
 }
 
-/// The kernel cannot list the entries of a single link.
+/// The entries of all links. The kernel cannot list those of a single link.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<MdbEntry>> {
     let messages = socket.dump(RTM_GETMDB, &header(0), "the MDB", |_, payload| {
         parse(payload).map(Some)
@@ -91,16 +108,18 @@ pub(crate) fn list(socket: &mut Socket) -> Result<Vec<MdbEntry>> {
     }
 }
 
+/// Parses the entries of one link. The attribute `MDBA_MDB` contains the groups, and each group its members.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<MdbEntry>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    // `struct br_port_msg`: the family, padding, and the index of the link.
     let dev = number(&header[4..]);
     let mut entries = Vec::new();
-    each(ABOUT, attributes, &mut |kind, groups| {
+    try_each_attribute(ABOUT, attributes, &mut |kind, groups| {
         if kind != MDBA_MDB {
             return Ok(());
         }
-        each(ABOUT, groups, &mut |_, members| {
-            each(ABOUT, members, &mut |_, member| {
+        try_each_attribute(ABOUT, groups, &mut |_, members| {
+            try_each_attribute(ABOUT, members, &mut |_, member| {
                 entries.extend(parse_member(dev, member)?);
                 Ok(())
             })
@@ -109,19 +128,20 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<MdbEntry>> {
     Ok(entries)
 }
 
-/// `None` for a group of layer 2.
+/// Parses one member of a group; `None` for a group of layer 2.
 fn parse_member(dev: u32, member: &[u8]) -> Result<Option<MdbEntry>> {
-    let (entry, attributes) = split::<ENTRY>(ABOUT, member)?;
-    let group = match [entry[24], entry[25]] {
-        IPV4 => ip(&entry[8..12]),
-        IPV6 => ip(&entry[8..24]),
+    let (entry, attributes) = split_header::<ENTRY_LENGTH>(ABOUT, member)?;
+    let group = match [entry[PROTOCOL_OFFSET], entry[PROTOCOL_OFFSET + 1]] {
+        IPV4 => ip(&entry[GROUP_OFFSET..][..4]),
+        IPV6 => ip(&entry[GROUP_OFFSET..][..16]),
         _ => None,
     };
-    let (mut dst, mut port) = (None, None);
-    each(ABOUT, attributes, &mut |kind, value| {
+    let mut dst = None;
+    let mut port = None;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             MDBA_MDB_EATTR_DST => dst = ip(value),
-            MDBA_MDB_EATTR_DST_PORT => port = value.try_into().ok().map(u16::from_ne_bytes),
+            MDBA_MDB_EATTR_DST_PORT => port = as_array(value).map(u16::from_ne_bytes),
             _ => {}
         }
         Ok(())
@@ -134,13 +154,7 @@ fn parse_member(dev: u32, member: &[u8]) -> Result<Option<MdbEntry>> {
     }))
 }
 
+/// `struct br_port_msg`.
 fn header(dev: u32) -> Vec<u8> {
     [[AF_BRIDGE, 0, 0, 0], dev.to_ne_bytes()].concat()
-}
-
-fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(v4) => v4.octets().to_vec(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
-    }
 }

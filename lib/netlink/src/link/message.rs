@@ -18,12 +18,14 @@ pub(super) const IFLA_IFALIAS: u16 = 20;
 pub(super) const IFLA_AF_SPEC: u16 = 26;
 pub(super) const IFLA_ALT_IFNAME: u16 = 53;
 
+/// The request that changes one attribute of a link. `verb` completes "cannot …" in errors.
 pub(super) fn set(index: u32, attribute: LinkAttribute, verb: &'static str) -> Request {
     let mut message = by_index(index);
     message.attributes.push(attribute);
     Request::new(RTM_SETLINK, 0, &message, verb, format!("link {index}"))
 }
 
+/// The request that gives the flags in `mask` their values in `flags`. `verb` completes "cannot …" in errors.
 pub(super) fn set_flags(
     index: u32,
     mask: LinkFlags,
@@ -36,12 +38,14 @@ pub(super) fn set_flags(
     Request::new(RTM_SETLINK, 0, &message, verb, format!("link {index}"))
 }
 
+/// A message that selects a link by its index.
 pub(super) fn by_index(index: u32) -> LinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
     message
 }
 
+/// A message that selects a link by its name.
 pub(super) fn by_name(name: &str) -> LinkMessage {
     let mut message = LinkMessage::default();
     message
@@ -50,7 +54,8 @@ pub(super) fn by_name(name: &str) -> LinkMessage {
     message
 }
 
-/// The packet crate would append a zero byte, which the kernel counts: an alias of 255 bytes would be too long.
+/// `IFLA_IFALIAS`. The packet crate would append a zero byte, which the kernel counts: an alias of 255 bytes would be
+/// too long.
 pub(super) fn alias_attribute(alias: &str) -> LinkAttribute {
     LinkAttribute::Other(DefaultNla::new(IFLA_IFALIAS, alias.as_bytes().to_vec()))
 }
@@ -62,7 +67,7 @@ pub(super) fn info(kind: InfoKind, data: Option<InfoData>) -> LinkAttribute {
     LinkAttribute::LinkInfo(infos)
 }
 
-/// Omits the counters, which are two thirds of the kernel's reply.
+/// The attribute by which a query omits the counters, which are two thirds of the kernel's reply.
 pub(super) fn without_statistics() -> LinkAttribute {
     LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])
 }

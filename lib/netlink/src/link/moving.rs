@@ -11,7 +11,8 @@ use crate::request::Request;
 const RTM_NEWLINKPROP: u16 = 108;
 const RTM_DELLINKPROP: u16 = 109;
 
-/// Moves a link to another network namespace, with a new name and alias. It is down there, and its index may change.
+/// Moves a link to another network namespace, with a new name and alias. The link is down there, and its index may
+/// change.
 /// Equals `ip link set dev NAME netns NS name NEW alias TEXT`.
 pub fn move_to_netns(index: u32, netns: &Netns, name: &str, alias: &str) -> Request {
     let mut message = by_index(index);
@@ -32,15 +33,16 @@ pub fn rename(index: u32, name: &str) -> Request {
 /// Adds an alternative name of at most 127 bytes, which the link keeps in other network namespaces (Linux 5.5). Equals
 /// `ip link property add dev NAME altname OTHER`.
 pub fn add_alternative_name(index: u32, other: &str) -> Request {
-    alternative_name(RTM_NEWLINKPROP, index, other, "add")
+    alternative_name_request(RTM_NEWLINKPROP, index, other, "add")
 }
 
 /// Deletes an alternative name. Equals `ip link property del dev NAME altname OTHER`.
 pub fn delete_alternative_name(index: u32, other: &str) -> Request {
-    alternative_name(RTM_DELLINKPROP, index, other, "delete")
+    alternative_name_request(RTM_DELLINKPROP, index, other, "delete")
 }
 
-fn alternative_name(kind: u16, index: u32, other: &str, verb: &'static str) -> Request {
+/// The request that adds or deletes an alternative name, depending on the message type `kind`.
+fn alternative_name_request(kind: u16, index: u32, other: &str, verb: &'static str) -> Request {
     let mut message = by_index(index);
     let property = Prop::AltIfName(other.to_owned());
     message

@@ -8,6 +8,7 @@ use netlink_packet_route::link::{
 use super::message::{RTM_NEWLINK, alias_attribute, by_name};
 use crate::request::Request;
 
+/// The settings of [`set_multicast_only`].
 const MULTICAST_ONLY: [InfoBridgePort; 6] = [
     InfoBridgePort::Learning(false),
     InfoBridgePort::HairpinMode(false),
@@ -31,13 +32,13 @@ pub struct BridgePort<'a> {
 /// The state of a port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortInfo {
-    /// Whether it is in the state "forwarding".
+    /// Whether the port is in the state "forwarding".
     pub forwarding: bool,
     /// Whether frames are sent back to the port on which they arrived.
     pub hairpin: bool,
     /// Whether frames between this port and other isolated ports are dropped.
     pub isolated: bool,
-    /// Whether it has the settings of [`set_multicast_only`].
+    /// Whether the port has the settings of [`set_multicast_only`].
     pub multicast_only: bool,
 }
 
@@ -57,6 +58,7 @@ pub fn set_multicast_only(port: &str) -> Request {
     set(port, None, MULTICAST_ONLY.into())
 }
 
+/// The request that changes settings of a port, and optionally its alias.
 fn set(port: &str, alias: Option<&str>, settings: Vec<InfoBridgePort>) -> Request {
     let mut message = by_name(port);
     message.attributes.extend(alias.map(alias_attribute));
@@ -70,6 +72,7 @@ fn set(port: &str, alias: Option<&str>, settings: Vec<InfoBridgePort>) -> Reques
 }
 
 impl PortInfo {
+    /// Extracts the state from the attributes that the kernel reports for a bridge port.
     pub(super) fn read(settings: &[InfoBridgePort]) -> Self {
         Self {
             forwarding: settings.contains(&InfoBridgePort::State(BridgePortState::Forwarding)),

@@ -6,8 +6,8 @@ use netlink_packet_route::link::{
 };
 
 use super::message::{IFLA_AF_SPEC, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK, by_index};
-use super::read;
-use crate::attributes;
+use super::read::{ABOUT, LinkReply};
+use crate::attributes::parse_nested;
 use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
@@ -62,6 +62,7 @@ fn info(vid: u16, flags: BridgeVlanInfoFlags) -> AfSpecBridge {
     AfSpecBridge::VlanInfo(BridgeVlanInfo { flags, vid })
 }
 
+/// The request that adds or deletes `vlans` of the port `index`. `verb` and the VLAN `id` appear in errors.
 fn request(
     kind: u16,
     index: u32,
@@ -81,38 +82,37 @@ fn request(
     )
 }
 
+/// The VLANs of the port `index`. The kernel lists those of all ports.
 pub(crate) fn list(socket: &mut Socket, index: u32) -> Result<Vec<PortVlan>> {
     let mut message = LinkMessage::default();
     message.header.interface_family = AddressFamily::Bridge;
     message
         .attributes
         .push(LinkAttribute::ExtMask(vec![LinkExtentMask::Brvlan]));
-    let ports = socket.dump(
-        RTM_GETLINK,
-        &emit(&message),
-        "bridge VLANs",
-        |_, payload| {
-            let port = read::Message::new(payload)?;
-            let mut entries = Vec::new();
-            port.each(|kind, value| {
-                if kind == IFLA_AF_SPEC {
-                    entries = attributes::all::<AfSpecBridge>(read::ABOUT, value)?;
-                }
-                Ok(())
-            })?;
-            Ok((port.index == index).then_some(entries))
-        },
-    )?;
-    Ok(ports
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| match entry {
-            AfSpecBridge::VlanInfo(vlan) => Some(PortVlan {
-                id: vlan.vid,
-                pvid: vlan.flags.contains(BridgeVlanInfoFlags::Pvid),
-                untagged: vlan.flags.contains(BridgeVlanInfoFlags::Untagged),
-            }),
-            _ => None,
-        })
-        .collect())
+    let query = emit(&message);
+    let replies = socket.dump(RTM_GETLINK, &query, "bridge VLANs", |_, payload| {
+        let port = LinkReply::new(payload)?;
+        let mut settings = Vec::new();
+        port.try_each_attribute(|kind, value| {
+            if kind == IFLA_AF_SPEC {
+                settings = parse_nested::<AfSpecBridge>(ABOUT, value)?;
+            }
+            Ok(())
+        })?;
+        Ok((port.index == index).then_some(settings))
+    })?;
+    let settings = replies.into_iter().flatten();
+    Ok(settings.filter_map(as_vlan).collect())
+}
+
+/// `None` for a setting of a port that is no VLAN.
+fn as_vlan(setting: AfSpecBridge) -> Option<PortVlan> {
+    let AfSpecBridge::VlanInfo(vlan) = setting else {
+        return None;
+    };
+    Some(PortVlan {
+        id: vlan.vid,
+        pvid: vlan.flags.contains(BridgeVlanInfoFlags::Pvid),
+        untagged: vlan.flags.contains(BridgeVlanInfoFlags::Untagged),
+    })
 }

@@ -26,20 +26,21 @@ pub(crate) fn get_by_index(socket: &mut Socket, index: u32) -> Result<Option<Lin
     get(socket, by_index(index), || format!("link {index}"))
 }
 
+/// The link that `message` selects; `None` if it does not exist. `object` names the link in errors.
 fn get(
     socket: &mut Socket,
     mut message: LinkMessage,
     object: impl Fn() -> String,
 ) -> Result<Option<Link>> {
     message.attributes.push(without_statistics());
-    socket.get(RTM_GETLINK, &emit(&message), object, read::link)
+    socket.get(RTM_GETLINK, &emit(&message), object, read::parse)
 }
 
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<Link>> {
     let mut message = LinkMessage::default();
     message.attributes.push(without_statistics());
     socket.dump(RTM_GETLINK, &emit(&message), "links", |_, payload| {
-        read::link(payload).map(Some)
+        read::parse(payload).map(Some)
     })
 }
 
@@ -55,6 +56,7 @@ pub(crate) fn supports_kind(socket: &mut Socket, kind: &str) -> Result<bool> {
     match socket.execute(&[probe]) {
         Err(error) if error.is_unknown_link_kind() => Ok(false),
         Err(error @ Error::Io { .. }) => Err(error),
+        // The kernel has found the kind, and rejects the request for another reason.
         _ => Ok(true),
     }
 }

@@ -1,4 +1,4 @@
-//! Parses links.
+//! Parses the kernel's description of a link into a [`Link`]. The files of the kinds interpret their own attributes.
 
 use base::Mac;
 use netlink_packet_route::link::{
@@ -12,12 +12,13 @@ use super::message::{IFLA_ALT_IFNAME, IFLA_IFALIAS};
 use super::port::PortInfo;
 use super::vxlan::VxlanInfo;
 use super::{vlan, vrf};
-use crate::attributes::{all, each, mac, number, split, text};
+use crate::attributes::{mac, number, parse_nested, split_header, text, try_each_attribute};
 use crate::error::Result;
 
+/// The name of the object in errors.
 pub(super) const ABOUT: &str = "a link";
 /// Length of `struct ifinfomsg`.
-const HEADER: usize = 16;
+const HEADER_LENGTH: usize = 16;
 pub(super) const IFF_UP: u32 = 1;
 pub(super) const IFF_PROMISC: u32 = 1 << 8;
 pub(super) const IFF_ALLMULTI: u32 = 1 << 9;
@@ -54,11 +55,11 @@ pub struct Link {
     pub mac: Option<Mac>,
     /// MTU in bytes.
     pub mtu: u32,
-    /// Whether it is administratively up (`IFF_UP`).
+    /// Whether the link is administratively up (`IFF_UP`).
     pub up: bool,
     /// Number of users that enabled promiscuous mode.
     pub promiscuity: u32,
-    /// Index of the bridge, bond or VRF that it belongs to.
+    /// Index of the bridge, bond or VRF that the link belongs to.
     pub master: Option<u32>,
     /// Index of the other end of a veth pair, in the namespace of that end, or of the parent link.
     pub peer_index: Option<u32>,
@@ -83,14 +84,15 @@ pub struct Link {
     pub vrf: Option<u32>,
     /// Alternative names.
     pub alternative_names: Vec<String>,
-    /// Whether it has a carrier (`IFF_LOWER_UP`).
+    /// Whether the link has a carrier (`IFF_LOWER_UP`).
     pub carrier: bool,
-    /// Whether the kernel has noticed the carrier (`IF_OPER_UP`). Links that never report one, such as `lo`, do not have this state.
+    /// Whether the kernel has noticed the carrier (`IF_OPER_UP`). Links that never report one, such as `lo`, do not
+    /// have this state.
     pub operational: bool,
 }
 
 /// A message that describes a link: its fixed header and its attributes.
-pub(super) struct Message<'a> {
+pub(super) struct LinkReply<'a> {
     /// Index of the link.
     pub index: u32,
     /// Flags (`IFF_…`).
@@ -98,9 +100,10 @@ pub(super) struct Message<'a> {
     attributes: &'a [u8],
 }
 
-impl<'a> Message<'a> {
+impl<'a> LinkReply<'a> {
     pub(super) fn new(payload: &'a [u8]) -> Result<Self> {
-        let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
+        let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+        // `struct ifinfomsg`: four bytes for the family and the type, the index, the flags, and the mask of changes.
         Ok(Self {
             index: number(&header[4..8]),
             flags: number(&header[8..12]),
@@ -108,21 +111,24 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// Calls `take` with the type and the value of each attribute.
-    pub(super) fn each(&self, mut take: impl FnMut(u16, &[u8]) -> Result<()>) -> Result<()> {
-        each(ABOUT, self.attributes, &mut take)
+    /// Calls `visit` with the type and the value of each attribute. A malformed attribute is an error.
+    pub(super) fn try_each_attribute(
+        &self,
+        mut visit: impl FnMut(u16, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        try_each_attribute(ABOUT, self.attributes, &mut visit)
     }
 }
 
-pub(crate) fn link(payload: &[u8]) -> Result<Link> {
-    let message = Message::new(payload)?;
+pub(crate) fn parse(payload: &[u8]) -> Result<Link> {
+    let message = LinkReply::new(payload)?;
     let mut link = Link {
         index: message.index,
         up: message.flags & IFF_UP != 0,
         carrier: message.flags & IFF_LOWER_UP != 0,
         ..Link::default()
     };
-    message.each(|kind, value| {
+    message.try_each_attribute(|kind, value| {
         match kind {
             IFLA_IFNAME => link.name = text(value),
             IFLA_ADDRESS => link.mac = mac(value),
@@ -132,14 +138,14 @@ pub(crate) fn link(payload: &[u8]) -> Result<Link> {
             IFLA_LINK => link.peer_index = Some(number(value)),
             IFLA_LINK_NETNSID => link.peer_netns_id = Some(number(value).cast_signed()),
             IFLA_IFALIAS => link.alias = Some(text(value)),
-            IFLA_PROP_LIST => each(ABOUT, value, &mut |kind, value| {
+            IFLA_PROP_LIST => try_each_attribute(ABOUT, value, &mut |kind, value| {
                 if kind == IFLA_ALT_IFNAME {
                     link.alternative_names.push(text(value));
                 }
                 Ok(())
             })?,
             IFLA_OPERSTATE => link.operational = value == [IF_OPER_UP],
-            IFLA_LINKINFO => info(&mut link, value)?,
+            IFLA_LINKINFO => read_link_info(&mut link, value)?,
             _ => {}
         }
         Ok(())
@@ -147,30 +153,38 @@ pub(crate) fn link(payload: &[u8]) -> Result<Link> {
     Ok(link)
 }
 
-fn info(link: &mut Link, nested: &[u8]) -> Result<()> {
-    let mut port = String::new();
-    each(ABOUT, nested, &mut |kind, value| {
+/// Fills in the kind of `link` and the properties that depend on it, from the value of `IFLA_LINKINFO`.
+fn read_link_info(link: &mut Link, nested: &[u8]) -> Result<()> {
+    let mut master_kind = String::new();
+    // The kernel sends each kind before the properties that depend on it.
+    try_each_attribute(ABOUT, nested, &mut |kind, value| {
         match kind {
             IFLA_INFO_KIND => link.kind = Some(text(value)),
-            // The kernel sends the kind before the properties that depend on it.
             IFLA_INFO_DATA => match link.kind.as_deref() {
                 Some("bridge") => {
-                    link.bridge = Some(BridgeInfo::read(&all::<InfoBridge>(ABOUT, value)?))
+                    let settings = parse_nested::<InfoBridge>(ABOUT, value)?;
+                    link.bridge = Some(BridgeInfo::read(&settings));
                 }
                 Some("vxlan") => {
-                    link.vxlan = Some(VxlanInfo::read(&all::<InfoVxlan>(ABOUT, value)?))
+                    let settings = parse_nested::<InfoVxlan>(ABOUT, value)?;
+                    link.vxlan = Some(VxlanInfo::read(&settings));
                 }
                 Some("macvlan") => {
-                    link.macvlan = MacvlanMode::read(&all::<InfoMacVlan>(ABOUT, value)?)
+                    let settings = parse_nested::<InfoMacVlan>(ABOUT, value)?;
+                    link.macvlan = MacvlanMode::read(&settings);
                 }
-                Some("ipvlan") => link.ipvlan = IpvlanMode::read(&all::<InfoIpVlan>(ABOUT, value)?),
-                Some("vlan") => link.vlan = vlan::read(&all::<InfoVlan>(ABOUT, value)?),
-                Some("vrf") => link.vrf = vrf::read(&all::<InfoVrf>(ABOUT, value)?),
+                Some("ipvlan") => {
+                    let settings = parse_nested::<InfoIpVlan>(ABOUT, value)?;
+                    link.ipvlan = IpvlanMode::read(&settings);
+                }
+                Some("vlan") => link.vlan = vlan::read(&parse_nested::<InfoVlan>(ABOUT, value)?),
+                Some("vrf") => link.vrf = vrf::read(&parse_nested::<InfoVrf>(ABOUT, value)?),
                 _ => {}
             },
-            IFLA_INFO_SLAVE_KIND => port = text(value),
-            IFLA_INFO_SLAVE_DATA if port == "bridge" => {
-                link.port = Some(PortInfo::read(&all::<InfoBridgePort>(ABOUT, value)?));
+            IFLA_INFO_SLAVE_KIND => master_kind = text(value),
+            IFLA_INFO_SLAVE_DATA if master_kind == "bridge" => {
+                let settings = parse_nested::<InfoBridgePort>(ABOUT, value)?;
+                link.port = Some(PortInfo::read(&settings));
             }
             _ => {}
         }

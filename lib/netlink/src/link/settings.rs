@@ -51,6 +51,7 @@ pub fn set_tx_queue_length(index: u32, packets: u32) -> Request {
     )
 }
 
+/// The settings of a link; `None` if it does not exist.
 pub(crate) fn get(socket: &mut Socket, name: &str) -> Result<Option<LinkSettings>> {
     let mut message = by_name(name);
     message.attributes.push(without_statistics());
@@ -63,14 +64,14 @@ pub(crate) fn get(socket: &mut Socket, name: &str) -> Result<Option<LinkSettings
 }
 
 pub(crate) fn parse(payload: &[u8]) -> Result<LinkSettings> {
-    let message = read::Message::new(payload)?;
+    let message = read::LinkReply::new(payload)?;
     let mut settings = LinkSettings {
         index: message.index,
         promiscuous: message.flags & read::IFF_PROMISC != 0,
         all_multicast: message.flags & read::IFF_ALLMULTI != 0,
         ..LinkSettings::default()
     };
-    message.each(|kind, value| {
+    message.try_each_attribute(|kind, value| {
         match kind {
             read::IFLA_ADDRESS => settings.mac = attributes::mac(value),
             read::IFLA_MTU => settings.mtu = attributes::number(value),

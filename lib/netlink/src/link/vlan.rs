@@ -9,7 +9,7 @@ use crate::request::Request;
 /// A new VLAN link.
 #[derive(Clone, Copy, Debug)]
 pub struct Vlan<'a> {
-    /// Common properties. It has the MAC of the parent link.
+    /// Common properties. The link gets the MAC of the parent link.
     pub link: NewLink<'a>,
     /// VLAN id, 0–4094.
     pub id: u16,
@@ -24,6 +24,7 @@ impl Vlan<'_> {
     }
 }
 
+/// The VLAN id among the attributes that the kernel reports for a VLAN link.
 pub(super) fn read(settings: &[InfoVlan]) -> Option<u16> {
     settings.iter().find_map(|setting| match setting {
         InfoVlan::Id(id) => Some(*id),

@@ -27,10 +27,12 @@ impl Vrf<'_> {
 /// Adds a link to a VRF or bridge, or removes it. Equals `ip link set dev NAME master MASTER` or
 /// `ip link set dev NAME nomaster`.
 pub fn set_master(index: u32, master: Option<u32>) -> Request {
-    let master = LinkAttribute::Controller(master.unwrap_or_default());
+    // The index 0 means no master.
+    let master = LinkAttribute::Controller(master.unwrap_or(0));
     set(index, master, "set the master of")
 }
 
+/// The routing table among the attributes that the kernel reports for a VRF.
 pub(super) fn read(settings: &[InfoVrf]) -> Option<u32> {
     settings.iter().find_map(|setting| match setting {
         InfoVrf::TableId(table) => Some(*table),

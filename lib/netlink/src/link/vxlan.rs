@@ -24,7 +24,7 @@ pub struct Vxlan<'a> {
     pub mtu: u32,
 }
 
-/// Properties of a VXLAN device. They cannot be changed after its creation.
+/// The properties of a VXLAN device that cannot be changed after its creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VxlanInfo {
     /// VXLAN network identifier, 24 bits.
@@ -69,8 +69,9 @@ impl Vxlan<'_> {
 }
 
 impl VxlanInfo {
+    /// Extracts the properties from the attributes that the kernel reports for a VXLAN device.
     pub(super) fn read(settings: &[InfoVxlan]) -> Self {
-        let mut read = Self {
+        let mut properties = Self {
             vni: 0,
             local: None,
             port: 0,
@@ -78,14 +79,14 @@ impl VxlanInfo {
         };
         for setting in settings {
             match setting {
-                InfoVxlan::Id(vni) => read.vni = *vni,
-                InfoVxlan::Local(v4) => read.local = Some((*v4).into()),
-                InfoVxlan::Local6(v6) => read.local = Some((*v6).into()),
-                InfoVxlan::Port(port) => read.port = *port,
-                InfoVxlan::Learning(learning) => read.learning = *learning,
+                InfoVxlan::Id(vni) => properties.vni = *vni,
+                InfoVxlan::Local(v4) => properties.local = Some((*v4).into()),
+                InfoVxlan::Local6(v6) => properties.local = Some((*v6).into()),
+                InfoVxlan::Port(port) => properties.port = *port,
+                InfoVxlan::Learning(learning) => properties.learning = *learning,
                 _ => {}
             }
         }
-        read
+        properties
     }
 }

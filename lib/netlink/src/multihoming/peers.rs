@@ -1,6 +1,7 @@
-//! Routes that lead to each peer through the interface in the peer's network, so that a new connection has that interface's address.
+//! Routes that lead to each peer through the interface in the peer's network, so that a new connection has that
+//! interface's address.
 //!
-//! They must not apply to a packet that has a source already:
+//! The routes must not apply to a packet that has a source already:
 //!
 //! ```text
 //! 32000: from ADDRESS lookup TABLE    for each additional interface
@@ -20,6 +21,7 @@ use crate::handle::Handle;
 use crate::route::{MAIN_TABLE, Route, RouteFilter};
 use crate::rule::Rule;
 
+/// The routing table with the routes to peers.
 const TABLE: u32 = BASE - 1;
 
 /// How a container reaches a peer.
@@ -27,15 +29,15 @@ const TABLE: u32 = BASE - 1;
 pub struct PeerRoute {
     /// The address of the outgoing interface, with the prefix length of the subnet.
     pub source: IpNetwork,
-    /// `None` within the subnet.
+    /// The gateway; `None` for a peer within the subnet.
     pub gateway: Option<IpAddr>,
 }
 
 /// Routes by destination.
 pub type PeerRoutes = BTreeMap<IpNetwork, PeerRoute>;
 
-/// Makes these the only such routes of the container in which `handle` is. Returns false if some were left out, because their interface
-/// has yet to be added.
+/// Makes `wanted` the only routes to peers in the container in which `handle` is open. Returns false if some were left
+/// out, because their interface has yet to be added.
 ///
 /// # Errors
 /// The kernel's error.
@@ -65,8 +67,8 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
             table: Some(TABLE),
             ..Route::to(*destination)
         };
-        let existing = stale.remove(destination);
-        if existing.is_none_or(|existing| existing.gw != route.gw || existing.dev != route.dev) {
+        let old = stale.remove(destination);
+        if old.is_none_or(|old| old.gw != route.gw || old.dev != route.dev) {
             batch.push(route.replace());
         }
     }
@@ -82,24 +84,23 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     Ok(is_complete)
 }
 
-/// In the order in which they must be added.
+/// The two rules that lead packets to [`TABLE`] unless they have a source in the subnet of `source`, in the order in
+/// which they must be added.
 fn rules(source: IpNetwork) -> impl Iterator<Item = Rule> {
+    // `IpNetwork::new` cannot fail: both prefix lengths are valid for the family.
+    let rule = |address: IpAddr, prefix: u8, table: u32, priority: u32| {
+        Some(Rule {
+            source: IpNetwork::new(address, prefix).ok()?,
+            table,
+            priority: Some(priority),
+            protocol: Some(PROTOCOL),
+        })
+    };
     let any = IpFamily::of(source.ip()).choose(
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
         IpAddr::from(Ipv6Addr::UNSPECIFIED),
     );
-    let rules = [
-        (source.network(), source.prefix(), MAIN_TABLE, PRIORITY + 1),
-        (any, 0, TABLE, PRIORITY + 2),
-    ];
-    rules
-        .into_iter()
-        .filter_map(|(address, prefix, table, priority)| {
-            Some(Rule {
-                source: IpNetwork::new(address, prefix).ok()?,
-                table,
-                priority: Some(priority),
-                protocol: Some(PROTOCOL),
-            })
-        })
+    let from_subnet = rule(source.network(), source.prefix(), MAIN_TABLE, PRIORITY + 1);
+    let from_all = rule(any, 0, TABLE, PRIORITY + 2);
+    from_subnet.into_iter().chain(from_all)
 }

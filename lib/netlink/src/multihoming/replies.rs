@@ -1,8 +1,9 @@
 //! Gives the reply of a UDP server the address that its client has asked.
 //!
-//! A server on the wildcard address that does not use `IP_PKTINFO` gets its source from the route to the client, and the client discards a
-//! reply from another address. So the container remembers at which address each datagram has arrived, and corrects the source of those
-//! replies that belong to no such flow. NAT cannot do that: the reply would clash with the conntrack entry of the request.
+//! A server on the wildcard address that does not use `IP_PKTINFO` gets its source from the route to the client, and
+//! the client discards a reply from another address. So the container remembers at which address each datagram has
+//! arrived, and corrects the source of those replies that belong to no such flow. NAT cannot do that: the reply would
+//! clash with the conntrack entry of the request.
 
 use std::time::Duration;
 
@@ -22,9 +23,10 @@ const TABLE: Table = Table {
 };
 const REQUESTS: &str = "requests";
 const REPLIES: &str = "replies";
-/// That of conntrack for UDP streams.
+/// For how long a flow is remembered: as long as conntrack keeps a UDP stream.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The kernel's default is one less. It allocates buckets in advance for the lower 16 bits of the size (`nft_rhash_init`).
+/// The size of each set. The kernel allocates buckets in advance for the lower 16 bits of the size (`nft_rhash_init`),
+/// so its default, which is one less, costs more memory.
 const MAX_FLOWS: u32 = 1 << 16;
 
 /// Writes the table. An existing one is replaced, because it may remember the address of a removed interface.
@@ -42,16 +44,17 @@ pub(super) fn keep_asked_address(netns: &Netns) -> Result<()> {
     }
 }
 
+/// Adds the table with its chains, sets and rules.
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
-    for (name, hook) in [(REQUESTS, Hook::LATE_INPUT), (REPLIES, Hook::RAW_REROUTE)] {
-        transaction.add_base_chain(name, hook);
-    }
+    transaction.add_base_chain(REQUESTS, Hook::LATE_INPUT);
+    transaction.add_base_chain(REPLIES, Hook::RAW_REROUTE);
     for family in IpFamily::ALL {
         add_family(transaction, family);
     }
 }
 
+/// Adds the sets of one address family, the rule that records requests, and the rule that corrects replies.
 fn add_family(transaction: &mut Transaction, family: IpFamily) {
     // The key of `asked` is the client's address, its port and the local port. `flows` appends the local address.
     let asked = family.choose("asked4", "asked6");

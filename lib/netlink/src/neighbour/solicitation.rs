@@ -1,4 +1,4 @@
-//! Has the kernel send an ARP request or a neighbour solicitation at once, and reads the result.
+//! Makes the kernel send an ARP request or a neighbour solicitation at once, and reads the result.
 
 use std::net::IpAddr;
 
@@ -13,13 +13,13 @@ use crate::socket::Socket;
 /// The state of a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
-    /// It has answered since the last solicitation.
+    /// The neighbour has answered since the last solicitation.
     Confirmed,
-    /// Its MAC is known from an earlier time.
+    /// The MAC is known from an earlier time.
     Cached,
-    /// Its MAC is configured.
+    /// The MAC is configured.
     Static,
-    /// Its MAC is not known.
+    /// The MAC is not known.
     Unknown,
 }
 
@@ -33,7 +33,8 @@ pub struct Solicitation {
 }
 
 impl Solicitation {
-    /// Asks the whole segment. The first request fails if there is no entry. Equals [`Self::forget`] and `ip neighbour replace IP dev NAME use`.
+    /// The requests that ask the whole segment. The first one deletes the entry, and fails if there is none. Equals
+    /// [`Self::forget`] and `ip neighbour replace IP dev NAME use`.
     pub fn broadcast(&self) -> [Request; 2] {
         let mut message = message(self.dev, self.ip, NeighbourState::None);
         message.header.flags = NeighbourFlags::Use;
@@ -49,8 +50,8 @@ impl Solicitation {
         ]
     }
 
-    /// Asks the known MAC, which stays in use. Equals `ip neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel sends only
-    /// when the state changes.
+    /// The requests that ask the known MAC, which stays in use. Equals `ip neighbour change IP dev NAME nud stale`, then
+    /// `nud probe`: the kernel sends only when the state changes.
     pub fn unicast(&self) -> [Request; 2] {
         [NeighbourState::Stale, NeighbourState::Probe].map(|state| {
             Request::new(
@@ -76,16 +77,16 @@ impl Solicitation {
 }
 
 impl Reachability {
+    /// Asks the kernel for the state of the neighbour `ip` on the link `dev`.
     pub(crate) fn read(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Self> {
-        Ok(
-            match get(socket, dev, ip)?.map(|message| message.header.state) {
-                Some(NeighbourState::Reachable) => Self::Confirmed,
-                Some(NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe) => {
-                    Self::Cached
-                }
-                Some(NeighbourState::Permanent | NeighbourState::Noarp) => Self::Static,
-                _ => Self::Unknown,
-            },
-        )
+        let Some(entry) = get(socket, dev, ip)? else {
+            return Ok(Self::Unknown);
+        };
+        Ok(match entry.header.state {
+            NeighbourState::Reachable => Self::Confirmed,
+            NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => Self::Cached,
+            NeighbourState::Permanent | NeighbourState::Noarp => Self::Static,
+            _ => Self::Unknown,
+        })
     }
 }

@@ -1,8 +1,9 @@
 //! The addresses and ports at the start of an IP packet.
 
 use std::net::IpAddr;
+use std::ops::Range;
 
-use crate::attributes::ip;
+use crate::attributes::{ip, skip};
 use crate::nft::{IpFamily, KeyPart};
 
 /// `IPPROTO_…`.
@@ -19,14 +20,16 @@ pub struct Headers {
     pub destination: IpAddr,
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,
-    /// Destination port; `None` for other protocols than [these](Self::PROTOCOLS_WITH_PORTS), later fragments and truncated packets.
+    /// Destination port; `None` for other protocols than [these](Self::PROTOCOLS_WITH_PORTS), later fragments and
+    /// truncated packets.
     pub port: Option<u16>,
-    /// The same for the source.
+    /// Source port; `None` whenever the destination port is.
     pub source_port: Option<u16>,
-    /// The last eight bytes of the addresses and the eight bytes behind them, which identify the packet for a while: without options they
-    /// contain the ports, and the sequence number of TCP or the checksum of UDP. `None` if the packet is shorter.
+    /// The last eight bytes of the addresses and the eight bytes behind them, which identify the packet for a while:
+    /// without options they contain the ports, and the sequence number of TCP or the checksum of UDP. `None` if the
+    /// packet is shorter.
     pub excerpt: Option<[u8; 16]>,
-    /// Whether it is a TCP segment that cannot open a connection.
+    /// Whether the packet is a TCP segment that cannot open a connection.
     pub is_midstream: bool,
 }
 
@@ -34,62 +37,121 @@ impl Headers {
     /// The protocols whose ports are read.
     pub const PROTOCOLS_WITH_PORTS: [u8; 3] = [TCP, UDP, SCTP];
 
+    /// Parses the start of a packet; `None` if it has no complete IPv4 or IPv6 header.
     pub(super) fn parse(packet: &[u8]) -> Option<Self> {
-        /// Byte 13 of the header (RFC 9293, section 3.1).
+        /// The offset of the flags in the TCP header, and two of them (RFC 9293, section 3.1).
+        const TCP_FLAGS_OFFSET: usize = 13;
         const SYN: u8 = 0x02;
         const ACK: u8 = 0x10;
-        let (addresses, (protocol, transport)) = match packet.first()? >> 4 {
-            4 => (packet.get(12..20)?, behind_ipv4(packet)?),
-            6 => (packet.get(8..40)?, behind_ipv6(packet)?),
+        let version = packet.first()? >> 4;
+        let IpPacket {
+            source,
+            destination,
+            protocol,
+            transport,
+        } = match version {
+            4 => IpPacket::parse_ipv4(packet)?,
+            6 => IpPacket::parse_ipv6(packet)?,
             _ => return None,
         };
-        let (source, destination) = addresses.split_at(addresses.len() / 2);
-        let ports = transport
-            .first_chunk()
-            .filter(|_| Self::PROTOCOLS_WITH_PORTS.contains(&protocol));
-        let flags = transport.get(13).filter(|_| protocol == TCP);
-        let source = ip(source)?;
-        let excerpt = packet.get(KeyPart::excerpt_offset(IpFamily::of(source)).into()..)?;
+        let has_ports = Self::PROTOCOLS_WITH_PORTS.contains(&protocol);
+        // The header of each such protocol begins with the source port and the destination port.
+        let ports = transport.first_chunk().filter(|_| has_ports);
+        let tcp_flags = transport.get(TCP_FLAGS_OFFSET).filter(|_| protocol == TCP);
+        let excerpt_offset = usize::from(KeyPart::excerpt_offset(IpFamily::of(source)));
         Some(Self {
             source,
-            destination: ip(destination)?,
+            destination,
             protocol,
             port: ports.map(|&[_, _, high, low]| u16::from_be_bytes([high, low])),
             source_port: ports.map(|&[high, low, _, _]| u16::from_be_bytes([high, low])),
-            excerpt: excerpt.first_chunk().copied(),
-            is_midstream: flags.is_some_and(|flags| flags & (SYN | ACK) != SYN),
+            excerpt: packet.get(excerpt_offset..)?.first_chunk().copied(),
+            is_midstream: tcp_flags.is_some_and(|flags| flags & (SYN | ACK) != SYN),
         })
     }
 }
 
-/// The protocol, and what the packet has of its header (RFC 791, section 3.1).
-fn behind_ipv4(packet: &[u8]) -> Option<(u8, &[u8])> {
-    let &[first, .., high, low, _, protocol] = packet.first_chunk::<10>()?;
-    let is_first_fragment = u16::from_be_bytes([high, low]) << 3 == 0;
-    let transport = packet.get(usize::from(first & 0x0f) * 4..);
-    Some((
-        protocol,
-        transport.filter(|_| is_first_fragment).unwrap_or_default(),
-    ))
+/// What the IP header and its extensions say about a packet.
+struct IpPacket<'a> {
+    source: IpAddr,
+    destination: IpAddr,
+    protocol: u8,
+    /// The bytes from the transport header on; empty for a later fragment, and if they were not copied.
+    transport: &'a [u8],
 }
 
-/// The same behind the extension headers (RFC 8200, section 4).
-fn behind_ipv6(packet: &[u8]) -> Option<(u8, &[u8])> {
-    const HOP_BY_HOP: u8 = 0;
-    const ROUTING: u8 = 43;
-    const FRAGMENT: u8 = 44;
-    const DESTINATION: u8 = 60;
-    let (mut protocol, mut rest) = (*packet.get(6)?, packet.get(40..)?);
-    while let Some(&[next, length, high, low]) = rest.first_chunk() {
-        let length = match protocol {
-            HOP_BY_HOP | ROUTING | DESTINATION => (usize::from(length) + 1) * 8,
-            FRAGMENT if u16::from_be_bytes([high, low]) >> 3 == 0 => 8,
-            FRAGMENT => rest.len(),
-            _ => break,
+impl<'a> IpPacket<'a> {
+    /// Parses the header of RFC 791, section 3.1; `None` if the packet is too short.
+    fn parse_ipv4(packet: &'a [u8]) -> Option<Self> {
+        const SOURCE: Range<usize> = 12..16;
+        const DESTINATION: Range<usize> = 16..20;
+        const FRAGMENT_OFFSET_BITS: u16 = 0x1fff;
+        let &[
+            version_and_length,
+            ..,
+            fragment_high,
+            fragment_low,
+            _ttl,
+            protocol,
+        ] = packet.first_chunk::<10>()?;
+        // The lower four bits are the length of the header, in words of four bytes.
+        let header_length = usize::from(version_and_length & 0x0f) * 4;
+        let fragment_offset =
+            u16::from_be_bytes([fragment_high, fragment_low]) & FRAGMENT_OFFSET_BITS;
+        let transport: &[u8] = if fragment_offset == 0 {
+            skip(packet, header_length)
+        } else {
+            &[]
         };
-        (protocol, rest) = (next, rest.get(length..).unwrap_or_default());
+        Some(Self {
+            source: ip(packet.get(SOURCE)?)?,
+            destination: ip(packet.get(DESTINATION)?)?,
+            protocol,
+            transport,
+        })
     }
-    Some((protocol, rest))
+
+    /// Parses the header of RFC 8200, section 3, and skips the extension headers of section 4; `None` if the packet is
+    /// too short.
+    fn parse_ipv6(packet: &'a [u8]) -> Option<Self> {
+        const NEXT_HEADER_OFFSET: usize = 6;
+        const SOURCE: Range<usize> = 8..24;
+        const DESTINATION: Range<usize> = 24..40;
+        const HEADER_LENGTH: usize = 40;
+        // The types of extension headers. Their lengths are multiples of `UNIT`.
+        const HOP_BY_HOP: u8 = 0;
+        const ROUTING: u8 = 43;
+        const FRAGMENT: u8 = 44;
+        const DESTINATION_OPTIONS: u8 = 60;
+        const UNIT: usize = 8;
+        let mut protocol = *packet.get(NEXT_HEADER_OFFSET)?;
+        let mut rest = packet.get(HEADER_LENGTH..)?;
+        while let Some(&[next_header, further_units, high, low]) = rest.first_chunk() {
+            let skipped = match protocol {
+                HOP_BY_HOP | ROUTING | DESTINATION_OPTIONS => {
+                    (usize::from(further_units) + 1) * UNIT
+                }
+                FRAGMENT => {
+                    // The lowest three bits are flags. A later fragment contains no further header.
+                    let fragment_offset = u16::from_be_bytes([high, low]) >> 3;
+                    if fragment_offset == 0 {
+                        UNIT
+                    } else {
+                        rest.len()
+                    }
+                }
+                _ => break,
+            };
+            protocol = next_header;
+            rest = skip(rest, skipped);
+        }
+        Some(Self {
+            source: ip(packet.get(SOURCE)?)?,
+            destination: ip(packet.get(DESTINATION)?)?,
+            protocol,
+            transport: rest,
+        })
+    }
 }
 
 #[cfg(test)]

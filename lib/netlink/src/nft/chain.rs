@@ -1,4 +1,4 @@
-//! Chains.
+//! Chains: the hooks of base chains, the encoding of new chains, and queries for existing ones.
 
 use netlink_packet_core::Parseable;
 use netlink_packet_netfilter::nftables::{
@@ -24,6 +24,7 @@ pub struct Hook {
     number: InetHookNumber,
     /// Chains with lower numbers are evaluated first.
     priority: i32,
+    /// The type of the chain: `filter`, `nat` or `route`.
     kind: &'static str,
 }
 
@@ -34,9 +35,9 @@ pub struct ChainInfo {
     pub name: String,
     /// Use count: the chain's own rules, and the rules and elements that jump to it.
     pub uses: u32,
-    /// Whether it is a base chain.
+    /// Whether the chain is a base chain.
     pub base: bool,
-    /// Whether its policy is `drop`.
+    /// Whether the policy is `drop`.
     pub drops: bool,
 }
 
@@ -53,8 +54,8 @@ impl Hook {
         priority: 99,
         kind: "nat",
     };
-    /// `type nat hook postrouting priority srcnat + 20`: after the source NAT of iptables and of firewalld (`srcnat + 10`). The first chain
-    /// that translates a connection decides, so the administrator's rules win.
+    /// `type nat hook postrouting priority srcnat + 20`: after the source NAT of iptables and of firewalld
+    /// (`srcnat + 10`). The first chain that translates a connection decides, so the administrator's rules win.
     pub const LATE_SNAT_POSTROUTING: Self = Self::SNAT_POSTROUTING.shifted(20);
     /// `type filter hook postrouting priority 300`: after NAT.
     pub const LAST_POSTROUTING: Self = Self {
@@ -62,13 +63,13 @@ impl Hook {
         priority: 300,
         kind: "filter",
     };
-    /// `type nat hook postrouting priority -199`: sees the first packet of every connection. The kernel skips the NAT chains after the
-    /// one that translates it, and accepts no lower priority.
+    /// `type nat hook postrouting priority -199`: sees the first packet of every connection. The kernel skips the NAT
+    /// chains after the one that translates it, and accepts no lower priority.
     pub const FIRST_SNAT_POSTROUTING: Self = Self {
         priority: -199,
         ..Self::SNAT_POSTROUTING
     };
-    /// `type nat hook input priority -199`: the same for connections to this host.
+    /// `type nat hook input priority -199`: sees the first packet of every connection to this host.
     pub const FIRST_SNAT_INPUT: Self = Self {
         number: InetHookNumber::LocalIn,
         priority: -199,
@@ -140,7 +141,7 @@ impl Hook {
         kind: "filter",
     };
 
-    /// The same hook at a later priority, or with a negative offset at an earlier one.
+    /// This hook at a later priority, or with a negative offset at an earlier one.
     #[must_use]
     pub const fn shifted(self, offset: i32) -> Self {
         Self {
@@ -157,6 +158,7 @@ impl Chain<'_> {
         is_nat.then_some("nft_chain_nat")
     }
 
+    /// The attributes of the message that creates the chain.
     pub(super) fn attributes(&self, table: Table) -> Vec<ChainAttribute> {
         let mut attributes = by_name(table, self.name);
         if let Some(hook) = self.hook {
@@ -170,6 +172,7 @@ impl Chain<'_> {
     }
 }
 
+/// The attributes that select a chain.
 pub(super) fn by_name(table: Table, name: &str) -> Vec<ChainAttribute> {
     vec![
         ChainAttribute::Table(table.name.to_owned()),
@@ -177,6 +180,7 @@ pub(super) fn by_name(table: Table, name: &str) -> Vec<ChainAttribute> {
     ]
 }
 
+/// A chain; `None` if the chain or its table does not exist.
 pub(super) fn get(socket: &mut Socket, table: Table, name: &str) -> Result<Option<ChainInfo>> {
     let query = message(table.family, &Attributes(&by_name(table, name)));
     let found = socket.get(
@@ -188,9 +192,10 @@ pub(super) fn get(socket: &mut Socket, table: Table, name: &str) -> Result<Optio
     Ok(found.flatten())
 }
 
+/// The chains of a table; empty if it does not exist.
 pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<ChainInfo>> {
-    let all: &[ChainAttribute] = &[];
-    let query = message(table.family, &Attributes(all));
+    let no_attributes: &[ChainAttribute] = &[];
+    let query = message(table.family, &Attributes(no_attributes));
     socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
         parse(table, payload)
     })
@@ -198,6 +203,8 @@ pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<ChainInfo>> 
 
 /// Parses a chain; `None` if it belongs to another table: the kernel lists the chains of all tables of a family.
 pub(crate) fn parse(table: Table, payload: &[u8]) -> Result<Option<ChainInfo>> {
+    /// include/uapi/linux/netfilter.h
+    const NF_DROP: u32 = 0;
     let message = ChainMessage::parse(body(payload)).map_err(Error::decode("a chain"))?;
     let mut chain = ChainInfo::default();
     let mut in_table = false;
@@ -207,8 +214,7 @@ pub(crate) fn parse(table: Table, payload: &[u8]) -> Result<Option<ChainInfo>> {
             ChainAttribute::Name(name) => chain.name = name,
             ChainAttribute::Use(uses) => chain.uses = uses,
             ChainAttribute::Hook(_) => chain.base = true,
-            // `NF_DROP`, include/uapi/linux/netfilter.h.
-            ChainAttribute::Policy(policy) => chain.drops = policy == 0,
+            ChainAttribute::Policy(policy) => chain.drops = policy == NF_DROP,
             _ => {}
         }
     }

@@ -20,7 +20,8 @@ pub(super) struct DeferredClose {
     _outside: OwnedFd,
 }
 
-/// Passes the socket to the garbage collector. Returns `None` if that fails; closing the socket then blocks.
+/// Passes the socket to the garbage collector. Returns `None` if that fails. The error is harmless: closing the socket
+/// then only takes longer.
 pub(super) fn defer(socket: &impl AsFd) -> Option<DeferredClose> {
     let (inside, outside) = socketpair(
         AddressFamily::Unix,

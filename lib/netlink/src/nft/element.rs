@@ -1,4 +1,4 @@
-//! Elements of sets and maps.
+//! Elements of sets and maps: their encoding for transactions, and the queries and parsers for existing ones.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,19 +12,27 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::message::{
-    Attributes, GET_ELEMENT, Table, attribute, body, comment, find_user_data, message, read_comment,
+    Attributes, GET_ELEMENT, Table, body, encode_comment, find_user_data, message, read_comment,
 };
-use super::rule::find;
 use super::set::Key;
+use crate::attributes::{as_array, find_attribute, find_nested, ip};
 use crate::error::{Error, Result};
 use crate::request::emit;
 use crate::socket::Socket;
 
-/// `NFTA_SET_ELEM_LIST_ELEMENTS`.
-const ELEMENTS: u16 = 3;
+// include/uapi/linux/netfilter/nf_tables.h
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_DATA: u16 = 2;
+const NFTA_SET_ELEM_USERDATA: u16 = 6;
+const NFTA_SET_ELEM_EXPR: u16 = 7;
+const NFTA_SET_ELEM_KEY_END: u16 = 10;
+const NFTA_DATA_VALUE: u16 = 1;
+
 /// The type of a note in an element's user data. libnftnl does not define it, so `nft` ignores it.
 const NOTE: u8 = 0x80;
-/// What remains of `NFT_USERDATA_MAXLEN` beside the longest comment.
+/// The maximum length of a note in bytes: what remains of `NFT_USERDATA_MAXLEN` beside the longest comment.
 const MAX_NOTE: u8 = 120;
 
 /// An element of a set or map.
@@ -62,35 +70,38 @@ impl From<Key> for Element {
     }
 }
 
-/// The attributes for encoded elements.
+/// The attributes of a message that adds, deletes or requests these encoded elements of a set.
 pub(super) fn attributes(table: Table, set: &str, elements: &[Vec<u8>]) -> Vec<SetElementList> {
     vec![
         SetElementList::Table(table.name.to_owned()),
         SetElementList::Set(set.to_owned()),
-        SetElementList::Other(DefaultNla::new(ELEMENTS | NLA_F_NESTED, elements.concat())),
+        SetElementList::Other(DefaultNla::new(
+            NFTA_SET_ELEM_LIST_ELEMENTS | NLA_F_NESTED,
+            elements.concat(),
+        )),
     ]
 }
 
 /// Encodes the elements of a set of networks: the first address of each network, and the first one behind it.
 pub(super) fn intervals(networks: &[IpNetwork]) -> Vec<Vec<u8>> {
-    let elements = networks.iter().flat_map(|network| {
-        let start = Some((Key::from(network.network()), SetElementFlags::empty()));
-        let behind = address_behind(*network);
-        let end = behind.map(|address| (address.into(), SetElementFlags::IntervalEnd));
-        start.into_iter().chain(end)
-    });
+    let boundary = |address: IpAddr, flags: SetElementFlags| {
+        let Key(key) = address.into();
+        emit(&ListAttribute::Element(vec![
+            SetElementAttribute::Key(DataAttribute::Value(key)),
+            SetElementAttribute::Flags(flags),
+        ]))
+    };
+    let mut elements = Vec::new();
+    for network in networks {
+        elements.push(boundary(network.network(), SetElementFlags::empty()));
+        if let Some(end) = address_behind(*network) {
+            elements.push(boundary(end, SetElementFlags::IntervalEnd));
+        }
+    }
     elements
-        .map(|(Key(key), flags)| {
-            let attributes = vec![
-                SetElementAttribute::Key(DataAttribute::Value(key)),
-                SetElementAttribute::Flags(flags),
-            ];
-            emit(&ListAttribute::Element(attributes))
-        })
-        .collect()
 }
 
-/// `None` if the network ends with the last address of its family.
+/// The first address behind a network; `None` if the network ends with the last address of its family.
 fn address_behind(network: IpNetwork) -> Option<IpAddr> {
     match network.broadcast() {
         IpAddr::V4(last) => u32::from(last)
@@ -106,29 +117,20 @@ pub(super) fn encode(element: &Element) -> Vec<u8> {
     encode_with_note(element, None)
 }
 
-/// Encodes each nesting level once. The packet crate computes the lengths of all inner attributes again at each level.
+/// Encodes an element, and stores `note` in its user data unless the note is longer than [`MAX_NOTE`].
+///
+/// Each element is encoded on its own, because the packet crate computes the lengths of all inner attributes again at
+/// each nesting level.
 pub(super) fn encode_with_note(element: &Element, note: Option<&[u8]>) -> Vec<u8> {
     let mut attributes = vec![SetElementAttribute::Key(DataAttribute::Value(
         element.key.0.clone(),
     ))];
-    let value = element.value.as_ref().and_then(|value| match value {
-        Value::Jump(chain) => Some(DataAttribute::Verdict(vec![
-            VerdictAttribute::Code(Verdict::Jump),
-            VerdictAttribute::Chain(chain.clone()),
-        ])),
-        Value::Address(address) => Some(DataAttribute::Value(Key::from(*address).0)),
-        Value::AddressPort(address, port) => {
-            let mut bytes = Key::from(*address).0;
-            bytes.extend(port.to_be_bytes());
-            bytes.extend([0, 0]);
-            Some(DataAttribute::Value(bytes))
-        }
-        Value::Packets(_) => None,
-    });
+    let value = element.value.as_ref().and_then(encode_value);
     attributes.extend(value.map(SetElementAttribute::Data));
-    let mut user_data = element.comment.as_deref().map(comment);
+    let mut user_data = element.comment.as_deref().map(encode_comment);
     if let Some(note) = note
-        && let Ok(length @ ..=MAX_NOTE) = u8::try_from(note.len())
+        && let Ok(length) = u8::try_from(note.len())
+        && length <= MAX_NOTE
     {
         let bytes = user_data.get_or_insert_default();
         bytes.extend([NOTE, length]);
@@ -138,6 +140,26 @@ pub(super) fn encode_with_note(element: &Element, note: Option<&[u8]>) -> Vec<u8
     emit(&ListAttribute::Element(attributes))
 }
 
+/// `None` for a value that only the kernel sets.
+fn encode_value(value: &Value) -> Option<DataAttribute> {
+    match value {
+        Value::Jump(chain) => Some(DataAttribute::Verdict(vec![
+            VerdictAttribute::Code(Verdict::Jump),
+            VerdictAttribute::Chain(chain.clone()),
+        ])),
+        Value::Address(address) => Some(DataAttribute::Value(Key::from(*address).0)),
+        Value::AddressPort(address, port) => {
+            let mut bytes = Key::from(*address).0;
+            bytes.extend(port.to_be_bytes());
+            // The port is padded to a register of four bytes.
+            bytes.extend([0, 0]);
+            Some(DataAttribute::Value(bytes))
+        }
+        Value::Packets(_) => None,
+    }
+}
+
+/// The element with this key; `None` if the element, its set or its table does not exist.
 pub(super) fn get(
     socket: &mut Socket,
     table: Table,
@@ -148,36 +170,46 @@ pub(super) fn get(
     Ok(found.and_then(|elements| elements.into_iter().next()))
 }
 
+/// The comment and the note of an element; `None` unless it exists and has both.
 pub(super) fn comment_and_note(
     socket: &mut Socket,
     table: Table,
     set: &str,
     key: &Key,
 ) -> Result<Option<(String, Vec<u8>)>> {
-    /// `NFTA_LIST_ELEM`, and in it `NFTA_SET_ELEM_USERDATA`.
-    const ELEMENT: u16 = 1;
-    const USER_DATA: u16 = 6;
-    let user_data = get_with(socket, table, set, key, |payload| {
-        let element = find(&find(body(payload), ELEMENTS), ELEMENT);
-        Ok(find(&element, USER_DATA))
-    })?
-    .unwrap_or_default();
-    Ok(read_comment(&user_data).zip(find_user_data(&user_data, NOTE).map(<[u8]>::to_vec)))
+    let found = get_with(socket, table, set, key, |payload| {
+        let user_data = find_attribute(first_element(payload), NFTA_SET_ELEM_USERDATA);
+        let note = find_user_data(user_data, NOTE).map(<[u8]>::to_vec);
+        Ok(read_comment(user_data).zip(note))
+    })?;
+    Ok(found.flatten())
 }
 
+/// The value of a map for this key, in the kernel's encoding; `None` if the element does not exist.
 pub(super) fn value_bytes(
     socket: &mut Socket,
     table: Table,
     map: &str,
     key: &Key,
 ) -> Result<Option<Vec<u8>>> {
-    /// `NFTA_LIST_ELEM`, in it `NFTA_SET_ELEM_DATA`, and in that `NFTA_DATA_VALUE`.
-    const PATH: [u16; 4] = [ELEMENTS, 1, 2, 1];
     get_with(socket, table, map, key, |payload| {
-        Ok(PATH.into_iter().fold(body(payload), attribute).to_vec())
+        let value = find_nested(
+            first_element(payload),
+            &[NFTA_SET_ELEM_DATA, NFTA_DATA_VALUE],
+        );
+        Ok(value.to_vec())
     })
 }
 
+/// The attributes of the first element in a message.
+fn first_element(payload: &[u8]) -> &[u8] {
+    find_nested(
+        body(payload),
+        &[NFTA_SET_ELEM_LIST_ELEMENTS, NFTA_LIST_ELEM],
+    )
+}
+
+/// Requests the element with this key, and passes the reply to `parse`; `None` if the element does not exist.
 fn get_with<T>(
     socket: &mut Socket,
     table: Table,
@@ -194,11 +226,14 @@ fn get_with<T>(
     socket.get(GET_ELEMENT, &query, object, parse)
 }
 
+/// The elements in the first message of a listing. The socket can start no other dump afterwards.
 pub(super) fn first(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
     let found = socket.start_of_dump(GET_ELEMENT, &list_query(table, set), parse)?;
+    // `None`: the kernel does not list the set.
     Ok(found.unwrap_or_default())
 }
 
+/// The request for all elements of a set.
 fn list_query(table: Table, set: &str) -> Vec<u8> {
     let of_set = [
         SetElementList::Table(table.name.to_owned()),
@@ -207,6 +242,7 @@ fn list_query(table: Table, set: &str) -> Vec<u8> {
     message(table.family, &Attributes(&of_set))
 }
 
+/// All elements of a set; empty if it does not exist.
 pub(super) fn list(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
     let query = list_query(table, set);
     let found = socket.dump(GET_ELEMENT, &query, "elements", |_, payload| {
@@ -218,14 +254,14 @@ pub(super) fn list(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<E
     }
 }
 
-/// Parses the lists here, because `VecListAttribute` of the packet crate encodes the whole list for each of its
-/// elements.
+/// Parses the elements in a message. The list is split here, because `VecListAttribute` of the packet crate encodes the
+/// whole list for each of its elements.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Element>> {
     let malformed = || Error::decode("a set's elements");
     let mut elements = Vec::new();
     for list in NlasIterator::new(body(payload)) {
         let list = list.map_err(malformed())?;
-        if list.kind() != ELEMENTS {
+        if list.kind() != NFTA_SET_ELEM_LIST_ELEMENTS {
             continue;
         }
         for element in NlasIterator::new(list.value()) {
@@ -234,53 +270,73 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Element>> {
                 let why = DecodeError::from("an element's key or value is cut short".to_owned());
                 return Err(malformed()(why));
             }
-            let decoded = decode(ListAttribute::parse(&element).map_err(malformed())?);
-            elements.extend(decoded.map(|mut decoded| {
-                decoded.value = decoded.value.or_else(|| packets(element.value()));
-                decoded
-            }));
+            let parsed = ListAttribute::parse(&element).map_err(malformed())?;
+            let Some(mut decoded) = decode(parsed) else {
+                continue;
+            };
+            if decoded.value.is_none() {
+                decoded.value = counted_packets(element.value());
+            }
+            elements.push(decoded);
         }
     }
     Ok(elements)
 }
 
-/// The count of an element's `counter`.
-fn packets(element: &[u8]) -> Option<Value> {
-    /// `NFTA_SET_ELEM_EXPR`; in it `NFTA_EXPR_NAME` and `NFTA_EXPR_DATA`, which contains `NFTA_COUNTER_PACKETS`.
-    const EXPRESSION: u16 = 7;
-    const NAME: u16 = 1;
-    const DATA: u16 = 2;
-    const PACKETS: u16 = 2;
-    let expression = find(element, EXPRESSION);
-    if find(&expression, NAME) != b"counter\0" {
+/// The count of an element's `counter`; `None` if it has no counter.
+fn counted_packets(element: &[u8]) -> Option<Value> {
+    const NFTA_EXPR_NAME: u16 = 1;
+    const NFTA_EXPR_DATA: u16 = 2;
+    const NFTA_COUNTER_PACKETS: u16 = 2;
+    let expression = find_attribute(element, NFTA_SET_ELEM_EXPR);
+    if find_attribute(expression, NFTA_EXPR_NAME) != b"counter\0" {
         return None;
     }
-    let bytes = find(&find(&expression, DATA), PACKETS).try_into().ok()?;
-    Some(Value::Packets(u64::from_be_bytes(bytes)))
+    let count = as_array(find_nested(
+        expression,
+        &[NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS],
+    ))?;
+    Some(Value::Packets(u64::from_be_bytes(count)))
 }
 
 /// Whether the nested attributes of an element's key and value have valid lengths, which the packet crate does not
 /// check.
 fn is_whole(element: &[u8]) -> bool {
-    /// `NFTA_SET_ELEM_KEY`, `NFTA_SET_ELEM_DATA`, `NFTA_SET_ELEM_EXPR`, `NFTA_SET_ELEM_KEY_END`.
-    const NESTED: [u16; 4] = [1, 2, 7, 10];
-    NlasIterator::new(element).all(|attribute| {
-        attribute.is_ok_and(|attribute| {
-            !NESTED.contains(&attribute.kind()) || NlaBuffer::new_checked(attribute.value()).is_ok()
-        })
-    })
+    const NESTED: [u16; 4] = [
+        NFTA_SET_ELEM_KEY,
+        NFTA_SET_ELEM_DATA,
+        NFTA_SET_ELEM_EXPR,
+        NFTA_SET_ELEM_KEY_END,
+    ];
+    for attribute in NlasIterator::new(element) {
+        let Ok(attribute) = attribute else {
+            return false;
+        };
+        let is_nested = NESTED.contains(&attribute.kind());
+        if is_nested && NlaBuffer::new_checked(attribute.value()).is_err() {
+            return false;
+        }
+    }
+    true
 }
 
+/// Converts an element from the form of the packet crate; `None` if it has no key.
 fn decode(element: ListAttribute<SetElementAttribute>) -> Option<Element> {
     let ListAttribute::Element(attributes) = element else {
         return None;
     };
-    let (mut key, mut value, mut comment) = (None, None, None);
+    let mut key = None;
+    let mut value = None;
+    let mut comment = None;
     for attribute in attributes {
         match attribute {
             SetElementAttribute::Key(DataAttribute::Value(bytes)) => key = Some(Key(bytes)),
-            SetElementAttribute::Data(DataAttribute::Verdict(verdict)) => value = jump(verdict),
-            SetElementAttribute::Data(DataAttribute::Value(bytes)) => value = target(bytes),
+            SetElementAttribute::Data(DataAttribute::Verdict(verdict)) => {
+                value = decode_jump(verdict)
+            }
+            SetElementAttribute::Data(DataAttribute::Value(bytes)) => {
+                value = decode_nat_target(&bytes)
+            }
             SetElementAttribute::UserData(bytes) => comment = read_comment(&bytes),
             _ => {}
         }
@@ -292,20 +348,20 @@ fn decode(element: ListAttribute<SetElementAttribute>) -> Option<Element> {
     })
 }
 
-/// Decodes an address, alone or with a port. Each is padded to registers of four bytes.
-fn target(mut bytes: Vec<u8>) -> Option<Value> {
-    if matches!(bytes.len(), 4 | 16) {
-        return Key(bytes).address().map(Value::Address);
+/// Decodes an address, alone or with a port that is padded to four bytes; `None` for a value of another length.
+fn decode_nat_target(bytes: &[u8]) -> Option<Value> {
+    if let Some(address) = ip(bytes) {
+        return Some(Value::Address(address));
     }
-    let port = bytes.split_off(bytes.len().checked_sub(4)?);
-    let address = Key(bytes).address()?;
+    let (address, &[high, low, _, _]) = bytes.split_last_chunk()?;
     Some(Value::AddressPort(
-        address,
-        u16::from_be_bytes([port[0], port[1]]),
+        ip(address)?,
+        u16::from_be_bytes([high, low]),
     ))
 }
 
-fn jump(verdict: Vec<VerdictAttribute>) -> Option<Value> {
+/// `None` for a verdict that names no chain.
+fn decode_jump(verdict: Vec<VerdictAttribute>) -> Option<Value> {
     verdict.into_iter().find_map(|attribute| match attribute {
         VerdictAttribute::Chain(chain) => Some(Value::Jump(chain)),
         _ => None,

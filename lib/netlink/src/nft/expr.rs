@@ -1,4 +1,10 @@
 //! Matches and statements of a rule. The documentation of each function shows the syntax of the `nft` program.
+//!
+//! The kernel runs a rule as a program for a few registers. One match therefore consists of several [`Step`]s: one loads
+//! a field of the packet into a register, another may mask it, and the last compares it or looks it up in a set. The
+//! helpers in this file use the first register unless they take another one. An [`Expr`] is a list of encoded steps.
+//!
+//! The constants that begin with `NFT` are from include/uapi/linux/netfilter/nf_tables.h.
 
 mod access;
 pub(super) mod concatenation;
@@ -11,9 +17,7 @@ pub(super) mod service;
 mod state;
 mod xt;
 
-use std::net::IpAddr;
-
-use base::{IpFamily, Mac};
+use base::{IpFamily, Mac, Protocol};
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{
@@ -24,14 +28,56 @@ use netlink_packet_netfilter::nftables::{
 use self::service::ServiceKey;
 use super::message::Attributes;
 use super::set::Key;
+use crate::attributes::{ATTRIBUTE_HEADER_LENGTH, octets, skip};
 use crate::request::emit;
 
 /// `NFT_PAYLOAD_LL_HEADER`, `NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`.
 const LINK_HEADER: u32 = 0;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
-/// `NF_DROP`.
-const DROP: u32 = 0;
+/// The offsets of the ports in the header of TCP, UDP or SCTP, and their length.
+const SOURCE_PORT_OFFSET: u32 = 0;
+const DESTINATION_PORT_OFFSET: u32 = 2;
+const PORT_LENGTH: u32 = 2;
+const UDP_HEADER_LENGTH: u32 = 8;
+/// The offset of the VNI in a UDP packet with a VXLAN header (RFC 7348, section 5).
+const VNI_OFFSET: u32 = UDP_HEADER_LENGTH + 4;
+/// The offset of the source in an Ethernet header, and the length of a MAC.
+const SOURCE_MAC_OFFSET: u32 = 6;
+const MAC_LENGTH: u32 = 6;
+/// `IPPROTO_…`.
+const TCP: u8 = Protocol::Tcp.number();
+const UDP: u8 = Protocol::Udp.number();
+const ICMPV6: u8 = 58;
+
+// The numbers that several files of expressions need.
+const NFT_REG_1: u32 = 1;
+const NFT_REG32_00: u32 = 8;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_EXPR_NAME: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
+const NFTA_DATA_VALUE: u16 = 1;
+const NFTA_META_DREG: u16 = 1;
+const NFTA_META_KEY: u16 = 2;
+const NFTA_CT_DREG: u16 = 1;
+const NFTA_CT_KEY: u16 = 2;
+const NFT_CT_PROTO_DST: u32 = 12;
+const NFT_CT_DST_IP: u32 = 20;
+const NFT_CT_DST_IP6: u32 = 22;
+const NFTA_PAYLOAD_BASE: u16 = 2;
+const NFTA_PAYLOAD_OFFSET: u16 = 3;
+const NFTA_PAYLOAD_LEN: u16 = 4;
+const NFTA_NAT_TYPE: u16 = 1;
+const NFTA_NAT_FAMILY: u16 = 2;
+const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
+const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
+const NFT_NAT_SNAT: u32 = 0;
+const NFT_NAT_DNAT: u32 = 1;
+const NFTA_DYNSET_SET_NAME: u16 = 1;
+const NFTA_DYNSET_OP: u16 = 3;
+const NFTA_DYNSET_SREG_KEY: u16 = 4;
+const NFTA_DYNSET_EXPR: u16 = 7;
+const NFT_DYNSET_OP_UPDATE: u32 = 1;
 
 /// A sequence of expressions, combined with [`Expr::then`].
 #[derive(Clone, Debug, Default)]
@@ -46,33 +92,31 @@ pub enum Op {
     NotEqual,
 }
 
-/// One encoded expression. It is encoded immediately, because the packet crate computes the lengths of all inner
-/// attributes again at each nesting level.
+/// One encoded expression of the kernel. A step is encoded immediately, because the packet crate computes the lengths
+/// of all inner attributes again at each nesting level.
 #[derive(Clone, Debug)]
 struct Step(Vec<u8>);
 
 impl Step {
     /// Encodes an expression, given its name and its encoded attributes.
     fn new(name: &str, data: Vec<u8>) -> Self {
-        /// `NFTA_LIST_ELEM`, `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
-        const ELEMENT: u16 = 1;
-        const NAME: u16 = 1;
-        const DATA: u16 = 2;
         let mut step = Vec::with_capacity(64);
-        // The length is set at the end.
-        put(&mut step, ELEMENT | NLA_F_NESTED, &[]);
-        put(&mut step, NAME, &[name.as_bytes(), &[0]]);
+        // The outer attribute contains the other two, so its length is set at the end.
+        push_attribute(&mut step, NFTA_LIST_ELEM | NLA_F_NESTED, &[]);
+        push_attribute(&mut step, NFTA_EXPR_NAME, &[name.as_bytes(), &[0]]);
         if !data.is_empty() {
-            put(&mut step, DATA | NLA_F_NESTED, &[&data]);
+            push_attribute(&mut step, NFTA_EXPR_DATA | NLA_F_NESTED, &[&data]);
         }
+        // An expression has a few hundred bytes at most.
         let length = u16::try_from(step.len()).unwrap_or(u16::MAX);
         step[..2].copy_from_slice(&length.to_ne_bytes());
         Self(step)
     }
 
+    /// The name of the expression, such as `cmp`.
     fn name(&self) -> &[u8] {
-        // The headers of the element and of its name precede the name.
-        let text = self.0.get(8..).unwrap_or_default();
+        // The headers of the outer attribute and of the name's attribute precede the name.
+        let text = skip(&self.0, 2 * ATTRIBUTE_HEADER_LENGTH);
         text.split(|byte| *byte == 0).next().unwrap_or_default()
     }
 
@@ -94,13 +138,16 @@ impl Step {
     }
 }
 
-/// Appends an attribute, padded to a multiple of four bytes.
-fn put(bytes: &mut Vec<u8>, kind: u16, value: &[&[u8]]) {
-    let length = 4 + value.iter().map(|part| part.len()).sum::<usize>();
-    let length = u16::try_from(length).unwrap_or(u16::MAX);
+/// Appends an attribute whose value consists of `parts`, padded to a multiple of four bytes.
+fn push_attribute(bytes: &mut Vec<u8>, kind: u16, parts: &[&[u8]]) {
+    let value_length: usize = parts.iter().map(|part| part.len()).sum();
+    // An attribute of an expression has a few hundred bytes at most.
+    let length = u16::try_from(ATTRIBUTE_HEADER_LENGTH + value_length).unwrap_or(u16::MAX);
     bytes.extend_from_slice(&length.to_ne_bytes());
     bytes.extend_from_slice(&kind.to_ne_bytes());
-    value.iter().for_each(|part| bytes.extend_from_slice(part));
+    for part in parts {
+        bytes.extend_from_slice(part);
+    }
     bytes.resize(bytes.len().next_multiple_of(4), 0);
 }
 
@@ -120,30 +167,44 @@ impl From<Expressions> for Step {
 
 /// An address field of the IP header.
 #[derive(Clone, Copy)]
-enum Field {
+enum AddressField {
     Source,
     Destination,
 }
 
-impl Field {
+impl AddressField {
+    /// The offset of the field in the IP header of `family` (RFC 791, section 3.1; RFC 8200, section 3).
+    fn offset(self, family: IpFamily) -> u32 {
+        match self {
+            Self::Source => family.choose(12, 8),
+            Self::Destination => family.choose(16, 24),
+        }
+    }
+
     /// Loads the field from the IP header of `family`.
     fn load(self, family: IpFamily) -> Step {
-        let (offset, length) = match (family, self) {
-            (IpFamily::Ipv4, Self::Source) => (12, 4),
-            (IpFamily::Ipv4, Self::Destination) => (16, 4),
-            (IpFamily::Ipv6, Self::Source) => (8, 16),
-            (IpFamily::Ipv6, Self::Destination) => (24, 16),
-        };
-        payload(NETWORK_HEADER, offset, length)
+        load_payload(NETWORK_HEADER, self.offset(family), address_length(family))
     }
 }
 
-/// `NFTA_FIB_F_SADDR` and `NFTA_FIB_F_DADDR`.
-const FIB_SOURCE: u32 = 1;
-const FIB_DESTINATION: u32 = 2;
-/// `RTN_UNICAST` and `RTN_LOCAL`.
-const UNICAST: u32 = 1;
-const LOCAL: u32 = 2;
+/// The length of an address in bytes.
+fn address_length(family: IpFamily) -> u32 {
+    family.choose(4, 16)
+}
+
+/// The kernel's number of an address family.
+fn nfproto(family: IpFamily) -> u8 {
+    const NFPROTO_IPV4: u8 = 2;
+    const NFPROTO_IPV6: u8 = 10;
+    family.choose(NFPROTO_IPV4, NFPROTO_IPV6)
+}
+
+/// The flags of the expression `fib` that select the address to look up.
+const NFTA_FIB_F_SADDR: u32 = 1;
+const NFTA_FIB_F_DADDR: u32 = 2;
+/// Types of routes, include/uapi/linux/rtnetlink.h.
+const RTN_UNICAST: u32 = 1;
+const RTN_LOCAL: u32 = 2;
 
 impl Expr {
     /// `self` followed by `next`.
@@ -156,34 +217,46 @@ impl Expr {
     /// `ether saddr MAC`.
     pub fn ether_source(mac: Mac) -> Self {
         Self(vec![
-            payload(LINK_HEADER, 6, 6),
+            load_payload(LINK_HEADER, SOURCE_MAC_OFFSET, MAC_LENGTH),
             compare(mac.bytes().to_vec()),
         ])
     }
 
     /// `ip saddr vmap @MAP`, or `ip6 saddr`.
     pub fn source_vmap(family: IpFamily, map: &str) -> Self {
-        Self::of_family(family).then(Self(vec![Field::Source.load(family), verdict_of(map)]))
+        Self::of_family(family).then(Self(vec![
+            AddressField::Source.load(family),
+            look_up_verdict(map),
+        ]))
     }
 
     /// `ip daddr vmap @MAP`, or `ip6 daddr`.
     pub fn destination_vmap(family: IpFamily, map: &str) -> Self {
-        Self::of_family(family).then(Self(vec![Field::Destination.load(family), verdict_of(map)]))
+        Self::of_family(family).then(Self(vec![
+            AddressField::Destination.load(family),
+            look_up_verdict(map),
+        ]))
     }
 
     /// `iifname vmap @MAP`.
     pub fn input_interface_vmap(map: &str) -> Self {
-        Self(vec![load_meta(MetaKey::Iifname), verdict_of(map)])
+        Self(vec![load_meta(MetaKey::Iifname), look_up_verdict(map)])
     }
 
     /// `ip saddr @SET`, or `ip6 saddr`.
     pub fn source_in_set(family: IpFamily, set: &str) -> Self {
-        Self::of_family(family).then(Self(vec![Field::Source.load(family), member(set)]))
+        Self::of_family(family).then(Self(vec![
+            AddressField::Source.load(family),
+            is_in_set(set),
+        ]))
     }
 
     /// `ip daddr @SET`, or `ip6 daddr`.
     pub fn destination_in_set(family: IpFamily, set: &str) -> Self {
-        Self::of_family(family).then(Self(vec![Field::Destination.load(family), member(set)]))
+        Self::of_family(family).then(Self(vec![
+            AddressField::Destination.load(family),
+            is_in_set(set),
+        ]))
     }
 
     /// `udp dport PORT`.
@@ -193,10 +266,10 @@ impl Expr {
 
     /// `udp dport PORT vxlan vni VNI`.
     pub fn vxlan(port: u16, vni: u32) -> Self {
-        // In the VXLAN header, which follows the UDP header (RFC 7348, section 5).
+        // A VNI has three bytes.
         let [_, vni @ ..] = vni.to_be_bytes();
         Self::udp_destination_port(port).then(Self(vec![
-            payload(TRANSPORT_HEADER, 8 + 4, 3),
+            load_payload(TRANSPORT_HEADER, VNI_OFFSET, 3),
             compare(vni.to_vec()),
         ]))
     }
@@ -204,57 +277,57 @@ impl Expr {
     /// `udp dport PORT @th,64,32 START`: matches UDP packets whose payload begins with these bytes.
     pub fn udp_payload(port: u16, start: [u8; 4]) -> Self {
         Self::udp_destination_port(port).then(Self(vec![
-            payload(TRANSPORT_HEADER, 8, 4),
+            load_payload(TRANSPORT_HEADER, UDP_HEADER_LENGTH, 4),
             compare(start.to_vec()),
         ]))
     }
 
     /// `fib daddr type local`: matches packets to an address of this host.
     pub fn destination_is_local() -> Self {
-        Self::address_type(FIB_DESTINATION, LOCAL, Op::Equal)
+        Self::address_type(NFTA_FIB_F_DADDR, RTN_LOCAL, Op::Equal)
     }
 
-    /// `fib daddr type unicast`, or `!= unicast`: matches packets to one other host, or those that this host may receive, including
-    /// broadcasts and multicasts.
+    /// `fib daddr type unicast`, or `!= unicast`: matches packets to one other host, or those that this host may
+    /// receive, including broadcasts and multicasts.
     pub fn destination_is_remote(op: Op) -> Self {
-        Self::address_type(FIB_DESTINATION, UNICAST, op)
+        Self::address_type(NFTA_FIB_F_DADDR, RTN_UNICAST, op)
     }
 
     /// `fib saddr type local`, or `!= local`: matches packets from an address of this host, or from others.
     pub fn source_is_local(op: Op) -> Self {
-        Self::address_type(FIB_SOURCE, LOCAL, op)
+        Self::address_type(NFTA_FIB_F_SADDR, RTN_LOCAL, op)
     }
 
-    fn address_type(address: u32, kind: u32, op: Op) -> Self {
-        /// `NFT_REG_1`, `NFT_FIB_RESULT_ADDRTYPE`.
-        const REGISTER: u32 = 1;
-        const ADDRESS_TYPE: u32 = 3;
-        let fields = [(1, REGISTER), (2, ADDRESS_TYPE), (3, address)];
+    /// Compares the type of the route to an address, which `address_flag` selects, with `route_type`.
+    fn address_type(address_flag: u32, route_type: u32, op: Op) -> Self {
+        const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
         Self(vec![
-            untyped("fib", &fields),
-            compared(kind.to_ne_bytes().to_vec(), op),
+            look_up_route(NFT_FIB_RESULT_ADDRTYPE, address_flag),
+            compare_with(route_type.to_ne_bytes().to_vec(), op),
         ])
     }
 
-    /// `fib saddr . iif oif missing`: the route to the source does not use the input interface (strict reverse path filter).
+    /// `fib saddr . iif oif missing`: the route to the source does not use the input interface (strict reverse path
+    /// filter).
     pub fn return_route_missing() -> Self {
-        /// `NFT_REG_1`, `NFT_FIB_RESULT_OIF`, and `NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT`.
-        const REGISTER: u32 = 1;
-        const OUTPUT_INTERFACE: u32 = 1;
-        const FLAGS: u32 = 1 | 8 | 32;
-        let fields = [(1, REGISTER), (2, OUTPUT_INTERFACE), (3, FLAGS)];
-        Self(vec![untyped("fib", &fields), compare(vec![0; 4])])
+        const NFT_FIB_RESULT_OIF: u32 = 1;
+        const NFTA_FIB_F_IIF: u32 = 8;
+        const NFTA_FIB_F_PRESENT: u32 = 32;
+        let flags = NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT;
+        let no_route = vec![0; 4];
+        Self(vec![
+            look_up_route(NFT_FIB_RESULT_OIF, flags),
+            compare(no_route),
+        ])
     }
 
     /// `fib saddr oifname "PREFIX*"`: the route to the source uses such an interface.
     pub fn return_route_uses_prefix(prefix: &str) -> Self {
-        /// `NFT_REG_1`, `NFT_FIB_RESULT_OIFNAME`, and `NFTA_FIB_F_SADDR`.
-        const REGISTER: u32 = 1;
-        const INTERFACE_NAME: u32 = 2;
-        const FLAGS: u32 = 1;
-        let fields = [(1, REGISTER), (2, INTERFACE_NAME), (3, FLAGS)];
-        let prefix = prefix.as_bytes().to_vec();
-        Self(vec![untyped("fib", &fields), compare(prefix)])
+        const NFT_FIB_RESULT_OIFNAME: u32 = 2;
+        Self(vec![
+            look_up_route(NFT_FIB_RESULT_OIFNAME, NFTA_FIB_F_SADDR),
+            compare(prefix.as_bytes().to_vec()),
+        ])
     }
 
     /// `notrack`.
@@ -264,25 +337,27 @@ impl Expr {
 
     /// `log prefix "PREFIX" group GROUP`: copies the packet to the listener of the group, if it has one.
     pub fn log(group: u16, prefix: &str) -> Self {
-        /// `NFTA_LOG_GROUP`, `NFTA_LOG_PREFIX`.
-        const GROUP: u16 = 1;
-        const PREFIX: u16 = 2;
+        const NFTA_LOG_GROUP: u16 = 1;
+        const NFTA_LOG_PREFIX: u16 = 2;
         let fields = [
-            attribute(GROUP, &group.to_be_bytes()),
-            attribute(PREFIX, &[prefix.as_bytes(), &[0]].concat()),
+            attribute(NFTA_LOG_GROUP, &group.to_be_bytes()),
+            text_attribute(NFTA_LOG_PREFIX, prefix),
         ];
         Self(vec![Step::new("log", fields.concat())])
     }
 
     /// `queue flags bypass to NUMBER`: holds the packet for the reader of the queue, if it has one.
     pub fn queue(number: u16) -> Self {
-        /// `NFTA_QUEUE_NUM`, `NFTA_QUEUE_TOTAL`, and `NFTA_QUEUE_FLAGS`, in which 1 is `NFT_QUEUE_FLAG_BYPASS`.
-        const FIELDS: [u16; 3] = [1, 2, 3];
-        let fields = FIELDS
-            .into_iter()
-            .zip([number, 1, 1])
-            .flat_map(|(kind, value)| attribute(kind, &value.to_be_bytes()));
-        Self(vec![Step::new("queue", fields.collect())])
+        const NFTA_QUEUE_NUM: u16 = 1;
+        const NFTA_QUEUE_TOTAL: u16 = 2;
+        const NFTA_QUEUE_FLAGS: u16 = 3;
+        const NFT_QUEUE_FLAG_BYPASS: u16 = 1;
+        let fields = [
+            attribute(NFTA_QUEUE_NUM, &number.to_be_bytes()),
+            attribute(NFTA_QUEUE_TOTAL, &1_u16.to_be_bytes()),
+            attribute(NFTA_QUEUE_FLAGS, &NFT_QUEUE_FLAG_BYPASS.to_be_bytes()),
+        ];
+        Self(vec![Step::new("queue", fields.concat())])
     }
 
     /// `masquerade`.
@@ -292,9 +367,8 @@ impl Expr {
 
     /// `accept`.
     pub fn accept() -> Self {
-        /// `NF_ACCEPT`.
-        const ACCEPT: u32 = 1;
-        verdict(Verdict::Other(ACCEPT))
+        const NF_ACCEPT: u32 = 1;
+        verdict(Verdict::Other(NF_ACCEPT))
     }
 
     /// `return`.
@@ -304,7 +378,8 @@ impl Expr {
 
     /// `drop`.
     pub fn drop_packet() -> Self {
-        verdict(Verdict::Other(DROP))
+        const NF_DROP: u32 = 0;
+        verdict(Verdict::Other(NF_DROP))
     }
 
     /// The modules that provide the expressions, except for those that `nf_tables` itself contains.
@@ -321,37 +396,31 @@ impl Expr {
         steps.concat()
     }
 
-    fn within(field: Field, network: IpNetwork, op: Op) -> Self {
+    /// Matches packets of the family of `network` whose address is in that network, or with [`Op::NotEqual`] is not.
+    fn within(field: AddressField, network: IpNetwork, op: Op) -> Self {
         Self::of_family(IpFamily::of(network.ip())).then(Self::masked(field, network, op))
     }
 
-    /// Does not check the address family.
-    fn masked(field: Field, network: IpNetwork, op: Op) -> Self {
+    /// As [`Self::within`], but does not check the address family.
+    fn masked(field: AddressField, network: IpNetwork, op: Op) -> Self {
         Self(vec![
             field.load(IpFamily::of(network.ip())),
-            mask(bytes(network.mask())),
-            compared(bytes(network.network()), op),
+            mask(octets(network.mask())),
+            compare_with(octets(network.network()), op),
         ])
     }
 
     /// `meta nfproto ipv4` or `ipv6`, required before expressions that read the header of that family.
     pub fn of_family(family: IpFamily) -> Self {
-        const NFPROTO_IPV4: u8 = 2;
-        const NFPROTO_IPV6: u8 = 10;
-        let protocol = family.choose(NFPROTO_IPV4, NFPROTO_IPV6);
-        Self(vec![load_meta(MetaKey::Nfproto), compare(vec![protocol])])
-    }
-}
-
-fn bytes(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(v4) => v4.octets().to_vec(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
+        Self(vec![
+            load_meta(MetaKey::Nfproto),
+            compare(vec![nfproto(family)]),
+        ])
     }
 }
 
 /// Loads a constant.
-fn load(register: Register, value: Vec<u8>) -> Step {
+fn load_constant(register: Register, value: Vec<u8>) -> Step {
     Expressions::Immediate(vec![
         Immediate::DestinationRegister(register),
         Immediate::Data(DataAttribute::Value(value)),
@@ -359,6 +428,7 @@ fn load(register: Register, value: Vec<u8>) -> Step {
     .into()
 }
 
+/// Loads a property of the packet that is not in its headers.
 fn load_meta(key: MetaKey) -> Step {
     Expressions::Meta(vec![
         Meta::Key(key),
@@ -367,7 +437,8 @@ fn load_meta(key: MetaKey) -> Step {
     .into()
 }
 
-fn payload(base: u32, offset: u32, length: u32) -> Step {
+/// Loads `length` bytes from `offset` in the header `base`, such as [`NETWORK_HEADER`].
+fn load_payload(base: u32, offset: u32, length: u32) -> Step {
     Expressions::Payload(vec![
         Payload::DestinationRegister(Register::Reg1),
         Payload::Base(base),
@@ -377,7 +448,30 @@ fn payload(base: u32, offset: u32, length: u32) -> Step {
     .into()
 }
 
+fn load_source_port() -> Step {
+    load_payload(TRANSPORT_HEADER, SOURCE_PORT_OFFSET, PORT_LENGTH)
+}
+
+fn load_destination_port() -> Step {
+    load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH)
+}
+
+/// Looks up a route as `flags` say, and loads its property `result`.
+fn look_up_route(result: u32, flags: u32) -> Step {
+    const NFTA_FIB_DREG: u16 = 1;
+    const NFTA_FIB_RESULT: u16 = 2;
+    const NFTA_FIB_FLAGS: u16 = 3;
+    let fields = [
+        (NFTA_FIB_DREG, NFT_REG_1),
+        (NFTA_FIB_RESULT, result),
+        (NFTA_FIB_FLAGS, flags),
+    ];
+    encode_step("fib", &fields)
+}
+
+/// Clears the bits of the loaded value that are not set in `mask`.
 fn mask(mask: Vec<u8>) -> Step {
+    // A mask has at most 16 bytes.
     let length = u32::try_from(mask.len()).unwrap_or_default();
     let xor = vec![0; mask.len()];
     Expressions::Bitwise(vec![
@@ -390,12 +484,13 @@ fn mask(mask: Vec<u8>) -> Step {
     .into()
 }
 
+/// Matches if the loaded value begins with `value`.
 fn compare(value: Vec<u8>) -> Step {
-    compared(value, Op::Equal)
+    compare_with(value, Op::Equal)
 }
 
-/// Matches if the loaded value is `value`, or is not.
-fn compared(value: Vec<u8>, op: Op) -> Step {
+/// Matches if the loaded value begins with `value`, or with [`Op::NotEqual`] if it does not.
+fn compare_with(value: Vec<u8>, op: Op) -> Step {
     let operator = match op {
         Op::Equal => Operator::Equal,
         Op::NotEqual => Operator::NotEqual,
@@ -408,7 +503,8 @@ fn compared(value: Vec<u8>, op: Op) -> Step {
     .into()
 }
 
-fn verdict_of(map: &str) -> Step {
+/// Applies the verdict that a map has for the loaded key, if it has one.
+fn look_up_verdict(map: &str) -> Step {
     Expressions::Lookup(vec![
         Lookup::Set(map.to_owned()),
         Lookup::SourceRegister(Register::Reg1),
@@ -418,7 +514,7 @@ fn verdict_of(map: &str) -> Step {
 }
 
 /// Matches if the loaded value is in a set.
-fn member(set: &str) -> Step {
+fn is_in_set(set: &str) -> Step {
     Expressions::Lookup(vec![
         Lookup::Set(set.to_owned()),
         Lookup::SourceRegister(Register::Reg1),
@@ -429,12 +525,18 @@ fn member(set: &str) -> Step {
 /// Encodes an attribute.
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(value.len() + 8);
-    put(&mut bytes, kind, &[value]);
+    push_attribute(&mut bytes, kind, &[value]);
     bytes
 }
 
-/// Encodes an expression that the packet crate does not support. Its fields are numbers in network byte order.
-fn untyped(name: &str, fields: &[(u16, u32)]) -> Step {
+/// Encodes an attribute whose value is a string with a final zero byte.
+fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
+    attribute(kind, &[text.as_bytes(), &[0]].concat())
+}
+
+/// Encodes an expression that the packet crate does not support. `fields` are its attributes by type and value, all of
+/// them numbers in network byte order.
+fn encode_step(name: &str, fields: &[(u16, u32)]) -> Step {
     let data = fields
         .iter()
         .flat_map(|(kind, value)| attribute(*kind, &value.to_be_bytes()))
@@ -442,6 +544,7 @@ fn untyped(name: &str, fields: &[(u16, u32)]) -> Step {
     Step::new(name, data)
 }
 
+/// A verdict that names no chain.
 fn verdict(code: Verdict) -> Expr {
     Expr(vec![
         Expressions::Immediate(vec![

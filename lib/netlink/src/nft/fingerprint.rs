@@ -1,7 +1,9 @@
-//! A digest of a table, computed from the transactions that wrote it or from a dump. Both are equal if the table is unchanged.
+//! A digest of a table, computed from the transactions that wrote it or from a dump. Both are equal if the table is
+//! unchanged.
 //!
-//! Requests and dumps have the same message types, so one parser reads both. Elements are hashed in any order and can be subtracted
-//! again: a change costs time in proportion to its own size, and a set without values costs constant memory.
+//! Requests and dumps have the same message types, so one parser reads both. Elements are hashed in any order and can
+//! be subtracted again: a change costs time in proportion to its own size, and a set without values costs constant
+//! memory.
 
 mod digest;
 
@@ -12,25 +14,28 @@ use netlink_packet_netfilter::nftables::SetAttribute;
 use super::message::{
     Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, GET_CHAIN,
     GET_ELEMENT, GET_FLOWTABLE, GET_OBJECT, GET_RULE, GET_SET, GET_TABLE, NEW_CHAIN, NEW_ELEMENT,
-    NEW_RULE, NEW_SET, NEW_TABLE, Table, body, message, names,
+    NEW_RULE, NEW_SET, NEW_TABLE, Table, body, chain_or_set_name, message, table_name,
 };
 use crate::error::Result;
 use crate::socket::Socket;
 
-/// Covers all that decides about packets, and comments. It leaves out handles, counters and the elements of dynamic sets. The default
-/// is the fingerprint of a missing table.
+/// A digest of all in a table that decides about packets, and of its comments. Handles, counters and the elements of
+/// dynamic sets are left out. The default is the fingerprint of a missing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint {
+    /// The digest of the table's own attributes; `None` if the table does not exist.
     table: Option<u64>,
     chains: BTreeMap<Box<str>, ChainDigest>,
     sets: BTreeMap<Box<str>, SetDigest>,
-    /// Stateful objects and flowtables, which no transaction of ours creates.
+    /// Whether the table has stateful objects or flowtables, which no transaction of ours creates.
     has_other_objects: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ChainDigest {
+    /// The digest of hook, type, policy and comment.
     definition: u64,
+    /// The digest of all rules in their order; 0 without rules.
     rules: u64,
 }
 
@@ -55,7 +60,8 @@ impl Fingerprint {
         self.sets.keys().map(|name| &**name)
     }
 
-    /// Whether the table has the sets, chains and rules of `part`. It can have further sets and chains, and any elements.
+    /// Whether the table has the sets, chains and rules of `part`. The table may have further sets and chains, and
+    /// any elements.
     pub fn has_definitions_of(&self, part: &Self) -> bool {
         let has_chain = |(name, chain)| self.chains.get(name) == Some(chain);
         let has_set = |name: &str, set: &SetDigest| {
@@ -70,28 +76,38 @@ impl Fingerprint {
 
     /// Whether the table has a chain with this name, but with another hook or policy than in `wanted`.
     pub(super) fn has_other_hook(&self, wanted: &Self, chain: &str) -> bool {
-        let both = self.chains.get(chain).zip(wanted.chains.get(chain));
-        both.is_some_and(|(own, other)| own.definition != other.definition)
+        match (self.chains.get(chain), wanted.chains.get(chain)) {
+            (Some(own), Some(wanted)) => own.definition != wanted.definition,
+            _ => false,
+        }
     }
 
-    /// Records a request, or a message of a dump.
+    /// Updates the fingerprint with a request of type `kind`, or with a message of a dump.
     pub(crate) fn record(&mut self, kind: u16, payload: &[u8]) {
         let attributes = body(payload);
-        let (_, name) = names(kind, payload);
+        let name = chain_or_set_name(kind, payload);
         match kind {
-            NEW_TABLE => _ = self.table.get_or_insert(digest::table(attributes)),
+            // Adding a table that exists changes nothing.
+            NEW_TABLE => {
+                self.table.get_or_insert(digest::table(attributes));
+            }
             DELETE_TABLE => *self = Self::default(),
             NEW_CHAIN => {
                 let chain = self.chains.entry(name.into()).or_default();
                 chain.definition = digest::chain(attributes);
             }
-            DELETE_CHAIN => _ = self.chains.remove(name),
-            NEW_RULE | DELETE_RULE => {
+            DELETE_CHAIN => {
+                self.chains.remove(name);
+            }
+            NEW_RULE => {
                 if let Some(chain) = self.chains.get_mut(name) {
-                    chain.rules = match kind {
-                        NEW_RULE => digest::append_rule(chain.rules, attributes),
-                        _ => 0,
-                    };
+                    chain.rules = digest::append_rule(chain.rules, attributes);
+                }
+            }
+            // The transactions that a fingerprint follows delete rules only by flushing their chain.
+            DELETE_RULE => {
+                if let Some(chain) = self.chains.get_mut(name) {
+                    chain.rules = 0;
                 }
             }
             NEW_SET => {
@@ -99,7 +115,9 @@ impl Fingerprint {
                 set.definition = digest::set(attributes);
                 set.is_dynamic = digest::is_dynamic_set(attributes);
             }
-            DELETE_SET => _ = self.sets.remove(name),
+            DELETE_SET => {
+                self.sets.remove(name);
+            }
             NEW_ELEMENT | DELETE_ELEMENT => {
                 if let Some(set) = self.sets.get_mut(name).filter(|set| !set.is_dynamic) {
                     set.record(kind, attributes);
@@ -111,11 +129,14 @@ impl Fingerprint {
 }
 
 impl SetDigest {
+    /// Adds the elements in a message of the type `NEW_ELEMENT`, or subtracts those in one of the type `DELETE_ELEMENT`.
     fn record(&mut self, kind: u16, attributes: &[u8]) {
-        for (key, value) in digest::elements(attributes) {
+        for digest::ElementDigest { key, value } in digest::elements(attributes) {
             if kind == NEW_ELEMENT {
                 self.keys = self.keys.wrapping_add(key);
-                self.values.extend(value.map(|value| (key, value)));
+                if let Some(value) = value {
+                    self.values.insert(key, value);
+                }
             } else {
                 self.keys = self.keys.wrapping_sub(key);
                 self.values.remove(&key);
@@ -132,53 +153,65 @@ pub(super) enum Scope {
     Definitions,
 }
 
-/// A transaction in any table marks a running dump as interrupted, so that on a busy host a long one would never succeed. Only the
-/// dump of chains is repeated, because its position counts those of all tables (`nf_tables_dump_chains`).
+/// Computes the fingerprint of a table from the kernel's dumps.
+///
+/// A transaction in any table marks a running dump as interrupted, so that on a busy host a long one would never succeed.
+/// Only the dump of chains is repeated, because its position counts the chains of all tables (`nf_tables_dump_chains`).
 pub(super) fn read(socket: &mut Socket, table: Table, scope: Scope) -> Result<Fingerprint> {
     let Some(mut found) = read_table(socket, table)? else {
         return Ok(Fingerprint::default());
     };
-    let is_ours = |kind, payload: &[u8]| names(kind, payload).0 == table.name;
-    let chains = socket.dump(GET_CHAIN, &query(table, None), "chains", |kind, payload| {
-        Ok(is_ours(kind, payload).then(|| payload.to_vec()))
+    let chains = socket.dump(GET_CHAIN, &query(table, None), "chains", |_, payload| {
+        let is_in_table = table_name(payload) == table.name;
+        Ok(is_in_table.then(|| payload.to_vec()))
     })?;
     for chain in chains {
         found.record(NEW_CHAIN, &chain);
     }
-    let mut scan = |found: &mut Fingerprint, kind, set: Option<&str>| {
-        let scanned = socket.scan(
-            kind,
-            &query(table, set),
-            "nftables objects",
-            |kind, payload| {
-                if is_ours(kind, payload) {
-                    found.record(kind, payload);
-                }
-            },
-        );
-        // The table or the set has just been deleted.
-        scanned.or_else(|error| {
-            if error.is_not_found() {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        })
-    };
     for kind in [GET_RULE, GET_SET, GET_OBJECT, GET_FLOWTABLE] {
-        scan(&mut found, kind, None)?;
+        record_dump(&mut found, socket, kind, table, None)?;
     }
     if scope == Scope::Definitions {
         return Ok(found);
     }
-    let sets = found.sets.iter().filter(|(_, set)| !set.is_dynamic);
-    for set in sets.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-        scan(&mut found, GET_ELEMENT, Some(&set))?;
+    let static_sets: Vec<Box<str>> = found
+        .sets
+        .iter()
+        .filter(|(_, set)| !set.is_dynamic)
+        .map(|(name, _)| name.clone())
+        .collect();
+    for set in static_sets {
+        record_dump(&mut found, socket, GET_ELEMENT, table, Some(&set))?;
     }
     Ok(found)
 }
 
-/// Reads only the table itself, without its content.
+/// Lists the objects of a table, or of one `set`, with a request of type `kind`, and records them in `found`.
+fn record_dump(
+    found: &mut Fingerprint,
+    socket: &mut Socket,
+    kind: u16,
+    table: Table,
+    set: Option<&str>,
+) -> Result<()> {
+    let scanned = socket.scan(
+        kind,
+        &query(table, set),
+        "nftables objects",
+        |kind, payload| {
+            if table_name(payload) == table.name {
+                found.record(kind, payload);
+            }
+        },
+    );
+    match scanned {
+        // The table or the set has just been deleted.
+        Err(error) if error.is_not_found() => Ok(()),
+        scanned => scanned,
+    }
+}
+
+/// Reads only the table itself, without its content; `None` if it does not exist.
 pub(super) fn read_table(socket: &mut Socket, table: Table) -> Result<Option<Fingerprint>> {
     let object = || format!("nftables table {}", table.name);
     socket.get(GET_TABLE, &query(table, None), object, |payload| {
@@ -188,6 +221,7 @@ pub(super) fn read_table(socket: &mut Socket, table: Table) -> Result<Option<Fin
     })
 }
 
+/// The payload of a request for objects of a table, or of one of its sets.
 fn query(table: Table, set: Option<&str>) -> Vec<u8> {
     // All message types have the same numbers for these attributes.
     let mut attributes = vec![SetAttribute::Table(table.name.to_owned())];

@@ -18,10 +18,13 @@ use crate::socket::Socket;
 /// Transactions that [`Handle::commit_with_retry`] tries before it returns the last error.
 const MAX_COMMIT_ATTEMPTS: usize = 20;
 
-/// A netfilter socket in one network namespace. The second field must be dropped after the socket; see
-/// [`deferred_close`].
+/// A netfilter socket in one network namespace.
 #[derive(Debug)]
-pub struct Handle(Socket, Option<DeferredClose>);
+pub struct Handle {
+    socket: Socket,
+    /// Set when the handle is dropped. This field must be dropped after the socket; see [`deferred_close`].
+    deferred_close: Option<DeferredClose>,
+}
 
 impl Handle {
     /// The upper half of the port id of [`Self::of_plugin`]. The kernel assigns only process ids and negative numbers.
@@ -33,21 +36,24 @@ impl Handle {
     /// If the kernel does not support netfilter netlink.
     pub fn new() -> Result<Self> {
         let socket = Socket::open(netlink_sys::protocols::NETLINK_NETFILTER)?;
-        Ok(Self(socket, None))
+        Ok(Self {
+            socket,
+            deferred_close: None,
+        })
     }
 
-    /// As [`Self::new`], with a port id by which the daemon tells the transactions of the plugins from those of other programs. If the
-    /// id is in use, the socket gets another one, and its transactions cause a needless check.
+    /// As [`Self::new`], with a port id by which the daemon tells the transactions of the plugins from those of other
+    /// programs. If the id is in use, the socket gets another one, and its transactions cause a needless check.
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
     pub fn of_plugin() -> Result<Self> {
         let port_id = Self::PLUGIN_PORT_IDS | (std::process::id() & 0xffff);
         let protocol = netlink_sys::protocols::NETLINK_NETFILTER;
-        Ok(Self(
-            Socket::open_with_port_id(protocol, Some(port_id))?,
-            None,
-        ))
+        Ok(Self {
+            socket: Socket::open_with_port_id(protocol, Some(port_id))?,
+            deferred_close: None,
+        })
     }
 
     /// Opens a handle in another network namespace.
@@ -60,7 +66,7 @@ impl Handle {
 
     /// The socket, for dumps that this crate does not decode.
     pub fn socket(&mut self) -> &mut Socket {
-        &mut self.0
+        &mut self.socket
     }
 
     /// Executes all changes of `transaction` or none. Equals `nft -f FILE`.
@@ -69,7 +75,7 @@ impl Handle {
     /// The kernel's error for the first change that failed; [`Error::RulesetChanged`] if the ruleset has another
     /// generation than the transaction requires.
     pub fn commit(&mut self, transaction: &Transaction) -> Result<()> {
-        transaction.commit(&mut self.0)
+        transaction.commit(&mut self.socket)
     }
 
     /// Fills a transaction on `table` and commits it. If another program changed the ruleset in between, `fill` is
@@ -79,8 +85,8 @@ impl Handle {
     /// and the commit, it passes the generation that it read first to [`Transaction::require_generation`]. A transaction
     /// left empty is not sent.
     ///
-    /// Three errors of the commit count as such a change: [`Error::RulesetChanged`], `ENOENT` (an object that the transaction
-    /// refers to was deleted) and `EBUSY` (an object that it deletes is in use again).
+    /// Three errors of the commit count as such a change: [`Error::RulesetChanged`], `ENOENT` (an object that the
+    /// transaction refers to was deleted) and `EBUSY` (an object that it deletes is in use again).
     ///
     /// # Errors
     /// Any error of `fill` and any other error of the commit, without a retry. After 20 attempts the error of the last
@@ -94,16 +100,14 @@ impl Handle {
         loop {
             let mut transaction = Transaction::new(table);
             let value = fill(self, &mut transaction)?;
-            match self.commit(&transaction) {
-                Ok(()) => return Ok(value),
-                Err(error)
-                    if (error.is_busy() || error.is_not_found())
-                        && attempts < MAX_COMMIT_ATTEMPTS =>
-                {
-                    attempts += 1;
-                }
-                Err(error) => return Err(error),
+            let Err(error) = self.commit(&transaction) else {
+                return Ok(value);
+            };
+            let is_changed_meanwhile = error.is_busy() || error.is_not_found();
+            if !is_changed_meanwhile || attempts >= MAX_COMMIT_ATTEMPTS {
+                return Err(error);
             }
+            attempts += 1;
         }
     }
 
@@ -112,23 +116,13 @@ impl Handle {
     /// # Errors
     /// If the kernel has no nftables (`CONFIG_NF_TABLES`).
     pub fn generation(&mut self) -> Result<u32> {
-        let found = self.0.get(
-            GET_GENERATION,
-            &message(Family::Inet, &Attributes::<DefaultNla>(&[])),
-            || "the ruleset's generation".to_owned(),
-            |payload| {
-                let message =
-                    GenMessage::parse(body(payload)).map_err(Error::decode("the ruleset"))?;
-                Ok(message
-                    .attributes
-                    .into_iter()
-                    .find_map(|attribute| match attribute {
-                        GenAttribute::Id(id) => Some(id),
-                        _ => None,
-                    }))
-            },
-        )?;
-        Ok(found.flatten().unwrap_or_default())
+        let query = message(Family::Inet, &Attributes::<DefaultNla>(&[]));
+        let object = || "the ruleset's generation".to_owned();
+        let found = self
+            .socket
+            .get(GET_GENERATION, &query, object, parse_generation)?;
+        // A kernel with nftables always reports a generation, and never uses 0 for one.
+        Ok(found.flatten().unwrap_or(0))
     }
 
     /// The port id of the socket, which the notifications about its transactions carry as `nlmsg_pid`.
@@ -136,7 +130,7 @@ impl Handle {
     /// # Errors
     /// If the socket has no address.
     pub fn port_id(&self) -> Result<u32> {
-        self.0.port_id()
+        self.socket.port_id()
     }
 
     /// Whether a table exists. Equals `nft list tables`.
@@ -144,7 +138,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn has_table(&mut self, table: Table) -> Result<bool> {
-        Ok(fingerprint::read_table(&mut self.0, table)?.is_some())
+        Ok(fingerprint::read_table(&mut self.socket, table)?.is_some())
     }
 
     /// Deletes a table, like `nft destroy table`. Returns whether it existed.
@@ -157,21 +151,23 @@ impl Handle {
             return Ok(false);
         }
         let mut transaction = Transaction::new(table);
-        // Another program may have deleted it in the meantime.
+        // Adding the table first lets the deletion succeed if another program has deleted it in the meantime.
         transaction.add_table();
         transaction.delete_table();
-        self.commit(&transaction).map(|_| true)
+        self.commit(&transaction)?;
+        Ok(true)
     }
 
     /// The fingerprint of a table as it is. Equals `nft list table`.
     ///
-    /// The result is arbitrary if this table changes meanwhile, and for a moment after a set has grown or shrunk a lot: the kernel skips
-    /// or repeats elements while it resizes the hash table (`nft_rhash_walk`, net/netfilter/nft_set_hash.c).
+    /// The result is arbitrary if this table changes meanwhile, and for a moment after a set has grown or shrunk a lot:
+    /// the kernel skips or repeats elements while it resizes the hash table (`nft_rhash_walk`,
+    /// net/netfilter/nft_set_hash.c).
     ///
     /// # Errors
     /// The kernel's error.
     pub fn fingerprint(&mut self, table: Table) -> Result<Fingerprint> {
-        fingerprint::read(&mut self.0, table, Scope::All)
+        fingerprint::read(&mut self.socket, table, Scope::All)
     }
 
     /// As [`Self::fingerprint`], without the elements of the sets.
@@ -179,7 +175,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn definitions(&mut self, table: Table) -> Result<Fingerprint> {
-        fingerprint::read(&mut self.0, table, Scope::Definitions)
+        fingerprint::read(&mut self.socket, table, Scope::Definitions)
     }
 
     /// A chain; `None` if the chain or its table does not exist. Equals `nft list chain`.
@@ -187,7 +183,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn chain(&mut self, table: Table, name: &str) -> Result<Option<ChainInfo>> {
-        chain::get(&mut self.0, table, name)
+        chain::get(&mut self.socket, table, name)
     }
 
     /// The chains of a table; empty if it does not exist. Equals `nft list table`.
@@ -195,7 +191,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn chains(&mut self, table: Table) -> Result<Vec<ChainInfo>> {
-        chain::list(&mut self.0, table)
+        chain::list(&mut self.socket, table)
     }
 
     /// The rules of a table; empty if it does not exist. Equals `nft list table`.
@@ -203,7 +199,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn rules(&mut self, table: Table) -> Result<Vec<RuleInfo>> {
-        rule::list(&mut self.0, table)
+        rule::list(&mut self.socket, table)
     }
 
     /// The rules of a chain with their handles; empty if it does not exist. Equals `nft --handle list chain`.
@@ -211,7 +207,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn rule_handles(&mut self, table: Table, chain: &str) -> Result<Vec<RuleHandle>> {
-        rule::handles(&mut self.0, table, chain)
+        rule::handles(&mut self.socket, table, chain)
     }
 
     /// The element with this key; `None` if the element, its set or its table does not exist. Equals `nft get element`.
@@ -219,7 +215,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn element(&mut self, table: Table, set: &str, key: &Key) -> Result<Option<Element>> {
-        element::get(&mut self.0, table, set, key)
+        element::get(&mut self.socket, table, set, key)
     }
 
     /// The value of a map for this key, in the kernel's encoding; `None` as for [`Self::element`].
@@ -227,10 +223,11 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn value_bytes(&mut self, table: Table, map: &str, key: &Key) -> Result<Option<Vec<u8>>> {
-        element::value_bytes(&mut self.0, table, map, key)
+        element::value_bytes(&mut self.socket, table, map, key)
     }
 
-    /// The comment and the [note](Transaction::add_element_with_note) of an element; `None` unless it exists and has both.
+    /// The comment and the [note](Transaction::add_element_with_note) of an element; `None` unless it exists and has
+    /// both.
     ///
     /// # Errors
     /// The kernel's error.
@@ -240,15 +237,16 @@ impl Handle {
         set: &str,
         key: &Key,
     ) -> Result<Option<(String, Vec<u8>)>> {
-        element::comment_and_note(&mut self.0, table, set, key)
+        element::comment_and_note(&mut self.socket, table, set, key)
     }
 
-    /// The elements of a set that fit into one message; empty if the kernel does not list it. Only closing the socket ends a dump early.
+    /// The elements of a set that fit into one message; empty if the kernel does not list it. Only closing the socket
+    /// ends a dump early.
     ///
     /// # Errors
     /// If the socket fails.
     pub fn into_first_elements(mut self, table: Table, set: &str) -> Result<Vec<Element>> {
-        element::first(&mut self.0, table, set)
+        element::first(&mut self.socket, table, set)
     }
 
     /// All elements of a set; empty if it does not exist. Equals `nft list set`.
@@ -256,12 +254,22 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn elements(&mut self, table: Table, set: &str) -> Result<Vec<Element>> {
-        element::list(&mut self.0, table, set)
+        element::list(&mut self.socket, table, set)
     }
+}
+
+/// The generation in the kernel's reply, if the reply has one.
+fn parse_generation(payload: &[u8]) -> Result<Option<u32>> {
+    let message = GenMessage::parse(body(payload)).map_err(Error::decode("the ruleset"))?;
+    let mut attributes = message.attributes.into_iter();
+    Ok(attributes.find_map(|attribute| match attribute {
+        GenAttribute::Id(id) => Some(id),
+        _ => None,
+    }))
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.1 = deferred_close::defer(&self.0);
+        self.deferred_close = deferred_close::defer(&self.socket);
     }
 }

@@ -1,8 +1,9 @@
 //! Tables, and the encoding that all nftables messages share.
 
-use netlink_packet_core::{Emitable, NLA_TYPE_MASK, Nla};
+use netlink_packet_core::{Emitable, Nla};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
+use crate::attributes::{find_attribute, skip};
 use crate::request::emit;
 
 /// `NFNL_SUBSYS_NFTABLES` in the upper byte of a message type.
@@ -34,7 +35,9 @@ const DESTROY_CHAIN: u16 = SUBSYSTEM | 27;
 const DESTROY_RULE: u16 = SUBSYSTEM | 28;
 const DESTROY_ELEMENT: u16 = SUBSYSTEM | 30;
 /// Length of `struct nfgenmsg`, the header before the attributes.
-const HEADER: usize = 4;
+const HEADER_LENGTH: usize = 4;
+/// The type of a comment in user data (`NFTNL_UDATA_RULE_COMMENT`, `NFTNL_UDATA_SET_ELEM_COMMENT` in libnftnl).
+const COMMENT: u8 = 0;
 
 /// The address family of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +52,7 @@ pub enum Family {
     Bridge,
 }
 
-/// A table. Its contents belong to this program.
+/// Identifies a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Table {
     /// Address family.
@@ -59,7 +62,7 @@ pub struct Table {
 }
 
 impl Family {
-    /// `NFPROTO_…`.
+    /// The kernel's number of the family (`NFPROTO_…`).
     pub fn number(self) -> u8 {
         self.protocol().into()
     }
@@ -96,12 +99,12 @@ pub(super) fn message(family: Family, attributes: &impl Emitable) -> Vec<u8> {
 
 /// The attributes of a received message.
 pub fn body(payload: &[u8]) -> &[u8] {
-    payload.get(HEADER..).unwrap_or_default()
+    skip(payload, HEADER_LENGTH)
 }
 
 /// The kind of object that a message is about.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Object {
+pub(super) enum ObjectKind {
     Chain,
     Rule,
     Set,
@@ -109,7 +112,8 @@ pub(super) enum Object {
     Other,
 }
 
-impl Object {
+impl ObjectKind {
+    /// The kind of object for a message type.
     pub(super) fn of(kind: u16) -> Self {
         match kind {
             NEW_CHAIN..=DELETE_CHAIN | DESTROY_CHAIN => Self::Chain,
@@ -121,49 +125,39 @@ impl Object {
     }
 }
 
-/// The table of a message, and its chain or set. The second name is empty for other objects.
-pub(super) fn names(kind: u16, payload: &[u8]) -> (&str, &str) {
+/// The name of the table that a message is about.
+pub(super) fn table_name(payload: &[u8]) -> &str {
     /// `NFTA_TABLE_NAME`, and `NFTA_…_TABLE` of all other objects.
     const TABLE: u16 = 1;
-    /// `NFTA_RULE_CHAIN`, `NFTA_SET_NAME`, `NFTA_SET_ELEM_LIST_SET`.
-    const CHAIN_OR_SET: u16 = 2;
-    const CHAIN_NAME: u16 = 3;
-    let attributes = body(payload);
-    let object = match Object::of(kind) {
-        Object::Chain => name(attributes, CHAIN_NAME),
-        Object::Rule | Object::Set | Object::Elements => name(attributes, CHAIN_OR_SET),
-        Object::Other => "",
-    };
-    (name(attributes, TABLE), object)
+    find_name(body(payload), TABLE)
 }
 
-/// A string attribute; empty if it is missing or not UTF-8.
-pub(super) fn name(attributes: &[u8], kind: u16) -> &str {
-    let text = std::str::from_utf8(attribute(attributes, kind));
+/// The name of the chain or set that a message of type `kind` is about, also by a rule or by elements; empty for other
+/// objects.
+pub(super) fn chain_or_set_name(kind: u16, payload: &[u8]) -> &str {
+    /// `NFTA_RULE_CHAIN`, `NFTA_SET_NAME`, `NFTA_SET_ELEM_LIST_SET`.
+    const CHAIN_OR_SET: u16 = 2;
+    const NFTA_CHAIN_NAME: u16 = 3;
+    let attributes = body(payload);
+    match ObjectKind::of(kind) {
+        ObjectKind::Chain => find_name(attributes, NFTA_CHAIN_NAME),
+        ObjectKind::Rule | ObjectKind::Set | ObjectKind::Elements => {
+            find_name(attributes, CHAIN_OR_SET)
+        }
+        ObjectKind::Other => "",
+    }
+}
+
+/// The value of a string attribute; empty if it is missing or not UTF-8, which none of our names is.
+pub(super) fn find_name(attributes: &[u8], kind: u16) -> &str {
+    let text = std::str::from_utf8(find_attribute(attributes, kind));
     text.unwrap_or_default().trim_end_matches('\0')
 }
 
-/// The value of the first attribute of a type; empty if there is none.
-pub(crate) fn attribute(attributes: &[u8], wanted: u16) -> &[u8] {
-    let found = each_attribute(attributes).find(|(kind, _)| *kind == wanted);
-    found.map(|(_, value)| value).unwrap_or_default()
-}
-
-/// Types and values, up to the first malformed attribute. Unlike with `NlasIterator`, the values outlive the iterator.
-pub fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let &[a, b, c, d] = rest.first_chunk()?;
-        let length = usize::from(u16::from_ne_bytes([a, b]));
-        let value = rest.get(4..length)?;
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((u16::from_ne_bytes([c, d]) & NLA_TYPE_MASK, value))
-    })
-}
-
-/// Encodes a comment as the `nft` program does: user data of type 0, terminated by a zero byte
-/// (`NFTNL_UDATA_RULE_COMMENT`, `NFTNL_UDATA_SET_ELEM_COMMENT` in libnftnl).
-pub(super) fn comment(text: &str) -> Vec<u8> {
-    let mut bytes = vec![0, u8::try_from(text.len() + 1).unwrap_or(u8::MAX)];
+/// Encodes a comment of at most 127 bytes as the `nft` program does: as an entry of user data, with a final zero byte.
+pub(super) fn encode_comment(text: &str) -> Vec<u8> {
+    let length = u8::try_from(text.len() + 1).unwrap_or(u8::MAX);
+    let mut bytes = vec![COMMENT, length];
     bytes.extend_from_slice(text.as_bytes());
     bytes.push(0);
     bytes
@@ -171,11 +165,11 @@ pub(super) fn comment(text: &str) -> Vec<u8> {
 
 /// The comment in user data; `None` if there is none.
 pub fn read_comment(user_data: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(find_user_data(user_data, 0)?);
+    let text = String::from_utf8_lossy(find_user_data(user_data, COMMENT)?);
     Some(text.trim_end_matches('\0').to_owned())
 }
 
-/// The value of this type in user data.
+/// The value of this type in user data, whose entries consist of a type, a length of one byte, and the value.
 pub(super) fn find_user_data(mut user_data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = user_data {
         let (value, behind) = rest.split_at_checked(usize::from(*length))?;

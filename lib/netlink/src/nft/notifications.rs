@@ -2,16 +2,18 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use super::message::{NEW_GENERATION, Object, Table, names};
+use super::message::{NEW_GENERATION, ObjectKind, Table, chain_or_set_name, table_name};
 use crate::error::Result;
-use crate::socket::Socket;
+use crate::socket::{Received, Socket};
 
 /// `NFNLGRP_NFTABLES`, include/uapi/linux/netfilter/nfnetlink.h.
 const GROUP: u32 = 7;
-/// The kernel queues all notifications of a transaction at once. These bytes hold about 20,000, and are allocated only while in use.
+/// The size of the receive queue in bytes. The kernel queues all notifications of a transaction at once. The queue holds
+/// about 20,000, and is allocated only while in use.
 const QUEUE_SIZE: usize = 2 << 20;
 
-/// A subscription to changes of the ruleset. Poll it for reading, then call [`Notifications::drain`]. Equals `nft monitor`.
+/// A subscription to changes of the ruleset. Poll it for reading, then call [`Notifications::drain`]. Equals
+/// `nft monitor`.
 #[derive(Debug)]
 pub struct Notifications(Socket);
 
@@ -55,16 +57,19 @@ impl Notifications {
         Ok(Self(socket))
     }
 
-    /// Calls `each` with pending notifications, without blocking. If there are more than one call handles, the socket stays readable.
+    /// Calls `each` with pending notifications, without blocking. If there are more than one call handles, the socket
+    /// stays readable.
     ///
     /// # Errors
     /// If reading from the socket fails.
     pub fn drain(&mut self, mut each: impl FnMut(Notification)) -> Result<()> {
-        self.0.drain(&mut |message| match message {
-            Some(message) => parse(message.kind, message.payload)
-                .into_iter()
-                .for_each(&mut each),
-            None => each(Notification::Overrun),
+        self.0.drain(&mut |received| match received {
+            Received::Message(message) => {
+                if let Some(notification) = parse(message.kind, message.payload) {
+                    each(notification);
+                }
+            }
+            Received::Overrun => each(Notification::Overrun),
         })
     }
 }
@@ -89,13 +94,19 @@ impl<'a> Notification<'a> {
     }
 }
 
+/// Parses a message of type `kind`; `None` for the new generation that ends each transaction.
 pub(crate) fn parse(kind: u16, payload: &[u8]) -> Option<Notification<'_>> {
-    let family = *payload.first().filter(|_| kind != NEW_GENERATION)?;
-    let (table, name) = names(kind, payload);
-    let part = match Object::of(kind) {
-        Object::Chain | Object::Rule => TablePart::Chain(name),
-        Object::Elements => TablePart::Elements(name),
-        Object::Set | Object::Other => TablePart::Other,
+    if kind == NEW_GENERATION {
+        return None;
+    }
+    // `struct nfgenmsg` begins with the family.
+    let family = *payload.first()?;
+    let table = table_name(payload);
+    let name = chain_or_set_name(kind, payload);
+    let part = match ObjectKind::of(kind) {
+        ObjectKind::Chain | ObjectKind::Rule => TablePart::Chain(name),
+        ObjectKind::Elements => TablePart::Elements(name),
+        ObjectKind::Set | ObjectKind::Other => TablePart::Other,
     };
     Some(Notification::Changed {
         family,

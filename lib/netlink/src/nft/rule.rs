@@ -1,14 +1,21 @@
-//! Queries rules.
+//! Lists the rules of a table or chain, with just enough of each to recognise it again.
 
 use netlink_packet_core::NlasIterator;
 use netlink_packet_netfilter::nftables::RuleAttribute;
 
 use super::message::{Attributes, GET_RULE, Table, body, message, read_comment};
-use crate::attributes;
+use crate::attributes::{as_array, find_attribute, find_nested, text, try_each_attribute};
 use crate::error::{Error, Result};
 use crate::socket::Socket;
 
-/// The offset of `state_mask` in `struct xt_conntrack_mtinfo3` (include/uapi/linux/netfilter/xt_conntrack.h), and its bits.
+// include/uapi/linux/netfilter/nf_tables.h
+const NFTA_RULE_CHAIN: u16 = 2;
+const NFTA_RULE_HANDLE: u16 = 3;
+const NFTA_RULE_EXPRESSIONS: u16 = 4;
+const NFTA_RULE_USERDATA: u16 = 7;
+
+/// The offset of `state_mask` in `struct xt_conntrack_mtinfo3` (include/uapi/linux/netfilter/xt_conntrack.h), and its
+/// bits.
 pub(super) const STATE_MASK: usize = 150;
 pub(super) const RELATED_ESTABLISHED: u16 = (1 << 1) | (1 << 2);
 pub(super) const DNAT: u16 = 1 << 7;
@@ -29,17 +36,17 @@ pub struct RuleHandle {
     pub handle: u64,
     /// Comment, written by `nft` or `iptables`.
     pub comment: Option<String>,
-    /// The chain to which it jumps.
+    /// The chain to which the rule jumps.
     pub jump: Option<String>,
-    /// The constants that it compares packets with or writes to them, such as an address in network byte order.
+    /// The constants that the rule compares packets with or writes to them, such as an address in network byte order.
     pub values: Vec<Vec<u8>>,
     /// The number of packets that its `counter` has counted; 0 if it has none.
     pub packets: u64,
-    /// Whether it has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`.
+    /// Whether the rule has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`.
     pub matches_replies_and_dnat: bool,
 }
 
-/// The rules of one chain, in order.
+/// The rules of one chain, in order; none if the chain does not exist.
 pub(super) fn handles(socket: &mut Socket, table: Table, chain: &str) -> Result<Vec<RuleHandle>> {
     let of_chain = [
         RuleAttribute::Table(table.name.to_owned()),
@@ -57,25 +64,18 @@ pub(super) fn handles(socket: &mut Socket, table: Table, chain: &str) -> Result<
 
 /// Parses only the required attributes: rules of other programs may contain unknown expressions.
 pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
-    /// `NFTA_RULE_HANDLE`, `NFTA_RULE_EXPRESSIONS`, `NFTA_RULE_USERDATA`.
-    const HANDLE: u16 = 3;
-    const EXPRESSIONS: u16 = 4;
-    const USER_DATA: u16 = 7;
     let mut rule = RuleHandle::default();
     for attribute in NlasIterator::new(body(payload)) {
         let attribute = attribute.map_err(Error::decode("a rule"))?;
         match attribute.kind() {
-            HANDLE => {
-                let bytes = attribute.value().try_into().unwrap_or_default();
-                rule.handle = u64::from_be_bytes(bytes);
-            }
-            EXPRESSIONS => {
+            NFTA_RULE_HANDLE => rule.handle = long_number(attribute.value()),
+            NFTA_RULE_EXPRESSIONS => {
                 for expression in NlasIterator::new(attribute.value()) {
                     let expression = expression.map_err(Error::decode("a rule"))?;
-                    rule.note(expression.value());
+                    rule.record_expression(expression.value());
                 }
             }
-            USER_DATA => rule.comment = read_comment(attribute.value()),
+            NFTA_RULE_USERDATA => rule.comment = read_comment(attribute.value()),
             _ => {}
         }
     }
@@ -83,71 +83,61 @@ pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
 }
 
 impl RuleHandle {
-    /// Reads one expression: `immediate` (a verdict or a constant), `cmp`, `counter`, or the match `comment` or `conntrack` of `iptables`.
-    fn note(&mut self, expression: &[u8]) {
-        /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
-        const NAME: u16 = 1;
-        const DATA: u16 = 2;
-        /// `NFTA_IMMEDIATE_DATA`, `NFTA_CMP_DATA`; in them `NFTA_DATA_VALUE`, `NFTA_DATA_VERDICT`.
-        const IMMEDIATE: u16 = 2;
-        const COMPARED: u16 = 3;
-        const VALUE: u16 = 1;
-        const VERDICT: u16 = 2;
-        /// `NFTA_VERDICT_CHAIN`.
-        const CHAIN: u16 = 2;
-        /// `NFTA_MATCH_NAME`, `NFTA_MATCH_INFO`.
-        const MATCH: u16 = 1;
-        const INFO: u16 = 3;
-        /// `NFTA_COUNTER_PACKETS`.
-        const PACKETS: u16 = 2;
-        let data = find(expression, DATA);
-        match text(&find(expression, NAME)).as_str() {
+    /// Records what one expression says about the rule. Only `immediate` (a verdict or a constant), `cmp`, `counter` and
+    /// the matches of `iptables` count.
+    fn record_expression(&mut self, expression: &[u8]) {
+        const NFTA_EXPR_NAME: u16 = 1;
+        const NFTA_EXPR_DATA: u16 = 2;
+        const NFTA_IMMEDIATE_DATA: u16 = 2;
+        const NFTA_CMP_DATA: u16 = 3;
+        const NFTA_DATA_VALUE: u16 = 1;
+        const NFTA_DATA_VERDICT: u16 = 2;
+        const NFTA_VERDICT_CHAIN: u16 = 2;
+        const NFTA_COUNTER_PACKETS: u16 = 2;
+        let fields = find_attribute(expression, NFTA_EXPR_DATA);
+        match text(find_attribute(expression, NFTA_EXPR_NAME)).as_str() {
             "immediate" => {
-                let set = find(&data, IMMEDIATE);
-                let chain = text(&find(&find(&set, VERDICT), CHAIN));
-                self.jump = self
-                    .jump
-                    .take()
-                    .or(Some(chain).filter(|chain| !chain.is_empty()));
-                self.values.push(find(&set, VALUE));
+                let data = find_attribute(fields, NFTA_IMMEDIATE_DATA);
+                let chain = text(find_nested(data, &[NFTA_DATA_VERDICT, NFTA_VERDICT_CHAIN]));
+                if self.jump.is_none() && !chain.is_empty() {
+                    self.jump = Some(chain);
+                }
+                self.values
+                    .push(find_attribute(data, NFTA_DATA_VALUE).to_vec());
             }
-            "cmp" => self.values.push(find(&find(&data, COMPARED), VALUE)),
-            "counter" => {
-                let bytes = find(&data, PACKETS).try_into().unwrap_or_default();
-                self.packets = u64::from_be_bytes(bytes);
+            "cmp" => {
+                let value = find_nested(fields, &[NFTA_CMP_DATA, NFTA_DATA_VALUE]);
+                self.values.push(value.to_vec());
             }
-            "match" if text(&find(&data, MATCH)) == "comment" => {
-                self.comment = Some(text(&find(&data, INFO)));
-            }
-            "match" if text(&find(&data, MATCH)) == "conntrack" => {
-                let states = (RELATED_ESTABLISHED | DNAT).to_ne_bytes();
-                self.matches_replies_and_dnat =
-                    find(&data, INFO).get(STATE_MASK..STATE_MASK + 2) == Some(&states[..]);
+            "counter" => self.packets = long_number(find_attribute(fields, NFTA_COUNTER_PACKETS)),
+            "match" => self.record_match(fields),
+            _ => {}
+        }
+    }
+
+    /// Records the match `comment` or `conntrack` of `iptables`, and ignores others.
+    fn record_match(&mut self, fields: &[u8]) {
+        const NFTA_MATCH_NAME: u16 = 1;
+        const NFTA_MATCH_INFO: u16 = 3;
+        let info = find_attribute(fields, NFTA_MATCH_INFO);
+        match text(find_attribute(fields, NFTA_MATCH_NAME)).as_str() {
+            "comment" => self.comment = Some(text(info)),
+            "conntrack" => {
+                let wanted = (RELATED_ESTABLISHED | DNAT).to_ne_bytes();
+                let states = info.get(STATE_MASK..STATE_MASK + wanted.len());
+                self.matches_replies_and_dnat = states == Some(&wanted[..]);
             }
             _ => {}
         }
     }
 }
 
-/// The value of the first attribute of a type; empty if there is none.
-pub(crate) fn find(attributes: &[u8], kind: u16) -> Vec<u8> {
-    let mut attributes = NlasIterator::new(attributes).filter_map(std::result::Result::ok);
-    let found = attributes.find(|attribute| attribute.kind() == kind);
-    found
-        .map(|attribute| attribute.value().to_vec())
-        .unwrap_or_default()
+/// A value of eight bytes as a number in network byte order; 0 for any other length.
+fn long_number(value: &[u8]) -> u64 {
+    as_array(value).map_or(0, u64::from_be_bytes)
 }
 
-/// Text up to the first zero byte.
-fn text(bytes: &[u8]) -> String {
-    let end = bytes
-        .iter()
-        .position(|byte| *byte == 0)
-        .unwrap_or(bytes.len());
-    String::from_utf8_lossy(&bytes[..end]).into_owned()
-}
-
-/// The rules of a table, by chain and in order.
+/// The rules of a table, by chain and in order; none if the table does not exist.
 pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<RuleInfo>> {
     let of_table = [RuleAttribute::Table(table.name.to_owned())];
     let query = message(table.family, &Attributes(&of_table));
@@ -160,16 +150,13 @@ pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<RuleInfo>> {
     }
 }
 
-/// Skips the expressions, which are most of a rule.
+/// Parses the chain and the comment of a rule. Skips the expressions, which are most of a rule.
 pub(crate) fn parse(payload: &[u8]) -> Result<RuleInfo> {
-    /// `NFTA_RULE_CHAIN`, `NFTA_RULE_USERDATA`.
-    const CHAIN: u16 = 2;
-    const USER_DATA: u16 = 7;
     let mut rule = RuleInfo::default();
-    attributes::each("a rule", body(payload), &mut |kind, value| {
+    try_each_attribute("a rule", body(payload), &mut |kind, value| {
         match kind {
-            CHAIN => rule.chain = text(value),
-            USER_DATA => rule.comment = read_comment(value),
+            NFTA_RULE_CHAIN => rule.chain = text(value),
+            NFTA_RULE_USERDATA => rule.comment = read_comment(value),
             _ => {}
         }
         Ok(())

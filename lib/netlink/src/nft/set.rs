@@ -3,15 +3,17 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base::IpFamily;
-use base::Mac;
+use base::{IpFamily, Mac};
 use netlink_packet_netfilter::nftables::{SetAttribute, SetDescription, SetFlags};
 
 use super::message::Table;
-use super::set_typeof::{excerpt_map, slot_map, target_set};
+use super::set_typeof::{ExcerptValue, excerpt_map, slot_map, target_set};
+use crate::attributes::{as_array, ip, octets};
 
 /// `NFT_DATA_VERDICT`.
 const VERDICT: u32 = 0xffff_ff00;
+/// `IFNAMSIZ`: the length of an interface name in a key.
+const INTERFACE_LENGTH: usize = 16;
 
 /// The type of a set's keys. The numbers are those of the `nft` program (`datatype.h`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +44,14 @@ pub enum Type {
     InterfaceMacIpv4,
     /// `ifname . ether_addr . ipv6_addr`.
     InterfaceMacIpv6,
-    /// `typeof iifname . ether saddr . @th,64,128`: the same keys, for the target of a neighbour advertisement.
+    /// `typeof iifname . ether saddr . @th,64,128`: keys as with [`Self::InterfaceMacIpv6`], for the target of a
+    /// neighbour advertisement.
     InterfaceMacTarget,
     /// `typeof @nh,96,128`: 16 bytes of a packet, as the key of a map to [`Self::Ipv4AddressPort`].
     ExcerptToIpv4,
-    /// The same for a map to [`Self::Ipv6Address`].
+    /// `typeof @nh,96,128`, as the key of a map to [`Self::Ipv6Address`].
     ExcerptToIpv6,
-    /// The same for a map to [`Self::Port`].
+    /// `typeof @nh,96,128`, as the key of a map to [`Self::Port`].
     ExcerptToPort,
     /// `ipv4_addr . inet_service`.
     Ipv4AddressPort,
@@ -74,7 +77,7 @@ pub enum Type {
     Ipv6ServiceNumbered,
     /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1`, only for maps to an address and a port.
     Ipv4ServiceSlot,
-    /// The same with `ip6 daddr`.
+    /// As [`Self::Ipv4ServiceSlot`], with `ip6 daddr`.
     Ipv6ServiceSlot,
     /// `ipv4_addr . inet_proto . inet_service . ipv4_addr`.
     Ipv4ServiceClient,
@@ -110,7 +113,8 @@ pub struct DynamicSet<'a> {
     pub key: Type,
     /// Maximum number of elements.
     pub size: u32,
-    /// Time after which elements are removed; `None` for those that count connections, which end with the last connection.
+    /// Time after which elements are removed; `None` for those that count connections, which end with the last
+    /// connection.
     pub timeout: Option<Duration>,
 }
 
@@ -144,73 +148,92 @@ impl Type {
         family.choose(Self::Ipv4Address, Self::Ipv6Address)
     }
 
-    /// The number of a concatenation consists of the numbers of its parts, six bits each.
+    /// The number by which the `nft` program knows the type.
     fn number(self) -> u32 {
-        /// `inet_proto . inet_service`.
-        const SERVICE: u32 = (12 << 6) | 13;
-        const INTERFACE: u32 = 41;
-        const MAC: u32 = 9;
         const INTEGER: u32 = 4;
+        const IPV4: u32 = 7;
+        const IPV6: u32 = 8;
+        const MAC: u32 = 9;
+        const PROTOCOL: u32 = 12;
+        const PORT: u32 = 13;
         const MARK: u32 = 19;
+        const INTERFACE: u32 = 41;
         match self {
-            Self::Ipv4Address => 7,
-            Self::Ipv6Address => 8,
+            Self::Ipv4Address => IPV4,
+            Self::Ipv6Address => IPV6,
             Self::InterfaceName => INTERFACE,
-            Self::Port => 13,
-            Self::Service => SERVICE,
-            Self::Ipv4Service => (7 << 12) | SERVICE,
-            Self::Ipv6Service => (8 << 12) | SERVICE,
-            Self::ServiceInterface => (SERVICE << 6) | INTERFACE,
-            Self::Ipv4ServiceInterface => (7 << 18) | (SERVICE << 6) | INTERFACE,
-            Self::Ipv6ServiceInterface => (8 << 18) | (SERVICE << 6) | INTERFACE,
-            Self::InterfaceMac => (INTERFACE << 6) | MAC,
-            Self::InterfaceMacIpv4 => (INTERFACE << 12) | (MAC << 6) | 7,
-            Self::InterfaceMacIpv6 => (INTERFACE << 12) | (MAC << 6) | 8,
-            Self::InterfaceMacTarget => (INTERFACE << 12) | (MAC << 6) | INTEGER,
-            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => INTEGER,
-            Self::Ipv4AddressPort => (7 << 6) | 13,
-            Self::Ipv6AddressPort => (8 << 6) | 13,
-            Self::Ipv4AddressPorts => (Self::Ipv4AddressPort.number() << 6) | 13,
-            Self::Ipv6AddressPorts => (Self::Ipv6AddressPort.number() << 6) | 13,
-            Self::Ipv4Flow => (Self::Ipv4AddressPorts.number() << 6) | 7,
-            Self::Ipv6Flow => (Self::Ipv6AddressPorts.number() << 6) | 8,
-            Self::Ipv4Pair => (7 << 6) | 7,
-            Self::Ipv6Pair => (8 << 6) | 8,
-            Self::Ipv4PairNumbered => (Self::Ipv4Pair.number() << 12) | (MARK << 6) | MARK,
-            Self::Ipv6PairNumbered => (Self::Ipv6Pair.number() << 12) | (MARK << 6) | MARK,
+            Self::Port => PORT,
             Self::Number => MARK,
-            Self::Ipv4Numbered => (7 << 6) | MARK,
-            Self::Ipv6Numbered => (8 << 6) | MARK,
-            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => (7 << 18) | (SERVICE << 6) | MARK,
-            Self::Ipv6ServiceNumbered | Self::Ipv6ServiceSlot => (8 << 18) | (SERVICE << 6) | MARK,
-            Self::Ipv4ServiceClient => (Self::Ipv4Service.number() << 6) | 7,
-            Self::Ipv6ServiceClient => (Self::Ipv6Service.number() << 6) | 8,
-            Self::Ipv4ServiceClientNumbered => (Self::Ipv4ServiceClient.number() << 6) | MARK,
-            Self::Ipv6ServiceClientNumbered => (Self::Ipv6ServiceClient.number() << 6) | MARK,
+            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => INTEGER,
+            Self::Service => const { concatenated(&[PROTOCOL, PORT]) },
+            Self::Ipv4Service => const { concatenated(&[IPV4, PROTOCOL, PORT]) },
+            Self::Ipv6Service => const { concatenated(&[IPV6, PROTOCOL, PORT]) },
+            Self::ServiceInterface => const { concatenated(&[PROTOCOL, PORT, INTERFACE]) },
+            Self::Ipv4ServiceInterface => {
+                const { concatenated(&[IPV4, PROTOCOL, PORT, INTERFACE]) }
+            }
+            Self::Ipv6ServiceInterface => {
+                const { concatenated(&[IPV6, PROTOCOL, PORT, INTERFACE]) }
+            }
+            Self::InterfaceMac => const { concatenated(&[INTERFACE, MAC]) },
+            Self::InterfaceMacIpv4 => const { concatenated(&[INTERFACE, MAC, IPV4]) },
+            Self::InterfaceMacIpv6 => const { concatenated(&[INTERFACE, MAC, IPV6]) },
+            Self::InterfaceMacTarget => const { concatenated(&[INTERFACE, MAC, INTEGER]) },
+            Self::Ipv4AddressPort => const { concatenated(&[IPV4, PORT]) },
+            Self::Ipv4AddressPorts => const { concatenated(&[IPV4, PORT, PORT]) },
+            Self::Ipv4Flow => const { concatenated(&[IPV4, PORT, PORT, IPV4]) },
+            Self::Ipv4Pair => const { concatenated(&[IPV4, IPV4]) },
+            Self::Ipv4PairNumbered => const { concatenated(&[IPV4, IPV4, MARK, MARK]) },
+            Self::Ipv4Numbered => const { concatenated(&[IPV4, MARK]) },
+            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => {
+                const { concatenated(&[IPV4, PROTOCOL, PORT, MARK]) }
+            }
+            Self::Ipv4ServiceClient => const { concatenated(&[IPV4, PROTOCOL, PORT, IPV4]) },
+            Self::Ipv4ServiceClientNumbered => {
+                const { concatenated(&[IPV4, PROTOCOL, PORT, IPV4, MARK]) }
+            }
+            Self::Ipv6AddressPort => const { concatenated(&[IPV6, PORT]) },
+            Self::Ipv6AddressPorts => const { concatenated(&[IPV6, PORT, PORT]) },
+            Self::Ipv6Flow => const { concatenated(&[IPV6, PORT, PORT, IPV6]) },
+            Self::Ipv6Pair => const { concatenated(&[IPV6, IPV6]) },
+            Self::Ipv6PairNumbered => const { concatenated(&[IPV6, IPV6, MARK, MARK]) },
+            Self::Ipv6Numbered => const { concatenated(&[IPV6, MARK]) },
+            Self::Ipv6ServiceNumbered | Self::Ipv6ServiceSlot => {
+                const { concatenated(&[IPV6, PROTOCOL, PORT, MARK]) }
+            }
+            Self::Ipv6ServiceClient => const { concatenated(&[IPV6, PROTOCOL, PORT, IPV6]) },
+            Self::Ipv6ServiceClientNumbered => {
+                const { concatenated(&[IPV6, PROTOCOL, PORT, IPV6, MARK]) }
+            }
         }
     }
 
-    /// User data from which the `nft` program takes the byte order of the keys: type 0 (`NFTNL_UDATA_SET_KEYBYTEORDER`
-    /// in libnftnl), four bytes, 1 for host order and 2 for network order. A `typeof` follows.
+    /// User data from which the `nft` program takes the byte order of the keys, and for some types a `typeof`.
     fn user_data(self) -> Vec<u8> {
-        let order: u32 = match self {
-            Self::InterfaceName | Self::Number => 1,
-            _ => 2,
+        /// `NFTNL_UDATA_SET_KEYBYTEORDER` in libnftnl, the length of its value, and the values.
+        const BYTE_ORDER: u8 = 0;
+        const LENGTH: u8 = 4;
+        const HOST_ORDER: u32 = 1;
+        const NETWORK_ORDER: u32 = 2;
+        let order = match self {
+            Self::InterfaceName | Self::Number => HOST_ORDER,
+            _ => NETWORK_ORDER,
         };
-        let mut bytes = vec![0, 4];
+        let mut bytes = vec![BYTE_ORDER, LENGTH];
         bytes.extend(order.to_ne_bytes());
         match self {
             Self::Ipv4ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv4)),
             Self::Ipv6ServiceSlot => bytes.extend(slot_map(IpFamily::Ipv6)),
             Self::InterfaceMacTarget => bytes.extend(target_set()),
-            Self::ExcerptToIpv4 => bytes.extend(excerpt_map(Some(IpFamily::Ipv4))),
-            Self::ExcerptToIpv6 => bytes.extend(excerpt_map(Some(IpFamily::Ipv6))),
-            Self::ExcerptToPort => bytes.extend(excerpt_map(None)),
+            Self::ExcerptToIpv4 => bytes.extend(excerpt_map(ExcerptValue::Ipv4AddressPort)),
+            Self::ExcerptToIpv6 => bytes.extend(excerpt_map(ExcerptValue::Ipv6Address)),
+            Self::ExcerptToPort => bytes.extend(excerpt_map(ExcerptValue::Port)),
             _ => {}
         }
         bytes
     }
 
+    /// The length of a key in bytes. Each part of a concatenation is padded to a multiple of four bytes.
     pub(super) fn length(self) -> u32 {
         match self {
             Self::Port => 2,
@@ -240,12 +263,21 @@ impl Type {
     }
 }
 
+/// The number of a concatenated type: the numbers of its parts, six bits each, with the first part in the highest bits.
+const fn concatenated(parts: &[u32]) -> u32 {
+    match parts {
+        [] => 0,
+        [earlier @ .., last] => (concatenated(earlier) << 6) | *last,
+    }
+}
+
 impl<'a> Set<'a> {
     fn plain(name: &'a str, key: Type) -> Self {
         Self { name, key }
     }
 
-    /// The attributes of a plain set, to which the other kinds add theirs. `id` identifies the set within the transaction.
+    /// The attributes of a plain set, to which the other kinds add theirs. `id` identifies the set within the
+    /// transaction.
     pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
         vec![
             SetAttribute::Table(table.name.to_owned()),
@@ -257,6 +289,7 @@ impl<'a> Set<'a> {
         ]
     }
 
+    /// The attributes of a map from keys to verdicts.
     pub(super) fn verdict_map_attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
         let mut attributes = self.attributes(table, id);
         attributes.push(SetAttribute::Flags(SetFlags::Map));
@@ -273,6 +306,7 @@ impl<'a> Set<'a> {
 }
 
 impl DynamicSet<'_> {
+    /// The attributes of the message that creates the set. `id` identifies the set within the transaction.
     pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
         let mut attributes = Set::plain(self.name, self.key).attributes(table, id);
         attributes.push(SetAttribute::Description(vec![SetDescription::Size(
@@ -290,6 +324,8 @@ impl DynamicSet<'_> {
 }
 
 impl DataMap<'_> {
+    /// The attributes of the message that creates the map, with further `flags`. `id` identifies the map within the
+    /// transaction.
     pub(super) fn attributes(&self, table: Table, id: u32, flags: SetFlags) -> Vec<SetAttribute> {
         let mut attributes = Set::plain(self.name, self.key).attributes(table, id);
         attributes.push(SetAttribute::Flags(SetFlags::Map | flags));
@@ -300,6 +336,7 @@ impl DataMap<'_> {
 }
 
 impl DynamicMap<'_> {
+    /// The attributes of the message that creates the map. `id` identifies the map within the transaction.
     pub(super) fn attributes(&self, table: Table, id: u32) -> Vec<SetAttribute> {
         let mut attributes = self
             .map
@@ -313,19 +350,14 @@ impl DynamicMap<'_> {
 
 impl From<IpAddr> for Key {
     fn from(address: IpAddr) -> Self {
-        match address {
-            IpAddr::V4(v4) => Self(v4.octets().to_vec()),
-            IpAddr::V6(v6) => Self(v6.octets().to_vec()),
-        }
+        Self(octets(address))
     }
 }
 
 impl Key {
     /// The key as an address; `None` for any other length.
     pub fn address(&self) -> Option<IpAddr> {
-        let v4 = <[u8; 4]>::try_from(self.0.as_slice()).map(IpAddr::from);
-        v4.or_else(|_| <[u8; 16]>::try_from(self.0.as_slice()).map(IpAddr::from))
-            .ok()
+        ip(&self.0)
     }
 
     /// The key of two equal addresses.
@@ -336,6 +368,7 @@ impl Key {
     /// The key of a protocol (`IPPROTO_…`) and a port.
     pub fn service(protocol: u8, port: u16) -> Self {
         let [high, low] = port.to_be_bytes();
+        // Each part is padded to four bytes.
         Self(vec![protocol, 0, 0, 0, high, low, 0, 0])
     }
 
@@ -366,18 +399,18 @@ impl Key {
         self
     }
 
-    /// Reverts [`Key::with_address`].
+    /// Reverts [`Key::with_address`]; `None` if the key is too short.
     pub fn split_address(&self, family: IpFamily) -> Option<(Self, IpAddr)> {
-        let (key, address) = self
-            .0
-            .split_at_checked(self.0.len().checked_sub(family.choose(4, 16))?)?;
-        Some((Self(key.to_vec()), Self(address.to_vec()).address()?))
+        let address_length = usize::from(family.bits() / 8);
+        let (key, address) = self.0.split_at(self.0.len().checked_sub(address_length)?);
+        Some((Self(key.to_vec()), ip(address)?))
     }
 
     /// The key of an interface and a MAC address.
     pub fn interface_mac(interface: &str, mac: Mac) -> Self {
         let mut key = Self::interface(interface);
         key.0.extend(mac.bytes());
+        // The MAC is padded to eight bytes.
         key.0.extend([0; 2]);
         key
     }
@@ -395,37 +428,36 @@ impl Key {
         key
     }
 
-    /// Reverts [`Key::with_interface`].
+    /// Reverts [`Key::with_interface`]; `None` if the key does not end with a name.
     pub fn split_interface(&self) -> Option<(Self, String)> {
-        let (key, name) = self.0.split_at_checked(self.0.len().checked_sub(16)?)?;
+        let (key, name) = self.0.split_last_chunk::<INTERFACE_LENGTH>()?;
         let name = Self(name.to_vec()).as_interface()?;
         Some((Self(key.to_vec()), name))
     }
 
-    /// Address (if the key has one), protocol and port of a service.
+    /// Reverts [`Key::service`] or [`Key::service_at`]: the address if the key has one, the protocol and the port. `None`
+    /// for a key of another length.
     pub fn as_service(&self) -> Option<(Option<IpAddr>, u8, u16)> {
-        let (address, service) = self.0.split_at_checked(self.0.len().checked_sub(8)?)?;
-        let address = match address {
-            [] => None,
-            bytes => Some(Self(bytes.to_vec()).address()?),
-        };
-        let [protocol, _, _, _, high, low, _, _] = *service else {
-            return None;
+        let (address, &[protocol, _, _, _, high, low, _, _]) = self.0.split_last_chunk()?;
+        let address = if address.is_empty() {
+            None
+        } else {
+            Some(ip(address)?)
         };
         Some((address, protocol, u16::from_be_bytes([high, low])))
     }
 
-    /// The key as an interface name; `None` for any other length.
+    /// The key as an interface name; `None` if it has another length or is not UTF-8, which none of our names is.
     pub fn as_interface(&self) -> Option<String> {
-        let bytes = <&[u8; 16]>::try_from(self.0.as_slice()).ok()?;
-        let name = std::str::from_utf8(bytes).ok()?;
+        let bytes = as_array::<INTERFACE_LENGTH>(&self.0)?;
+        let name = std::str::from_utf8(&bytes).ok()?;
         Some(name.trim_end_matches('\0').to_owned())
     }
 
     /// The key of an interface name, padded with zeros to `IFNAMSIZ`.
     pub fn interface(name: &str) -> Self {
         let mut bytes = name.as_bytes().to_vec();
-        bytes.resize(16, 0);
+        bytes.resize(INTERFACE_LENGTH, 0);
         Self(bytes)
     }
 }

@@ -1,84 +1,133 @@
-//! The user data from which the `nft` program prints a declaration with `typeof`. Its types have no name for the result of `numgen` or
-//! for raw bytes, so only such a declaration lets it load its own listing again. The numbers are those of nftables (`expression.h`, `proto.h`) and of
-//! libnftnl (`udata.h`).
+//! The user data from which the `nft` program prints a set's declaration with `typeof`.
+//!
+//! The types of `nft` have no name for the result of `numgen` or for raw bytes, so only such a declaration lets it load
+//! its own listing again. The user data is a tree of fields, each with a type, a length and a value. The numbers are
+//! those of nftables (`expression.h`, `proto.h`) and of libnftnl (`udata.h`).
 
 use base::IpFamily;
 
-/// `NFTNL_UDATA_SET_KEY_TYPEOF`, `NFTNL_UDATA_SET_DATA_TYPEOF`.
-const KEY: u8 = 3;
-const DATA: u8 = 4;
-/// `EXPR_PAYLOAD`, `EXPR_META`, `EXPR_NUMGEN`.
-const PAYLOAD: u32 = 7;
-const META: u32 = 9;
-const NUMGEN: u32 = 23;
+const NFTNL_UDATA_SET_KEY_TYPEOF: u8 = 3;
+const NFTNL_UDATA_SET_DATA_TYPEOF: u8 = 4;
+const EXPR_PAYLOAD: u32 = 7;
+const EXPR_META: u32 = 9;
+const EXPR_CONCAT: u32 = 13;
+const EXPR_NUMGEN: u32 = 23;
+
+/// The value of a map whose key is an excerpt of a packet.
+#[derive(Clone, Copy)]
+pub(super) enum ExcerptValue {
+    /// `ip daddr . th dport`.
+    Ipv4AddressPort,
+    /// `ip6 daddr`.
+    Ipv6Address,
+    /// `th dport`.
+    Port,
+}
 
 /// `typeof iifname . ether saddr . @th,64,128`.
 pub(super) fn target_set() -> Vec<u8> {
-    // `NFT_META_IIFNAME`.
-    let interface = expression(META, &numbers(&[6]));
-    // `PROTO_DESC_ETHER` and `ETHHDR_SADDR`.
-    let mac = expression(PAYLOAD, &numbers(&[17, 2]));
-    // No protocol and no field, then `PROTO_BASE_TRANSPORT_HDR`, and offset and length in bits.
-    let target = expression(PAYLOAD, &numbers(&[0, 0, 3, 64, 128]));
-    field(KEY, &concatenation(&[&interface, &mac, &target]))
+    const NFT_META_IIFNAME: u32 = 6;
+    const PROTO_DESC_ETHER: u32 = 17;
+    const ETHHDR_SADDR: u32 = 2;
+    const PROTO_BASE_TRANSPORT_HDR: u32 = 3;
+    let interface = expression(EXPR_META, &numbers(&[NFT_META_IIFNAME]));
+    let mac = expression(EXPR_PAYLOAD, &numbers(&[PROTO_DESC_ETHER, ETHHDR_SADDR]));
+    let target = raw_bits(PROTO_BASE_TRANSPORT_HDR, 64, 128);
+    field(
+        NFTNL_UDATA_SET_KEY_TYPEOF,
+        &concatenation(&[&interface, &mac, &target]),
+    )
 }
 
-/// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`.
+/// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th dport`, or with `ip6 daddr`.
 pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {
+    const NFT_META_L4PROTO: u32 = 16;
+    const NFT_NG_RANDOM: u32 = 1;
+    const MODULUS: u32 = 1;
+    const OFFSET: u32 = 0;
     let address = destination(family);
     let port = destination_port();
-    // `NFT_META_L4PROTO`.
-    let protocol = expression(META, &numbers(&[16]));
-    // `NFT_NG_RANDOM`, modulus and offset.
-    let slot = expression(NUMGEN, &numbers(&[1, 1, 0]));
+    let protocol = expression(EXPR_META, &numbers(&[NFT_META_L4PROTO]));
+    let slot = expression(EXPR_NUMGEN, &numbers(&[NFT_NG_RANDOM, MODULUS, OFFSET]));
     let key = concatenation(&[&address, &protocol, &port, &slot]);
     let value = concatenation(&[&address, &port]);
-    [field(KEY, &key), field(DATA, &value)].concat()
+    map(&key, &value)
 }
 
-/// `typeof @nh,96,128 : VALUE`, where the value is `ip daddr . th dport` for IPv4, `ip6 daddr` for IPv6, and otherwise `th dport`.
-pub(super) fn excerpt_map(family: Option<IpFamily>) -> Vec<u8> {
-    // No protocol and no field, then `PROTO_BASE_NETWORK_HDR`, and offset and length in bits.
-    let key = expression(PAYLOAD, &numbers(&[0, 0, 2, 96, 128]));
-    let value = match family {
-        Some(IpFamily::Ipv4) => concatenation(&[&destination(IpFamily::Ipv4), &destination_port()]),
-        Some(IpFamily::Ipv6) => destination(IpFamily::Ipv6),
-        None => destination_port(),
+/// `typeof @nh,96,128 : VALUE`.
+pub(super) fn excerpt_map(value: ExcerptValue) -> Vec<u8> {
+    const PROTO_BASE_NETWORK_HDR: u32 = 2;
+    let key = raw_bits(PROTO_BASE_NETWORK_HDR, 96, 128);
+    let value = match value {
+        ExcerptValue::Ipv4AddressPort => {
+            concatenation(&[&destination(IpFamily::Ipv4), &destination_port()])
+        }
+        ExcerptValue::Ipv6Address => destination(IpFamily::Ipv6),
+        ExcerptValue::Port => destination_port(),
     };
-    [field(KEY, &key), field(DATA, &value)].concat()
+    map(&key, &value)
 }
 
+/// `typeof KEY : VALUE`, for two encoded expressions.
+fn map(key: &[u8], value: &[u8]) -> Vec<u8> {
+    [
+        field(NFTNL_UDATA_SET_KEY_TYPEOF, key),
+        field(NFTNL_UDATA_SET_DATA_TYPEOF, value),
+    ]
+    .concat()
+}
+
+/// `ip daddr` or `ip6 daddr`.
 fn destination(family: IpFamily) -> Vec<u8> {
-    // `PROTO_DESC_IP` and `IPHDR_DADDR`, or `PROTO_DESC_IP6` and `IP6HDR_DADDR`.
-    expression(PAYLOAD, &numbers(&family.choose([12, 12], [13, 9])))
+    const PROTO_DESC_IP: u32 = 12;
+    const IPHDR_DADDR: u32 = 12;
+    const PROTO_DESC_IP6: u32 = 13;
+    const IP6HDR_DADDR: u32 = 9;
+    let header_and_field =
+        family.choose([PROTO_DESC_IP, IPHDR_DADDR], [PROTO_DESC_IP6, IP6HDR_DADDR]);
+    expression(EXPR_PAYLOAD, &numbers(&header_and_field))
 }
 
+/// `th dport`.
 fn destination_port() -> Vec<u8> {
-    // `PROTO_DESC_TH` and `THDR_DPORT`.
-    expression(PAYLOAD, &numbers(&[11, 2]))
+    const PROTO_DESC_TH: u32 = 11;
+    const THDR_DPORT: u32 = 2;
+    expression(EXPR_PAYLOAD, &numbers(&[PROTO_DESC_TH, THDR_DPORT]))
 }
 
+/// `@BASE,OFFSET,LENGTH`: a part of a header that has no name. Offset and length are in bits.
+fn raw_bits(base: u32, offset: u32, length: u32) -> Vec<u8> {
+    const NO_PROTOCOL: u32 = 0;
+    const NO_FIELD: u32 = 0;
+    expression(
+        EXPR_PAYLOAD,
+        &numbers(&[NO_PROTOCOL, NO_FIELD, base, offset, length]),
+    )
+}
+
+/// `PART . PART …`, for encoded expressions. The type of each part's field is its position.
 fn concatenation(parts: &[&[u8]]) -> Vec<u8> {
-    /// `EXPR_CONCAT`.
-    const CONCAT: u32 = 13;
-    let fields = (0..)
+    let fields: Vec<u8> = (0..)
         .zip(parts)
-        .flat_map(|(index, part)| field(index, part));
-    expression(CONCAT, &fields.collect::<Vec<_>>())
+        .flat_map(|(position, part)| field(position, part))
+        .collect();
+    expression(EXPR_CONCAT, &fields)
 }
 
-fn expression(kind: u32, data: &[u8]) -> Vec<u8> {
-    [numbers(&[kind]), field(1, data)].concat()
+/// An expression: the field 0 with its kind (`EXPR_…`), and the field 1 with its own fields.
+fn expression(kind: u32, fields: &[u8]) -> Vec<u8> {
+    [field(0, &kind.to_ne_bytes()), field(1, fields)].concat()
 }
 
-/// Fields with the types 0, 1, and so on.
+/// A field for each number, with the types 0, 1, and so on.
 fn numbers(values: &[u32]) -> Vec<u8> {
     (0..)
         .zip(values)
-        .flat_map(|(index, value)| field(index, &value.to_ne_bytes()))
+        .flat_map(|(position, value)| field(position, &value.to_ne_bytes()))
         .collect()
 }
 
+/// Encodes one field. No value in this file is too long for its length of one byte.
 fn field(kind: u8, value: &[u8]) -> Vec<u8> {
     let length = u8::try_from(value.len()).unwrap_or_default();
     [&[kind, length], value].concat()

@@ -1,4 +1,7 @@
 //! Transactions: the kernel executes all of their messages or none.
+//!
+//! Each method of [`Transaction`] encodes its change at once and appends it to a list of messages. The commit frames
+//! that list as a batch, sends it in one system call, and traces an error back to the message that has caused it.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -17,32 +20,39 @@ use super::expr::Expr;
 use super::fingerprint::Fingerprint;
 use super::message::{
     Attributes, DELETE_CHAIN, DELETE_ELEMENT, DELETE_RULE, DELETE_SET, DELETE_TABLE, NEW_CHAIN,
-    NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, comment, message, names,
+    NEW_ELEMENT, NEW_RULE, NEW_SET, NEW_TABLE, SUBSYSTEM, Table, chain_or_set_name, encode_comment,
+    message,
 };
 use super::set::{DataMap, DynamicMap, DynamicSet, Key, Set, Type};
 use super::{chain, element};
+use crate::attributes::encode_attribute;
 use crate::error::{Error, Result};
 use crate::request::emit;
-use crate::socket::{Socket, push, refusal};
+use crate::socket::{KernelRefusal, Socket, push_message, refusal};
 
+/// The message types `NFNL_MSG_BATCH_BEGIN` and `NFNL_MSG_BATCH_END`.
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 /// `NFNL_BATCH_GENID`, include/uapi/linux/netfilter/nfnetlink.h.
 const BATCH_GENERATION: u16 = 1;
 
+/// The flags of a new rule without `NLM_F_APPEND`, which the kernel inserts before all others.
+const AT_BEGINNING: u16 = 0;
 /// `NFTA_RULE_EXPRESSIONS`.
 const EXPRESSIONS: u16 = 4;
 
 /// Maximum number of elements in one message: the length of an attribute is limited to 64 KiB.
-const ELEMENTS: usize = 200;
+const MAX_ELEMENTS_PER_MESSAGE: usize = 200;
 
 /// Changes to one table that are committed atomically.
 #[derive(Debug)]
 pub struct Transaction {
     table: Table,
+    /// The generation that the ruleset must have at the commit.
     generation: Option<u32>,
-    messages: Vec<Message>,
-    sets: u32,
+    messages: Vec<BatchMessage>,
+    /// The id of the last added set. The kernel requires one for each new set.
+    last_set_id: u32,
 }
 
 /// What a transaction does to the elements of a set.
@@ -56,11 +66,14 @@ pub enum SetChange {
     DeleteSet,
 }
 
+/// One encoded change.
 #[derive(Clone, Debug)]
-struct Message {
+struct BatchMessage {
+    /// The message type.
     kind: u16,
     flags: u16,
     payload: Vec<u8>,
+    /// With `object`, the text of an error: "cannot VERB OBJECT".
     verb: &'static str,
     object: String,
     /// Modules that the request needs besides `nf_tables`.
@@ -74,7 +87,7 @@ impl Transaction {
             table,
             generation: None,
             messages: Vec::new(),
-            sets: 0,
+            last_set_id: 0,
         }
     }
 
@@ -147,13 +160,13 @@ impl Transaction {
     }
 
     /// Appends a rule to a chain. A comment has at most 127 bytes. Equals `nft add rule`.
-    pub fn add_rule(&mut self, chain: &str, rule: Expr, note: Option<&str>) {
-        self.push_rule(chain, rule, note, NLM_F_APPEND);
+    pub fn add_rule(&mut self, chain: &str, rule: Expr, comment: Option<&str>) {
+        self.push_rule(chain, rule, comment, NLM_F_APPEND);
     }
 
     /// Inserts a rule at the beginning of a chain. Equals `nft insert rule`.
-    pub fn insert_rule(&mut self, chain: &str, rule: Expr, note: Option<&str>) {
-        self.push_rule(chain, rule, note, 0);
+    pub fn insert_rule(&mut self, chain: &str, rule: Expr, comment: Option<&str>) {
+        self.push_rule(chain, rule, comment, AT_BEGINNING);
     }
 
     /// Deletes all rules of a chain. Equals `nft flush chain`.
@@ -177,7 +190,8 @@ impl Transaction {
         self.push(DELETE_RULE, 0, &attributes, "delete", object);
     }
 
-    fn push_rule(&mut self, chain: &str, rule: Expr, note: Option<&str>, place: u16) {
+    /// Appends the message that creates a rule. `place` is `NLM_F_APPEND` or [`AT_BEGINNING`].
+    fn push_rule(&mut self, chain: &str, rule: Expr, comment: Option<&str>, place: u16) {
         let modules = rule.modules();
         let compatibility = rule.iptables_protocol();
         let mut attributes = vec![
@@ -189,7 +203,7 @@ impl Transaction {
             )),
         ];
         attributes.extend(compatibility.map(RuleAttribute::Other));
-        attributes.extend(note.map(comment).map(RuleAttribute::UserData));
+        attributes.extend(comment.map(encode_comment).map(RuleAttribute::UserData));
         self.push(
             NEW_RULE,
             NLM_F_CREATE | place,
@@ -202,30 +216,30 @@ impl Transaction {
 
     /// Adds a set if it does not exist. Equals `nft add set`.
     pub fn add_set(&mut self, name: &str, key: Type) {
-        self.sets += 1;
-        let attributes = Set { name, key }.attributes(self.table, self.sets);
+        let id = self.next_set_id();
+        let attributes = Set { name, key }.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
     /// Adds a map from keys to verdicts if it does not exist. Equals `nft add map` with `type KEY : verdict`.
     pub fn add_verdict_map(&mut self, name: &str, key: Type) {
-        self.sets += 1;
-        let attributes = Set { name, key }.verdict_map_attributes(self.table, self.sets);
+        let id = self.next_set_id();
+        let attributes = Set { name, key }.verdict_map_attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
     /// Adds a set for rules that add elements, if it does not exist. Equals `nft add set` with `flags dynamic`.
     pub fn add_dynamic_set(&mut self, set: &DynamicSet) {
-        self.sets += 1;
-        let attributes = set.attributes(self.table, self.sets);
+        let id = self.next_set_id();
+        let attributes = set.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", set.name);
     }
 
     /// Adds a set of networks if it does not exist. Equals `nft add set` with `flags interval`.
     pub fn add_network_set(&mut self, name: &str, family: IpFamily) {
-        self.sets += 1;
+        let id = self.next_set_id();
         let key = Type::address(family);
-        let attributes = Set { name, key }.interval_attributes(self.table, self.sets);
+        let attributes = Set { name, key }.interval_attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
@@ -237,15 +251,15 @@ impl Transaction {
 
     /// Adds a data map if it does not exist. Equals `nft add map`.
     pub fn add_map(&mut self, map: &DataMap) {
-        self.sets += 1;
-        let attributes = map.attributes(self.table, self.sets, SetFlags::empty());
+        let id = self.next_set_id();
+        let attributes = map.attributes(self.table, id, SetFlags::empty());
         self.push_set(NEW_SET, &attributes, "create", map.name);
     }
 
     /// Adds a map for rules that add elements, if it does not exist. Equals `nft add map` with `flags dynamic,timeout`.
     pub fn add_dynamic_map(&mut self, dynamic: &DynamicMap) {
-        self.sets += 1;
-        let attributes = dynamic.attributes(self.table, self.sets);
+        let id = self.next_set_id();
+        let attributes = dynamic.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", dynamic.map.name);
     }
 
@@ -265,7 +279,8 @@ impl Transaction {
         self.push_elements(set, &encoded, NEW_ELEMENT, "create");
     }
 
-    /// Adds an element with a note: bytes that only [`super::Handle::comment_and_note`] reads. A note of more than 120 bytes is not stored.
+    /// Adds an element with a note: bytes that only [`super::Handle::comment_and_note`] reads. A note of more than 120
+    /// bytes is not stored.
     pub fn add_element_with_note(&mut self, set: &str, element: &Element, note: Option<&[u8]>) {
         let encoded = element::encode_with_note(element, note);
         self.push_elements(set, &[encoded], NEW_ELEMENT, "create");
@@ -277,12 +292,13 @@ impl Transaction {
         self.push_elements(set, &encoded, DELETE_ELEMENT, "delete");
     }
 
-    /// Appends `definitions`, a transaction that creates sets, chains and rules in a missing table, for a table that has `existing`. Its
-    /// chains then have only the new rules, and its sets keep their elements.
+    /// Appends the changes that bring a table with the fingerprint `existing` to `definitions`, a transaction that would
+    /// create sets, chains and rules in a missing table. The chains then have only the new rules, and the sets keep their
+    /// elements.
     pub fn redefine(&mut self, definitions: &Self, existing: &Fingerprint) {
         let wanted = definitions.fingerprint();
         for message in &definitions.messages {
-            let (_, name) = names(message.kind, &message.payload);
+            let name = chain_or_set_name(message.kind, &message.payload);
             // The kernel can refuse to add a set again that `nft` has declared in another way.
             if message.kind == NEW_SET && existing.set_names().any(|set| set == name) {
                 continue;
@@ -313,6 +329,7 @@ impl Transaction {
     pub fn set_changes(&self) -> impl Iterator<Item = (&str, SetChange)> {
         self.messages().filter_map(|(kind, payload)| {
             let keys = || {
+                // Parsing cannot fail: this transaction has encoded the message itself.
                 let elements = element::parse(payload).unwrap_or_default();
                 elements.into_iter().map(|element| element.key).collect()
             };
@@ -322,7 +339,7 @@ impl Transaction {
                 DELETE_SET => SetChange::DeleteSet,
                 _ => return None,
             };
-            Some((names(kind, payload).1, change))
+            Some((chain_or_set_name(kind, payload), change))
         })
     }
 
@@ -332,25 +349,33 @@ impl Transaction {
         messages.map(|message| (message.kind, message.payload.as_slice()))
     }
 
-    /// Adds messages for encoded elements.
+    /// Returns a new id for a set.
+    fn next_set_id(&mut self) -> u32 {
+        self.last_set_id += 1;
+        self.last_set_id
+    }
+
+    /// Appends the messages of type `kind` that create or delete encoded elements.
     fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16, verb: &'static str) {
         let flags = match kind {
             NEW_ELEMENT => NLM_F_CREATE | NLM_F_EXCL,
             _ => 0,
         };
-        for some in elements.chunks(ELEMENTS) {
-            let attributes = element::attributes(self.table, set, some);
+        for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
+            let attributes = element::attributes(self.table, set, chunk);
             let object = format!("elements in nftables set {set}");
             self.push(kind, flags, &attributes, verb, object);
         }
     }
 
+    /// Appends the message of type `kind` that creates or deletes the set `name`.
     fn push_set(&mut self, kind: u16, attributes: &[impl Nla], verb: &'static str, name: &str) {
         let flags = if kind == NEW_SET { NLM_F_CREATE } else { 0 };
         let object = format!("nftables set {name}");
         self.push(kind, flags, attributes, verb, object);
     }
 
+    /// Encodes and appends a message of type `kind`. If the kernel rejects it, the error says "cannot VERB OBJECT".
     fn push(
         &mut self,
         kind: u16,
@@ -360,7 +385,7 @@ impl Transaction {
         object: String,
     ) {
         let payload = message(self.table.family, &Attributes(attributes));
-        self.messages.push(Message {
+        self.messages.push(BatchMessage {
             kind,
             flags: flags | NLM_F_REQUEST,
             payload,
@@ -377,109 +402,98 @@ impl Transaction {
         }
     }
 
+    /// Sends the messages as one batch and waits for the result. An empty transaction is not sent.
     pub(super) fn commit(&self, socket: &mut Socket) -> Result<()> {
+        /// The position of the message that begins the batch. The changes follow from position 1.
+        const BEGINNING: u32 = 0;
         if self.is_empty() {
             return Ok(());
         }
+        // Memory ends long before the count reaches this limit.
         let count = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);
-        let begin = socket.reserve(count + 2);
-        let last = begin.wrapping_add(count);
-        socket.send(&self.encode(begin))?;
-        // The kernel processes all messages, even after an error, and replies to the failed ones and to the last one.
-        // An error of the whole batch has the sequence number of its first message.
-        let mut failure: Option<(u32, Errno, Option<String>)> = None;
+        // Two further messages begin and end the batch.
+        let first_sequence = socket.reserve_sequence_numbers(count + 2);
+        socket.send(&self.encode(first_sequence))?;
+        // The kernel processes all messages, even after an error, and replies to the failed ones and to the last change.
+        // An error of the whole batch is the reply to its beginning.
+        let mut first_failure: Option<(u32, KernelRefusal)> = None;
         let mut done = false;
         while !done {
-            socket.receive(|answer| {
-                let index = answer.sequence.wrapping_sub(begin);
-                if index > count {
+            socket.receive(|reply| {
+                let position = reply.sequence.wrapping_sub(first_sequence);
+                // The reply is left from an earlier request.
+                if position > count {
                     return Ok(());
                 }
-                done |= answer.sequence == last || answer.sequence == begin;
-                if let Some((errno, text)) = refusal(&answer)
-                    && failure
+                done |= position == count || position == BEGINNING;
+                if let Some(refusal) = refusal(&reply)
+                    && first_failure
                         .as_ref()
-                        .is_none_or(|(earlier, ..)| index < *earlier)
+                        .is_none_or(|(earlier, _)| position < *earlier)
                 {
-                    failure = Some((index, errno, text));
+                    first_failure = Some((position, refusal));
                 }
                 Ok(())
             })?;
         }
-        match failure {
-            None => Ok(()),
-            Some((0, Errno::ERESTART, _)) if self.generation.is_some() => {
-                Err(Error::RulesetChanged)
-            }
-            Some((index, errno, text)) => Err(self.refused(index, errno, text)),
+        let Some((position, refusal)) = first_failure else {
+            return Ok(());
+        };
+        if position == BEGINNING && refusal.errno == Errno::ERESTART && self.generation.is_some() {
+            return Err(Error::RulesetChanged);
         }
+        Err(self.error_at(position, refusal))
     }
 
-    fn encode(&self, begin: u32) -> Vec<u8> {
-        let mut bytes = Vec::new();
+    /// Encodes the batch: its beginning, the changes and its end, with consecutive sequence numbers.
+    fn encode(&self, first_sequence: u32) -> Vec<u8> {
         // The resource id in the header selects the nftables subsystem.
-        let mut header = emit(&NetfilterHeader::new(
+        let header = emit(&NetfilterHeader::new(
             NetfilterProtoFamily::Unspec,
             0,
             SUBSYSTEM >> 8,
         ));
-        let end = header.clone();
+        let mut beginning = header.clone();
         if let Some(generation) = self.generation {
-            header.extend(emit(&DefaultNla::new(
+            beginning.extend(encode_attribute(
                 BATCH_GENERATION,
                 generation.to_be_bytes().to_vec(),
-            )));
+            ));
         }
-        push(&mut bytes, BATCH_BEGIN, NLM_F_REQUEST, begin, &header);
-        let mut sequence = begin;
+        let mut bytes = Vec::new();
+        let mut sequence = first_sequence;
+        push_message(&mut bytes, BATCH_BEGIN, NLM_F_REQUEST, sequence, &beginning);
         for (index, message) in self.messages.iter().enumerate() {
             sequence = sequence.wrapping_add(1);
-            let ack = if index + 1 == self.messages.len() {
-                NLM_F_ACK
+            // The acknowledgement of the last change shows that the kernel has finished.
+            let is_last = index + 1 == self.messages.len();
+            let flags = if is_last {
+                message.flags | NLM_F_ACK
             } else {
-                0
+                message.flags
             };
-            push(
-                &mut bytes,
-                message.kind,
-                message.flags | ack,
-                sequence,
-                &message.payload,
-            );
+            push_message(&mut bytes, message.kind, flags, sequence, &message.payload);
         }
-        push(
-            &mut bytes,
-            BATCH_END,
-            NLM_F_REQUEST,
-            sequence.wrapping_add(1),
-            &end,
-        );
+        sequence = sequence.wrapping_add(1);
+        push_message(&mut bytes, BATCH_END, NLM_F_REQUEST, sequence, &header);
         bytes
     }
 
-    fn refused(&self, index: u32, errno: Errno, text: Option<String>) -> Error {
-        let culprit = (index as usize)
-            .checked_sub(1)
-            .and_then(|index| self.messages.get(index));
-        match culprit {
-            Some(message) => Error::Kernel {
-                verb: message.verb,
-                object: message.object.clone(),
-                errno,
-                text: text.or_else(|| message.missing_modules(errno)),
-            },
-            None => Error::Kernel {
-                verb: "change",
-                object: format!("nftables table {}", self.table.name),
-                errno,
-                text,
-            },
+    /// The error for the rejected change at this position of the batch, from 1. The position 0 is the whole batch.
+    fn error_at(&self, position: u32, mut refusal: KernelRefusal) -> Error {
+        let index = (position as usize).checked_sub(1);
+        let Some(message) = index.and_then(|index| self.messages.get(index)) else {
+            return refusal.into_error("change", format!("nftables table {}", self.table.name));
+        };
+        if refusal.text.is_none() {
+            refusal.text = message.missing_modules(refusal.errno);
         }
+        refusal.into_error(message.verb, message.object.clone())
     }
 }
 
 impl Fingerprint {
-    /// Applies a transaction that the kernel has accepted. It must not insert or delete single rules.
+    /// Applies a transaction that the kernel has accepted. The transaction must not insert or delete single rules.
     pub fn apply(&mut self, transaction: &Transaction) {
         for (kind, payload) in transaction.messages() {
             self.record(kind, payload);
@@ -487,7 +501,7 @@ impl Fingerprint {
     }
 }
 
-impl Message {
+impl BatchMessage {
     /// The remedy if the kernel may lack a module: it then returns `ENOENT`, as for a chain that does not exist
     /// (net/netfilter/nf_tables_api.c, `nft_expr_type_get`).
     fn missing_modules(&self, errno: Errno) -> Option<String> {

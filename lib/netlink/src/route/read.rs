@@ -1,12 +1,14 @@
 //! Parses routes, and queries the kernel's routing decisions.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
+use nix::errno::Errno;
 
 use super::unicast::{MAIN_TABLE, ResolvedRoute, Route, RouteFilter, family, route_address};
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{ip, number, skip, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::emit;
 use crate::socket::Socket;
@@ -18,11 +20,12 @@ const LOCAL_TABLE: u32 = 255;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
+/// The name of the object in errors.
 pub(super) const ABOUT: &str = "a route";
 /// Length of `struct rtmsg`.
-pub(super) const HEADER: usize = 12;
+pub(super) const HEADER_LENGTH: usize = 12;
 /// Length of `struct rtnexthop`.
-const HOP_HEADER: usize = 8;
+const HOP_HEADER_LENGTH: usize = 8;
 
 // include/uapi/linux/rtnetlink.h
 const RTN_UNICAST: u8 = 1;
@@ -41,6 +44,7 @@ const RTA_NH_ID: u16 = 30;
 const RTAX_MTU: u16 = 2;
 const RTAX_ADVMSS: u16 = 8;
 
+/// The unicast routes that match `filter`, once for each equal-cost path.
 pub(crate) fn list(socket: &mut Socket, filter: RouteFilter) -> Result<Vec<Route>> {
     let mut message = RouteMessage::default();
     message.header.protocol = filter
@@ -53,23 +57,27 @@ pub(crate) fn list(socket: &mut Socket, filter: RouteFilter) -> Result<Vec<Route
         .attributes
         .extend(filter.table.map(RouteAttribute::Table));
     let routes = socket.dump(RTM_GETROUTE, &emit(&message), "routes", |_, payload| {
-        let mut found = parse(payload)?;
-        found.retain(|route| {
-            let table = route.table.unwrap_or(MAIN_TABLE);
-            filter.dev.is_none_or(|dev| route.dev == Some(dev))
-                && filter
-                    .protocol
-                    .is_none_or(|protocol| route.protocol == Some(protocol))
-                && filter
-                    .table
-                    .map_or(table != LOCAL_TABLE, |wanted| wanted == table)
-        });
-        Ok(Some(found))
+        let mut paths = parse(payload)?;
+        // Linux before 4.20 ignores the filter in the query.
+        paths.retain(|route| is_selected(route, &filter));
+        Ok(Some(paths))
     })?;
     Ok(routes.into_iter().flatten().collect())
 }
 
-/// The route of a packet to `destination`, through the link `dev` if it is set.
+/// Whether a route matches a filter. A filter without a table selects all tables except `local`.
+fn is_selected(route: &Route, filter: &RouteFilter) -> bool {
+    let table = route.table.unwrap_or(MAIN_TABLE);
+    let has_table = match filter.table {
+        Some(wanted) => table == wanted,
+        None => table != LOCAL_TABLE,
+    };
+    let has_link = filter.dev.is_none() || route.dev == filter.dev;
+    let has_protocol = filter.protocol.is_none() || route.protocol == filter.protocol;
+    has_table && has_link && has_protocol
+}
+
+/// The route of a packet to `destination`, through the link `dev` if it is set; `None` if it is unreachable.
 pub(crate) fn lookup(
     socket: &mut Socket,
     destination: IpAddr,
@@ -77,91 +85,109 @@ pub(crate) fn lookup(
 ) -> Result<Option<ResolvedRoute>> {
     let mut message = RouteMessage::default();
     message.header.address_family = family(destination);
-    message.header.destination_prefix_length = if destination.is_ipv4() { 32 } else { 128 };
+    message.header.destination_prefix_length = IpFamily::of(destination).bits();
     message
         .attributes
         .push(RouteAttribute::Destination(route_address(destination)));
     message.attributes.extend(dev.map(RouteAttribute::Oif));
-    let hop = socket.get(
-        RTM_GETROUTE,
-        &emit(&message),
-        || format!("route to {destination}"),
-        |payload| {
-            let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
-            let local = header[7] == RTN_LOCAL;
-            let reachable = local || header[7] == RTN_UNICAST;
-            let (mut dev, mut gw, mut src, mut mtu) = (None, None, None, None);
-            each(ABOUT, attributes, &mut |kind, value| {
-                match kind {
-                    RTA_OIF => dev = Some(number(value)),
-                    RTA_GATEWAY => gw = ip(value),
-                    RTA_PREFSRC => src = ip(value),
-                    RTA_METRICS => each(ABOUT, value, &mut |kind, value| {
-                        if kind == RTAX_MTU {
-                            mtu = Some(number(value)).filter(|mtu| *mtu > 0);
-                        }
-                        Ok(())
-                    })?,
-                    _ => {}
-                }
-                Ok(())
-            })?;
-            Ok(dev.filter(|_| reachable).map(|dev| ResolvedRoute {
-                dev,
-                gw,
-                src,
-                local,
-                mtu,
-            }))
-        },
-    );
-    match hop {
+    let object = || format!("route to {destination}");
+    match socket.get(RTM_GETROUTE, &emit(&message), object, parse_resolved) {
+        Ok(route) => Ok(route.flatten()),
         Err(error) if error.errno().is_some_and(is_unreachable) => Ok(None),
-        hop => hop.map(Option::flatten),
+        Err(error) => Err(error),
     }
 }
 
-fn is_unreachable(errno: nix::errno::Errno) -> bool {
-    use nix::errno::Errno;
+/// Whether a lookup has failed because there is no route, or one of the type `unreachable`, `prohibit` or `blackhole`.
+fn is_unreachable(errno: Errno) -> bool {
     matches!(
         errno,
         Errno::ENETUNREACH | Errno::EHOSTUNREACH | Errno::EACCES | Errno::EINVAL
     )
 }
 
-/// The unspecified address of an address family; `None` if it is neither IPv4 nor IPv6.
-pub(super) fn any(family: u8) -> Option<IpAddr> {
+/// Parses the reply to a lookup; `None` unless it is a local or unicast route with a link.
+fn parse_resolved(payload: &[u8]) -> Result<Option<ResolvedRoute>> {
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let [_family, _, _, _, _table, _protocol, _scope, route_type, ..] = *header;
+    let mut dev = None;
+    let mut gw = None;
+    let mut src = None;
+    let mut mtu = None;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
+        match kind {
+            RTA_OIF => dev = Some(number(value)),
+            RTA_GATEWAY => gw = ip(value),
+            RTA_PREFSRC => src = ip(value),
+            RTA_METRICS => try_each_attribute(ABOUT, value, &mut |metric, value| {
+                if metric == RTAX_MTU {
+                    mtu = Some(number(value)).filter(|mtu| *mtu > 0);
+                }
+                Ok(())
+            })?,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    if !matches!(route_type, RTN_LOCAL | RTN_UNICAST) {
+        return Ok(None);
+    }
+    Ok(dev.map(|dev| ResolvedRoute {
+        dev,
+        gw,
+        src,
+        local: route_type == RTN_LOCAL,
+        mtu,
+    }))
+}
+
+/// The unspecified address of an address family (`AF_…`); `None` if it is neither IPv4 nor IPv6.
+pub(crate) fn unspecified_address(family: u8) -> Option<IpAddr> {
     match family {
-        AF_INET => Some([0, 0, 0, 0].into()),
-        AF_INET6 => Some([0_u16; 8].into()),
+        AF_INET => Some(Ipv4Addr::UNSPECIFIED.into()),
+        AF_INET6 => Some(Ipv6Addr::UNSPECIFIED.into()),
         _ => None,
     }
 }
 
 /// The link of a route of any type; `None` if it has none or several.
 pub(crate) fn output_link(payload: &[u8]) -> Option<u32> {
+    let attributes = payload.get(HEADER_LENGTH..)?;
     let mut link = None;
-    let parsed = each(ABOUT, payload.get(HEADER..)?, &mut |kind, value| {
+    let parsed = try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         if kind == RTA_OIF {
             link = Some(number(value));
         }
         Ok(())
     });
-    parsed.ok().and(link)
+    // `None` is the safe result for a malformed message: the caller assumes that any link is affected.
+    if parsed.is_ok() { link } else { None }
 }
 
 /// Parses an IPv4 or IPv6 unicast route, once for each equal-cost path; returns nothing for other routes.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
-    let [family, length, _, _, table, protocol, scope, kind, ..] = *header;
-    let flags = number(&header[8..]);
-    let Some(any) = any(family) else {
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let [
+        family,
+        prefix_length,
+        _,
+        _,
+        table,
+        protocol,
+        scope,
+        route_type,
+        flags @ ..,
+    ] = *header;
+    let flags = u32::from_ne_bytes(flags);
+    let Some(unspecified) = unspecified_address(family) else {
         return Ok(Vec::new());
     };
-    if kind != RTN_UNICAST || flags & RTM_F_CLONED != 0 {
+    // A cloned route is an entry of the cache, such as a learned path MTU.
+    if route_type != RTN_UNICAST || flags & RTM_F_CLONED != 0 {
         return Ok(Vec::new());
     }
-    let Ok(dst) = IpNetwork::new(any, length) else {
+    // The kernel accepts no prefix that is longer than its address. A default route has no `RTA_DST`.
+    let Ok(default_dst) = IpNetwork::new(unspecified, prefix_length) else {
         return Ok(Vec::new());
     };
     let mut route = Route {
@@ -169,15 +195,16 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
         scope: Some(scope),
         protocol: Some(protocol),
         onlink: flags & RTNH_F_ONLINK != 0,
-        ..Route::to(dst)
+        ..Route::to(default_dst)
     };
     let mut paths = Vec::new();
-    each(ABOUT, attributes, &mut |kind, value| {
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             RTA_MULTIPATH => paths = value.to_vec(),
             RTA_DST => {
-                let network = ip(value).and_then(|ip| IpNetwork::new(ip, length).ok());
-                route.dst = network.unwrap_or(dst);
+                // The prefix length was checked above.
+                let network = ip(value).and_then(|ip| IpNetwork::new(ip, prefix_length).ok());
+                route.dst = network.unwrap_or(default_dst);
             }
             RTA_GATEWAY => route.gw = ip(value),
             RTA_PREFSRC => route.src = ip(value),
@@ -185,8 +212,8 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
             RTA_TABLE => route.table = Some(number(value)),
             RTA_PRIORITY => route.priority = Some(number(value)),
             RTA_NH_ID => route.nexthop_id = Some(number(value)),
-            RTA_METRICS => each(ABOUT, value, &mut |kind, value| {
-                match kind {
+            RTA_METRICS => try_each_attribute(ABOUT, value, &mut |metric, value| {
+                match metric {
                     RTAX_MTU => route.mtu = Some(number(value)),
                     RTAX_ADVMSS => route.advmss = Some(number(value)),
                     _ => {}
@@ -200,30 +227,33 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
     if paths.is_empty() {
         return Ok(vec![route]);
     }
-    along(&route, &paths)
+    route_per_path(&route, &paths)
 }
 
-/// The route for each of its paths (`struct rtnexthop`, followed by attributes).
-fn along(route: &Route, mut paths: &[u8]) -> Result<Vec<Route>> {
+/// A copy of `route` for each of its paths. `paths` is the value of `RTA_MULTIPATH`: for each path a
+/// `struct rtnexthop`, followed by attributes.
+fn route_per_path(route: &Route, mut paths: &[u8]) -> Result<Vec<Route>> {
     let mut routes = Vec::new();
     while !paths.is_empty() {
-        let (header, _) = split::<HOP_HEADER>(ABOUT, paths)?;
-        let length = usize::from(u16::from_ne_bytes([header[0], header[1]])).max(HOP_HEADER);
+        let (header, _) = split_header::<HOP_HEADER_LENGTH>(ABOUT, paths)?;
+        let [length_0, length_1, flags, _weight, link @ ..] = *header;
+        // The length includes the header. The lower bound keeps the loop finite for any input.
+        let length = usize::from(u16::from_ne_bytes([length_0, length_1])).max(HOP_HEADER_LENGTH);
         let mut path = Route {
             gw: None,
-            dev: Some(number(&header[4..])),
-            onlink: u32::from(header[2]) & RTNH_F_ONLINK != 0,
+            dev: Some(u32::from_ne_bytes(link)),
+            onlink: u32::from(flags) & RTNH_F_ONLINK != 0,
             ..route.clone()
         };
-        let attributes = paths.get(HOP_HEADER..length).unwrap_or_default();
-        each(ABOUT, attributes, &mut |kind, value| {
+        let attributes = paths.get(HOP_HEADER_LENGTH..length).unwrap_or_default();
+        try_each_attribute(ABOUT, attributes, &mut |kind, value| {
             if kind == RTA_GATEWAY {
                 path.gw = ip(value);
             }
             Ok(())
         })?;
         routes.push(path);
-        paths = paths.get(length.next_multiple_of(4)..).unwrap_or_default();
+        paths = skip(paths, length.next_multiple_of(4));
     }
     Ok(routes)
 }

@@ -1,16 +1,16 @@
 //! Routes that reject packets.
 
-use std::net::IpAddr;
-
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::route::{
     RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
 
-use super::read::{ABOUT, HEADER, RTA_DST, RTA_PRIORITY, RTA_TABLE, RTM_GETROUTE, any};
+use super::read::{
+    ABOUT, HEADER_LENGTH, RTA_DST, RTA_PRIORITY, RTA_TABLE, RTM_GETROUTE, unspecified_address,
+};
 use super::unicast::{MAIN_TABLE, RTM_DELROUTE, RTM_NEWROUTE, family, route_address};
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
@@ -18,7 +18,7 @@ use crate::socket::Socket;
 /// How packets are rejected (`RTN_…`, include/uapi/linux/rtnetlink.h).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectType {
-    /// They are dropped silently.
+    /// The packets are dropped silently.
     Blackhole,
     /// The sender receives the ICMP error "host unreachable".
     Unreachable,
@@ -31,7 +31,7 @@ pub enum RejectType {
 pub struct RejectRoute {
     /// Destination.
     pub dst: IpNetwork,
-    /// How packets to it are rejected.
+    /// How packets to the destination are rejected.
     pub kind: RejectType,
     /// Routing table.
     pub table: u32,
@@ -42,11 +42,15 @@ pub struct RejectRoute {
 }
 
 impl RejectType {
-    fn of(kind: u8) -> Option<Self> {
-        match kind {
-            6 => Some(Self::Blackhole),
-            7 => Some(Self::Unreachable),
-            8 => Some(Self::Prohibit),
+    /// Converts the type of a route; `None` if that type does not reject packets.
+    fn of(route_type: u8) -> Option<Self> {
+        const RTN_BLACKHOLE: u8 = 6;
+        const RTN_UNREACHABLE: u8 = 7;
+        const RTN_PROHIBIT: u8 = 8;
+        match route_type {
+            RTN_BLACKHOLE => Some(Self::Blackhole),
+            RTN_UNREACHABLE => Some(Self::Unreachable),
+            RTN_PROHIBIT => Some(Self::Prohibit),
             _ => None,
         }
     }
@@ -74,6 +78,7 @@ impl RejectRoute {
         Request::new(RTM_DELROUTE, 0, &self.message(), "delete", self.object())
     }
 
+    /// The name of the route in errors.
     fn object(&self) -> String {
         format!("{} route {}", self.kind.as_str(), self.dst)
     }
@@ -90,6 +95,7 @@ impl RejectRoute {
                 RejectType::Unreachable => RouteType::Unreachable,
                 RejectType::Prohibit => RouteType::Prohibit,
             },
+            // The number is in the attribute RTA_TABLE, because the field of the header has eight bits only.
             table: RouteHeader::RT_TABLE_UNSPEC,
             ..RouteHeader::default()
         };
@@ -102,6 +108,7 @@ impl RejectRoute {
     }
 }
 
+/// The rejecting routes of all tables.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<RejectRoute>> {
     let message = emit(&RouteMessage::default());
     socket.dump(RTM_GETROUTE, &message, "routes", |_, payload| {
@@ -109,28 +116,46 @@ pub(crate) fn list(socket: &mut Socket) -> Result<Vec<RejectRoute>> {
     })
 }
 
+/// Parses a route; `None` unless it is an IPv4 or IPv6 route that rejects packets.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<RejectRoute>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
-    let [family, length, _, _, table, protocol, _, kind, ..] = *header;
-    let Some((kind, any)) = RejectType::of(kind).zip(any(family)) else {
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    let [
+        family,
+        prefix_length,
+        _,
+        _,
+        table,
+        protocol,
+        _,
+        route_type,
+        ..,
+    ] = *header;
+    let Some(kind) = RejectType::of(route_type) else {
         return Ok(None);
     };
-    let (mut dst, mut table, mut priority): (IpAddr, u32, u32) = (any, table.into(), 0);
-    each(ABOUT, attributes, &mut |kind, value| {
+    // A default route has no `RTA_DST`.
+    let Some(mut address) = unspecified_address(family) else {
+        return Ok(None);
+    };
+    let mut table = u32::from(table);
+    let mut priority = 0;
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
-            RTA_DST => dst = ip(value).unwrap_or(dst),
+            RTA_DST => address = ip(value).unwrap_or(address),
             RTA_TABLE => table = number(value),
             RTA_PRIORITY => priority = number(value),
             _ => {}
         }
         Ok(())
     })?;
-    let table = if table == 0 { MAIN_TABLE } else { table };
-    let network = IpNetwork::new(dst, length).ok();
-    Ok(network.map(|dst| RejectRoute {
+    // The kernel accepts no prefix that is longer than its address.
+    let Ok(dst) = IpNetwork::new(address, prefix_length) else {
+        return Ok(None);
+    };
+    Ok(Some(RejectRoute {
         dst,
         kind,
-        table,
+        table: if table == 0 { MAIN_TABLE } else { table },
         protocol,
         priority,
     }))

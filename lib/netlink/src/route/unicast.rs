@@ -142,6 +142,7 @@ impl Route {
         Request::new(RTM_DELROUTE, 0, &self.message(), "delete", self.object())
     }
 
+    /// The name of the route in errors.
     fn object(&self) -> String {
         match (self.gw, self.nexthop_id) {
             (Some(gw), _) => format!("route {} via {gw}", self.dst),
@@ -150,6 +151,7 @@ impl Route {
         }
     }
 
+    /// The message that describes the route, for any request.
     fn message(&self) -> RouteMessage {
         let network = self.dst.network();
         let mut message = RouteMessage::default();
@@ -176,17 +178,16 @@ impl Route {
         }
         attributes.push(RouteAttribute::Table(self.table.unwrap_or(MAIN_TABLE)));
         // The kernel returns gateway and link of a nexthop object in addition to its id, but accepts only one of them.
-        let (gw, dev) = match self.nexthop_id {
-            None => (self.gw, self.dev),
-            Some(_) => (None, None),
-        };
-        attributes.extend(gw.map(|gw| RouteAttribute::Gateway(route_address(gw))));
-        attributes.extend(dev.map(RouteAttribute::Oif));
+        if self.nexthop_id.is_none() {
+            if let Some(gw) = self.gw {
+                attributes.push(RouteAttribute::Gateway(route_address(gw)));
+            }
+            attributes.extend(self.dev.map(RouteAttribute::Oif));
+        }
         attributes.extend(self.priority.map(RouteAttribute::Priority));
-        attributes.extend(
-            self.src
-                .map(|src| RouteAttribute::PrefSource(route_address(src))),
-        );
+        if let Some(src) = self.src {
+            attributes.push(RouteAttribute::PrefSource(route_address(src)));
+        }
         attributes.extend(self.nexthop_id.map(RouteAttribute::NhId));
         let mut metrics = Vec::new();
         metrics.extend(self.mtu.map(RouteMetric::Mtu));
@@ -197,6 +198,7 @@ impl Route {
         message
     }
 
+    /// The scope that `ip route` would choose.
     fn default_scope(&self) -> RouteScope {
         // IPv6 routes have no scope.
         let direct = self.gw.is_none() && self.nexthop_id.is_none() && self.dst.is_ipv4();

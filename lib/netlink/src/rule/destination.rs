@@ -1,6 +1,4 @@
-//! Rules that apply to ordinary packets from any source.
-
-use std::net::IpAddr;
+//! Routing rules that select a table by the destination alone, for packets without a mark from any source.
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
@@ -9,12 +7,13 @@ use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::{
-    ABOUT, AF_INET, AF_INET6, FR_ACT_TO_TBL, FRA_PRIORITY, FRA_PROTOCOL, FRA_TABLE, HEADER,
-    RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE,
+    ABOUT, FR_ACT_TO_TBL, FRA_PRIORITY, FRA_PROTOCOL, FRA_TABLE, HEADER_LENGTH, RTM_DELRULE,
+    RTM_GETRULE, RTM_NEWRULE,
 };
-use crate::attributes::{each, ip, number, split};
+use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
+use crate::route::read::unspecified_address;
 use crate::socket::Socket;
 
 // include/uapi/linux/fib_rules.h
@@ -23,6 +22,8 @@ const FRA_DST: u16 = 1;
 const FRA_FWMARK: u16 = 10;
 const FRA_SUPPRESS_PREFIXLEN: u16 = 14;
 const FRA_FWMASK: u16 = 16;
+/// The value of `FRA_SUPPRESS_PREFIXLEN` in a rule that suppresses nothing.
+const NO_SUPPRESSION: u32 = u32::MAX;
 /// The attributes that do not restrict the packets of a rule.
 const UNRESTRICTING: [u16; 7] = [
     FRA_DST,
@@ -87,12 +88,13 @@ pub(crate) fn list(socket: &mut Socket) -> Result<Vec<DestinationRule>> {
     socket.dump(RTM_GETRULE, &query, "rules", |_, payload| parse(payload))
 }
 
-/// `None` for a rule with another action, or with a condition that not all such packets meet.
+/// Parses a rule; `None` if it does not select a table, or has a condition that not all packets without a mark to its
+/// destination meet.
 fn parse(payload: &[u8]) -> Result<Option<DestinationRule>> {
-    let (header, attributes) = split::<HEADER>(ABOUT, payload)?;
+    let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     let [
         family,
-        length,
+        destination_length,
         source_length,
         tos,
         table,
@@ -101,10 +103,9 @@ fn parse(payload: &[u8]) -> Result<Option<DestinationRule>> {
         action,
         flags @ ..,
     ] = *header;
-    let mut address: IpAddr = match family {
-        AF_INET => [0_u8; 4].into(),
-        AF_INET6 => [0_u8; 16].into(),
-        _ => return Ok(None),
+    // A rule for all destinations has no `FRA_DST`.
+    let Some(mut address) = unspecified_address(family) else {
+        return Ok(None);
     };
     let mut table = u32::from(table);
     let mut priority = 0;
@@ -112,14 +113,14 @@ fn parse(payload: &[u8]) -> Result<Option<DestinationRule>> {
     let mut suppressed_prefix = None;
     let mut needs_mark = false;
     let mut is_restricted = source_length > 0 || tos > 0;
-    each(ABOUT, attributes, &mut |kind, value| {
+    try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             FRA_DST => address = ip(value).unwrap_or(address),
             FRA_TABLE => table = number(value),
             FRA_PRIORITY => priority = number(value),
-            FRA_PROTOCOL => protocol = value.first().copied().unwrap_or_default(),
+            FRA_PROTOCOL => protocol = value.first().copied().unwrap_or(0),
             FRA_SUPPRESS_PREFIXLEN => {
-                suppressed_prefix = Some(number(value)).filter(|length| *length != u32::MAX)
+                suppressed_prefix = Some(number(value)).filter(|length| *length != NO_SUPPRESSION)
             }
             FRA_FWMARK => needs_mark = number(value) != 0,
             _ => {}
@@ -130,20 +131,22 @@ fn parse(payload: &[u8]) -> Result<Option<DestinationRule>> {
     // VPNs exempt their own packets by `not fwmark MARK`.
     let is_inverted = u32::from_ne_bytes(flags) & FIB_RULE_INVERT != 0;
     let applies = if is_inverted {
-        needs_mark && length == 0
+        needs_mark && destination_length == 0
     } else {
         !needs_mark && !is_restricted
     };
     if action != FR_ACT_TO_TBL || !applies {
         return Ok(None);
     }
-    Ok(IpNetwork::new(address, length)
-        .ok()
-        .map(|destination| DestinationRule {
-            destination,
-            table,
-            priority,
-            protocol,
-            suppressed_prefix,
-        }))
+    // The kernel accepts no prefix that is longer than its address.
+    let Ok(destination) = IpNetwork::new(address, destination_length) else {
+        return Ok(None);
+    };
+    Ok(Some(DestinationRule {
+        destination,
+        table,
+        priority,
+        protocol,
+        suppressed_prefix,
+    }))
 }

@@ -1,4 +1,5 @@
-//! Who may use a TAP device without `CAP_NET_ADMIN`. No crate sets this correctly: `tun-rs` passes a pointer instead of the id.
+//! Who may use a TAP device without `CAP_NET_ADMIN`. No crate sets this correctly: `tun-rs` passes a pointer instead of
+//! the id.
 
 #![allow(unsafe_code, reason = "the kernel sets the owner by ioctl only")]
 
@@ -17,6 +18,6 @@ pub(super) fn set_user(device: BorrowedFd<'_>, id: u32) -> nix::Result<()> {
 
 /// Sets the group id whose members may use the device (`TUNSETGROUP`).
 pub(super) fn set_group(device: BorrowedFd<'_>, id: u32) -> nix::Result<()> {
-    // SAFETY: as above.
+    // SAFETY: the descriptor is open, and the argument is a number, not a pointer.
     unsafe { tun_set_group(device.as_raw_fd(), c_ulong::from(id)) }.map(drop)
 }

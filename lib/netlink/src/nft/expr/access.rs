@@ -7,42 +7,43 @@ use netlink_packet_netfilter::nftables::{
     Cmp, DataAttribute, Expressions, Lookup, MetaKey, Operator, Register,
 };
 
-use super::service::header;
+use super::service::load_payload_into;
 use super::{
-    Expr, Field, NETWORK_HEADER, Op, ServiceKey, Step, TRANSPORT_HEADER, attribute, compare,
-    load_meta, member, payload, untyped,
+    AddressField, Expr, ICMPV6, NETWORK_HEADER, NFT_REG_1, NFT_REG32_00, NFTA_CT_DREG, NFTA_CT_KEY,
+    NFTA_DATA_VALUE, Op, ServiceKey, Step, TCP, TRANSPORT_HEADER, address_length, attribute,
+    compare, encode_step, is_in_set, load_destination_port, load_meta, load_payload,
 };
 use crate::nft::set::Type;
 
-/// `NFT_CT_DIRECTION`, include/uapi/linux/netfilter/nf_tables.h.
-const DIRECTION: u32 = 1;
-/// `IPPROTO_ICMP` and `IPPROTO_ICMPV6`.
-const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;
-/// `NFT_REJECT_ICMPX_UNREACH`.
-const ICMPX: u32 = 2;
+const IPPROTO_ICMP: u8 = 1;
+/// Rejects with the ICMP or ICMPv6 error that fits the packet.
+const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
 
 impl Expr {
     /// `ct direction reply`.
     pub fn ct_direction_reply() -> Self {
-        /// `NFTA_CT_DREG`, `NFTA_CT_KEY`; `IP_CT_DIR_REPLY`.
-        const FIELDS: [u16; 2] = [1, 2];
-        const REPLY: u8 = 1;
-        let fields = [(FIELDS[0], Register::Reg1.into()), (FIELDS[1], DIRECTION)];
-        Self(vec![untyped("ct", &fields), compare(vec![REPLY])])
+        const NFT_CT_DIRECTION: u32 = 1;
+        const IP_CT_DIR_REPLY: u8 = 1;
+        let fields = [(NFTA_CT_DREG, NFT_REG_1), (NFTA_CT_KEY, NFT_CT_DIRECTION)];
+        Self(vec![
+            encode_step("ct", &fields),
+            compare(vec![IP_CT_DIR_REPLY]),
+        ])
     }
 
     /// `ip saddr NETWORK ip saddr != @SET`, with the address family of the network.
     pub fn source_missing_in_set(network: IpNetwork, set: &str) -> Self {
-        Self::missing_in_set(Field::Source, network, set)
+        Self::missing_in_set(AddressField::Source, network, set)
     }
 
     /// `ip daddr NETWORK ip daddr != @SET`, with the address family of the network.
     pub fn destination_missing_in_set(network: IpNetwork, set: &str) -> Self {
-        Self::missing_in_set(Field::Destination, network, set)
+        Self::missing_in_set(AddressField::Destination, network, set)
     }
 
-    fn missing_in_set(field: Field, network: IpNetwork, set: &str) -> Self {
+    /// Matches an address that is in `network`, but not in the set.
+    fn missing_in_set(field: AddressField, network: IpNetwork, set: &str) -> Self {
+        // The comparison with the network masks the register, so the address is loaded again.
         let address = field.load(IpFamily::of(network.ip()));
         Self::within(field, network, Op::Equal)
             .then(Self(vec![address]))
@@ -62,20 +63,20 @@ impl Expr {
         self.then(Self(vec![lookup.into()]))
     }
 
-    /// Appends a number to the key of the last lookup, in a set with keys of this type.
+    /// Appends a number to the key of the lookup with which `self` ends. `key` is the type of the set's keys, including
+    /// that number.
     #[must_use]
     pub fn numbered(mut self, key: Type, number: u32) -> Self {
-        /// `NFT_REG32_00`, the first part of the key; `NFTA_IMMEDIATE_DREG`, `NFTA_IMMEDIATE_DATA`, `NFTA_DATA_VALUE`.
-        const FIRST: u32 = 8;
-        const FIELDS: [u16; 2] = [1, 2 | NLA_F_NESTED];
-        const VALUE: u16 = 1;
-        // The number is the last of the parts, which have four bytes each.
-        let register = FIRST + key.length() / 4 - 1;
-        let value = attribute(VALUE, &number.to_ne_bytes());
+        const NFTA_IMMEDIATE_DREG: u16 = 1;
+        const NFTA_IMMEDIATE_DATA: u16 = 2;
+        // The key fills registers of four bytes from the first one on, and the number is in the last of them.
+        let last_register = NFT_REG32_00 + key.length() / 4 - 1;
+        let value = attribute(NFTA_DATA_VALUE, &number.to_ne_bytes());
         let fields = [
-            attribute(FIELDS[0], &register.to_be_bytes()),
-            attribute(FIELDS[1], &value),
+            attribute(NFTA_IMMEDIATE_DREG, &last_register.to_be_bytes()),
+            attribute(NFTA_IMMEDIATE_DATA | NLA_F_NESTED, &value),
         ];
+        // The number must be loaded before the lookup.
         let lookup = self.0.pop();
         self.0.push(Step::new("immediate", fields.concat()));
         self.0.extend(lookup);
@@ -85,14 +86,17 @@ impl Expr {
     /// `ip saddr . ip daddr @SET`, or the same for IPv6.
     pub fn addresses_in_set(family: IpFamily, set: &str) -> Self {
         // One load could read both fields, but `nft` cannot load its own listing of such a rule.
-        let (offset, length, second) = match family {
-            IpFamily::Ipv4 => (12, 4, Register::Reg32_01),
-            IpFamily::Ipv6 => (8, 16, Register::Reg2),
-        };
+        let register_behind_source = family.choose(Register::Reg32_01, Register::Reg2);
+        let destination_offset = AddressField::Destination.offset(family);
         Self::of_family(family).then(Self(vec![
-            payload(NETWORK_HEADER, offset, length),
-            header(second, NETWORK_HEADER, offset + length, length),
-            member(set),
+            AddressField::Source.load(family),
+            load_payload_into(
+                register_behind_source,
+                NETWORK_HEADER,
+                destination_offset,
+                address_length(family),
+            ),
+            is_in_set(set),
         ]))
     }
 
@@ -104,89 +108,89 @@ impl Expr {
         };
         Self::of_family(family)
             .then(Self(key.load()))
-            .then(Self(vec![member(set)]))
+            .then(Self(vec![is_in_set(set)]))
     }
 
-    /// `meta l4proto PROTOCOL th dport FIRST-LAST`. The ports are not compared if the range contains all of them, so that later
-    /// fragments match, which have no ports.
+    /// `meta l4proto PROTOCOL th dport FIRST-LAST`. The ports are not compared if the range contains all of them, so
+    /// that later fragments match, which have no ports.
     pub fn destination_ports(protocol: u8, first: u16, last: u16) -> Self {
         let mut steps = vec![load_meta(MetaKey::L4Proto), compare(vec![protocol])];
-        if (first, last) != (0, u16::MAX) {
-            steps.push(payload(TRANSPORT_HEADER, 2, 2));
-            let bounds = [
-                (Operator::GreatherThanEqual, first),
-                (Operator::LessThanEqual, last),
-            ];
-            steps.extend(bounds.map(|(operator, port)| {
-                Expressions::Cmp(vec![
-                    Cmp::SourceRegister(Register::Reg1),
-                    Cmp::Op(operator),
-                    Cmp::Data(DataAttribute::Value(port.to_be_bytes().to_vec())),
-                ])
-                .into()
-            }));
+        let has_all_ports = first == 0 && last == u16::MAX;
+        if !has_all_ports {
+            steps.push(load_destination_port());
+            steps.push(compare_port(Operator::GreatherThanEqual, first));
+            steps.push(compare_port(Operator::LessThanEqual, last));
         }
         Self(steps)
     }
 
     /// `icmpv6 type nd-neighbor-solicit`, and `nd-neighbor-advert`.
     pub fn neighbour_discovery() -> [Self; 2] {
-        /// RFC 4861, section 4.
-        const TYPES: [u8; 2] = [135, 136];
-        TYPES.map(|kind| Self::icmp(ICMPV6, kind))
+        // RFC 4861, section 4.
+        const SOLICITATION: u8 = 135;
+        const ADVERTISEMENT: u8 = 136;
+        [
+            Self::icmp(ICMPV6, SOLICITATION),
+            Self::icmp(ICMPV6, ADVERTISEMENT),
+        ]
     }
 
     /// `icmpv6 type packet-too-big`.
     pub fn packet_too_big() -> Self {
-        Self::icmp(ICMPV6, 2)
+        /// RFC 4443, section 3.2.
+        const PACKET_TOO_BIG: u8 = 2;
+        Self::icmp(ICMPV6, PACKET_TOO_BIG)
     }
 
     /// `icmp type redirect`, or `icmpv6 type nd-redirect`.
     pub fn redirect(family: IpFamily) -> Self {
+        const ICMP_REDIRECT: u8 = 5;
+        const ND_REDIRECT: u8 = 137;
         match family {
-            IpFamily::Ipv4 => Self::icmp(ICMP, 5),
-            IpFamily::Ipv6 => Self::icmp(ICMPV6, 137),
+            IpFamily::Ipv4 => Self::icmp(IPPROTO_ICMP, ICMP_REDIRECT),
+            IpFamily::Ipv6 => Self::icmp(ICMPV6, ND_REDIRECT),
         }
     }
 
-    fn icmp(protocol: u8, kind: u8) -> Self {
+    /// Matches ICMP or ICMPv6 messages of one type, which is the first byte of their header.
+    pub(super) fn icmp(protocol: u8, message_type: u8) -> Self {
         Self(vec![
             load_meta(MetaKey::L4Proto),
             compare(vec![protocol]),
-            payload(TRANSPORT_HEADER, 0, 1),
-            compare(vec![kind]),
+            load_payload(TRANSPORT_HEADER, 0, 1),
+            compare(vec![message_type]),
         ])
     }
 
     /// `meta l4proto tcp reject with tcp reset`.
     pub fn reject_tcp() -> Self {
-        /// `IPPROTO_TCP`; `NFT_REJECT_TCP_RST`.
-        const TCP: u8 = 6;
-        const RESET: u32 = 1;
+        const NFT_REJECT_TCP_RST: u32 = 1;
+        const NO_ICMP_CODE: u8 = 0;
         let tcp = vec![load_meta(MetaKey::L4Proto), compare(vec![TCP])];
-        Self(tcp).then(Self::reject(RESET, 0))
+        Self(tcp).then(Self::reject(NFT_REJECT_TCP_RST, NO_ICMP_CODE))
     }
 
     /// `reject with icmpx admin-prohibited`.
     pub fn reject_prohibited() -> Self {
         /// `NFT_REJECT_ICMPX_ADMIN_PROHIBITED`.
         const PROHIBITED: u8 = 3;
-        Self::reject(ICMPX, PROHIBITED)
+        Self::reject(NFT_REJECT_ICMPX_UNREACH, PROHIBITED)
     }
 
     /// `reject`, which is `reject with icmpx port-unreachable`.
     pub fn reject_port_unreachable() -> Self {
         /// `NFT_REJECT_ICMPX_PORT_UNREACH`.
         const PORT_UNREACHABLE: u8 = 1;
-        Self::reject(ICMPX, PORT_UNREACHABLE)
+        Self::reject(NFT_REJECT_ICMPX_UNREACH, PORT_UNREACHABLE)
     }
 
+    /// The statement `reject` with a kind of reply (`NFT_REJECT_…`) and, for ICMP, its code.
     fn reject(kind: u32, code: u8) -> Self {
-        /// `NFTA_REJECT_TYPE`, `NFTA_REJECT_ICMP_CODE`.
-        const FIELDS: [u16; 2] = [1, 2];
+        const NFTA_REJECT_TYPE: u16 = 1;
+        const NFTA_REJECT_ICMP_CODE: u16 = 2;
         let fields = [
-            attribute(FIELDS[0], &kind.to_be_bytes()),
-            attribute(FIELDS[1], &[code]),
+            attribute(NFTA_REJECT_TYPE, &kind.to_be_bytes()),
+            attribute(NFTA_REJECT_ICMP_CODE, &[code]),
         ];
         Self(vec![Step::new("reject", fields.concat())])
     }
@@ -196,4 +200,14 @@ impl Expr {
     pub fn counted(self) -> Self {
         self.then(Self(vec![Step::new("counter", Vec::new())]))
     }
+}
+
+/// Compares the loaded port with `port`.
+fn compare_port(operator: Operator, port: u16) -> Step {
+    Expressions::Cmp(vec![
+        Cmp::SourceRegister(Register::Reg1),
+        Cmp::Op(operator),
+        Cmp::Data(DataAttribute::Value(port.to_be_bytes().to_vec())),
+    ])
+    .into()
 }

@@ -8,7 +8,17 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, MetaKey, Register};
 
 use super::rewrite::{IPV4_SOURCE, IPV6_SOURCE, load_original, load_reply};
-use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, bytes, untyped};
+use super::{
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6,
+    NFT_CT_PROTO_DST, NFT_DYNSET_OP_UPDATE, NFT_REG_1, NFT_REG32_00, NFTA_DATA_VALUE,
+    NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, NFTA_META_DREG, NFTA_META_KEY,
+    NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET, PORT_LENGTH, SOURCE_PORT_OFFSET,
+    Step, TRANSPORT_HEADER, address_length, attribute, encode_step, is_in_set, octets,
+    text_attribute,
+};
+
+/// The length of [`KeyPart::Excerpt`] in bytes.
+const EXCERPT_LENGTH: u32 = 16;
 
 /// A part of a key. Each one is padded to a multiple of four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +41,7 @@ pub enum KeyPart {
     OriginalSource,
     /// `ct original ip daddr`.
     OriginalDestination,
-    /// `ct original proto-dst`. `nft` can load it only after a match of one protocol.
+    /// `ct original proto-dst`. `nft` can load this part only after a match of one protocol.
     OriginalPort,
     /// `ct reply ip saddr`.
     ReplySource,
@@ -39,7 +49,8 @@ pub enum KeyPart {
     ReplySourcePort,
     /// `numgen random mod N`, for the maps with the type `Ipv4ServiceSlot` or `Ipv6ServiceSlot`.
     Random(u32),
-    /// `meta mark & 0 | N`, because `nft` cannot list an immediate value in a concatenation. It can load this one only for sets.
+    /// The constant N, as `meta mark & 0 | N`, because `nft` cannot list an immediate value in a concatenation. `nft` can
+    /// load such a key only for sets.
     Number(u32),
 }
 
@@ -47,6 +58,26 @@ impl KeyPart {
     /// The position of [`Self::Excerpt`] in the network header, in bytes.
     pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
         family.choose(12, 32)
+    }
+
+    /// The number of bytes that the part takes in a key.
+    fn padded_length(self, family: IpFamily) -> u32 {
+        match self {
+            Self::Source
+            | Self::MaskedSource(_)
+            | Self::Destination
+            | Self::OriginalSource
+            | Self::OriginalDestination
+            | Self::ReplySource => address_length(family),
+            Self::Excerpt => EXCERPT_LENGTH,
+            Self::Protocol
+            | Self::Port
+            | Self::SourcePort
+            | Self::OriginalPort
+            | Self::ReplySourcePort
+            | Self::Random(_)
+            | Self::Number(_) => 4,
+        }
     }
 }
 
@@ -57,7 +88,7 @@ pub struct Concatenation {
     parts: Vec<KeyPart>,
 }
 
-/// The index of a register of four bytes.
+/// A position in a key or value: the index of a register of four bytes, from 0.
 #[derive(Clone, Copy)]
 struct Position(u32);
 
@@ -78,20 +109,20 @@ impl Concatenation {
 
     /// `KEY @SET`.
     pub fn in_set(&self, set: &str) -> Expr {
-        self.loaded().0.then(Expr(vec![super::member(set)]))
+        self.load_key().then(Expr(vec![is_in_set(set)]))
     }
 
     /// `KEY != @SET`.
     pub fn not_in_set(&self, set: &str) -> Expr {
-        self.loaded().0.but_not_in_set(set)
+        self.load_key().but_not_in_set(set)
     }
 
     /// `dnat ip to KEY map @MAP`. The next rule applies if the map lacks the key.
     pub fn dnat(&self, map: &str) -> Expr {
-        self.loaded().0.then(Expr::dnat_by_map(self.family, map))
+        self.load_key().then(Expr::dnat_by_map(self.family, map))
     }
 
-    /// `ip saddr set KEY map @MAP`. Recent kernels reject it in user namespaces.
+    /// `ip saddr set KEY map @MAP`. Recent kernels reject this statement in user namespaces.
     pub fn set_source(&self, map: &str) -> Expr {
         let lookup = Expressions::Lookup(vec![
             Lookup::Set(map.to_owned()),
@@ -100,12 +131,14 @@ impl Concatenation {
         ]);
         let source = self.family.choose(IPV4_SOURCE, IPV6_SOURCE);
         let steps = vec![lookup.into(), source.store()];
-        self.loaded().0.then(Expr(steps))
+        self.load_key().then(Expr(steps))
     }
 
-    /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing element keeps its value.
+    /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing element keeps its
+    /// value.
     ///
-    /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to load the key.
+    /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to
+    /// load the key.
     pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
         self.record(
             map,
@@ -114,129 +147,161 @@ impl Concatenation {
         )
     }
 
-    /// The same with any value of at most 20 bytes, or with none for a set.
+    /// `update @MAP { KEY timeout TIMEOUT : PARTS }`. The value has at most 20 bytes; without `parts`, `map` is a set. An
+    /// existing element keeps its value.
     pub fn record(&self, map: &str, parts: &[KeyPart], timeout: Duration) -> Expr {
-        /// `NFTA_DYNSET_SET_NAME`, `_OP`, `_SREG_KEY`, `_SREG_DATA`, `_TIMEOUT`; `NFT_DYNSET_OP_UPDATE`.
-        const FIELDS: [u16; 5] = [1, 3, 4, 5, 6];
-        const UPDATE: u32 = 1;
-        let (mut rule, value) = self.loaded();
-        self.load(parts, value, &mut rule.0);
+        const NFTA_DYNSET_SREG_DATA: u16 = 5;
+        const NFTA_DYNSET_TIMEOUT: u16 = 6;
+        let mut rule = Expr::of_family(self.family);
+        let value_position = self.push_loads(&self.parts, Position(0), &mut rule.0);
+        self.push_loads(parts, value_position, &mut rule.0);
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let fields = [
-            attribute(FIELDS[0], &[map.as_bytes(), &[0]].concat()),
-            attribute(FIELDS[1], &UPDATE.to_be_bytes()),
-            attribute(FIELDS[2], &u32::from(Register::Reg1).to_be_bytes()),
-            if parts.is_empty() {
-                Vec::new()
-            } else {
-                attribute(FIELDS[3], &value.register().to_be_bytes())
-            },
-            attribute(FIELDS[4], &milliseconds.to_be_bytes()),
+        let mut fields = vec![
+            text_attribute(NFTA_DYNSET_SET_NAME, map),
+            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
+            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
         ];
+        if !parts.is_empty() {
+            fields.push(attribute(
+                NFTA_DYNSET_SREG_DATA,
+                &value_position.register().to_be_bytes(),
+            ));
+        }
+        fields.push(attribute(NFTA_DYNSET_TIMEOUT, &milliseconds.to_be_bytes()));
         rule.then(Expr(vec![Step::new("dynset", fields.concat())]))
     }
 
-    /// The expressions that load the key, and the first free register.
-    fn loaded(&self) -> (Expr, Position) {
+    /// The expressions that check the address family, and load the key from the first register on.
+    fn load_key(&self) -> Expr {
         let mut rule = Expr::of_family(self.family);
-        let end = self.load(&self.parts, Position(0), &mut rule.0);
-        (rule, end)
+        self.push_loads(&self.parts, Position(0), &mut rule.0);
+        rule
     }
 
-    fn load(&self, parts: &[KeyPart], mut at: Position, steps: &mut Vec<Step>) -> Position {
-        /// `NFT_CT_PROTO_SRC`, `NFT_CT_PROTO_DST`.
-        const CT_SOURCE_PORT: u32 = 11;
-        const CT_PORT: u32 = 12;
-        // The offset of the source in the header, the length of an address, and `NFT_CT_SRC_IP` or `NFT_CT_SRC_IP6`.
-        let (source, length, ct_source) = match self.family {
-            IpFamily::Ipv4 => (12, 4, 19),
-            IpFamily::Ipv6 => (8, 16, 21),
-        };
+    /// Appends the steps that load `parts` into consecutive registers from `at` on. Returns the position behind them.
+    fn push_loads(&self, parts: &[KeyPart], mut at: Position, steps: &mut Vec<Step>) -> Position {
         for part in parts {
-            let (step, size) = match *part {
-                KeyPart::Source | KeyPart::MaskedSource(_) => {
-                    (at.payload(NETWORK_HEADER, source, length), length)
-                }
-                KeyPart::Destination => {
-                    (at.payload(NETWORK_HEADER, source + length, length), length)
-                }
-                KeyPart::Protocol => (at.meta(MetaKey::L4Proto), 4),
-                KeyPart::Port => (at.payload(TRANSPORT_HEADER, 2, 2), 4),
-                KeyPart::SourcePort => (at.payload(TRANSPORT_HEADER, 0, 2), 4),
-                KeyPart::OriginalSource => (at.original(ct_source), length),
-                KeyPart::Excerpt => {
-                    let offset = KeyPart::excerpt_offset(self.family);
-                    (at.payload(NETWORK_HEADER, offset.into(), 16), 16)
-                }
-                KeyPart::OriginalDestination => (at.original(ct_source + 1), length),
-                KeyPart::OriginalPort => (at.original(CT_PORT), 4),
-                KeyPart::ReplySource => (load_reply(ct_source, at.register()), length),
-                KeyPart::ReplySourcePort => (load_reply(CT_SOURCE_PORT, at.register()), 4),
-                KeyPart::Random(modulus) => (at.random(modulus), 4),
-                KeyPart::Number(_) => (at.meta(MetaKey::Mark), 4),
-            };
-            steps.push(step);
+            steps.push(self.load_part(*part, at));
             match *part {
                 KeyPart::MaskedSource(mask) => {
-                    let mask = bytes(mask);
-                    steps.push(at.bitwise(&mask, &vec![0; mask.len()]));
+                    let mask = octets(mask);
+                    steps.push(at.mask_and_xor(&mask, &vec![0; mask.len()]));
                 }
-                KeyPart::Number(number) => steps.push(at.bitwise(&[0; 4], &number.to_ne_bytes())),
+                KeyPart::Number(number) => {
+                    steps.push(at.mask_and_xor(&[0; 4], &number.to_ne_bytes()))
+                }
                 _ => {}
             }
-            at.0 += size / 4;
+            at.0 += part.padded_length(self.family) / 4;
         }
         at
+    }
+
+    /// The step that loads one part at a position. A masked source and a number need a second step.
+    fn load_part(&self, part: KeyPart, at: Position) -> Step {
+        const NFT_CT_PROTO_SRC: u32 = 11;
+        const NFT_CT_SRC_IP: u32 = 19;
+        const NFT_CT_SRC_IP6: u32 = 21;
+        let family = self.family;
+        let load_address = |field: AddressField| {
+            at.load_payload(NETWORK_HEADER, field.offset(family), address_length(family))
+        };
+        let ct_source = family.choose(NFT_CT_SRC_IP, NFT_CT_SRC_IP6);
+        let ct_destination = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
+        match part {
+            KeyPart::Source | KeyPart::MaskedSource(_) => load_address(AddressField::Source),
+            KeyPart::Destination => load_address(AddressField::Destination),
+            KeyPart::Protocol => at.load_meta(MetaKey::L4Proto),
+            KeyPart::Port => {
+                at.load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH)
+            }
+            KeyPart::SourcePort => {
+                at.load_payload(TRANSPORT_HEADER, SOURCE_PORT_OFFSET, PORT_LENGTH)
+            }
+            KeyPart::Excerpt => {
+                let offset = KeyPart::excerpt_offset(family);
+                at.load_payload(NETWORK_HEADER, offset.into(), EXCERPT_LENGTH)
+            }
+            KeyPart::OriginalSource => load_original(ct_source, at.register()),
+            KeyPart::OriginalDestination => load_original(ct_destination, at.register()),
+            KeyPart::OriginalPort => load_original(NFT_CT_PROTO_DST, at.register()),
+            KeyPart::ReplySource => load_reply(ct_source, at.register()),
+            KeyPart::ReplySourcePort => load_reply(NFT_CT_PROTO_SRC, at.register()),
+            KeyPart::Random(modulus) => at.load_random(modulus),
+            KeyPart::Number(_) => at.load_meta(MetaKey::Mark),
+        }
     }
 }
 
 impl Position {
-    /// As the kernel reports it: each fourth register has the number of one with 16 bytes (`nft_dump_register`).
+    /// The number of the register at this position, as the kernel reports it: each fourth register has the number of the
+    /// register of 16 bytes that begins with it (`nft_dump_register`).
     fn register(self) -> u32 {
-        /// `NFT_REG_1`, `NFT_REG32_00`.
-        const WIDE: u32 = 1;
-        const NARROW: u32 = 8;
         if self.0.is_multiple_of(4) {
-            WIDE + self.0 / 4
+            NFT_REG_1 + self.0 / 4
         } else {
-            NARROW + self.0
+            NFT_REG32_00 + self.0
         }
     }
 
-    /// `NFTA_PAYLOAD_DREG`, `_BASE`, `_OFFSET`, `_LEN`.
-    fn payload(self, base: u32, offset: u32, length: u32) -> Step {
-        untyped(
-            "payload",
-            &[(1, self.register()), (2, base), (3, offset), (4, length)],
-        )
+    /// Loads `length` bytes from `offset` in the header `base`.
+    fn load_payload(self, base: u32, offset: u32, length: u32) -> Step {
+        const NFTA_PAYLOAD_DREG: u16 = 1;
+        let fields = [
+            (NFTA_PAYLOAD_DREG, self.register()),
+            (NFTA_PAYLOAD_BASE, base),
+            (NFTA_PAYLOAD_OFFSET, offset),
+            (NFTA_PAYLOAD_LEN, length),
+        ];
+        encode_step("payload", &fields)
     }
 
-    /// `NFTA_META_DREG`, `_KEY`.
-    fn meta(self, key: MetaKey) -> Step {
-        untyped("meta", &[(1, self.register()), (2, key.into())])
+    /// Loads a property of the packet that is not in its headers.
+    fn load_meta(self, key: MetaKey) -> Step {
+        let fields = [
+            (NFTA_META_DREG, self.register()),
+            (NFTA_META_KEY, key.into()),
+        ];
+        encode_step("meta", &fields)
     }
 
-    fn original(self, key: u32) -> Step {
-        load_original(key, self.register())
+    /// Loads a random number below `modulus`.
+    fn load_random(self, modulus: u32) -> Step {
+        const NFTA_NG_DREG: u16 = 1;
+        const NFTA_NG_MODULUS: u16 = 2;
+        const NFTA_NG_TYPE: u16 = 3;
+        const NFTA_NG_OFFSET: u16 = 4;
+        const NFT_NG_RANDOM: u32 = 1;
+        let fields = [
+            (NFTA_NG_DREG, self.register()),
+            (NFTA_NG_MODULUS, modulus),
+            (NFTA_NG_TYPE, NFT_NG_RANDOM),
+            (NFTA_NG_OFFSET, 0),
+        ];
+        encode_step("numgen", &fields)
     }
 
-    /// `NFTA_NG_DREG`, `_MODULUS`, `_TYPE` with `NFT_NG_RANDOM`, `_OFFSET`.
-    fn random(self, modulus: u32) -> Step {
-        untyped(
-            "numgen",
-            &[(1, self.register()), (2, modulus), (3, 1), (4, 0)],
-        )
-    }
-
-    /// `NFTA_BITWISE_SREG`, `_DREG`, `_LEN`, `_MASK` and `_XOR`, the last two with `NFTA_DATA_VALUE`.
-    fn bitwise(self, mask: &[u8], xor: &[u8]) -> Step {
+    /// Replaces the value at this position with `(value & mask) ^ xor`.
+    fn mask_and_xor(self, mask: &[u8], xor: &[u8]) -> Step {
+        const NFTA_BITWISE_SREG: u16 = 1;
+        const NFTA_BITWISE_DREG: u16 = 2;
+        const NFTA_BITWISE_LEN: u16 = 3;
+        const NFTA_BITWISE_MASK: u16 = 4;
+        const NFTA_BITWISE_XOR: u16 = 5;
+        // A mask has at most 16 bytes.
         let length = u32::try_from(mask.len()).unwrap_or_default();
         let fields = [
-            attribute(1, &self.register().to_be_bytes()),
-            attribute(2, &self.register().to_be_bytes()),
-            attribute(3, &length.to_be_bytes()),
-            attribute(4 | NLA_F_NESTED, &attribute(1, mask)),
-            attribute(5 | NLA_F_NESTED, &attribute(1, xor)),
+            attribute(NFTA_BITWISE_SREG, &self.register().to_be_bytes()),
+            attribute(NFTA_BITWISE_DREG, &self.register().to_be_bytes()),
+            attribute(NFTA_BITWISE_LEN, &length.to_be_bytes()),
+            attribute(
+                NFTA_BITWISE_MASK | NLA_F_NESTED,
+                &attribute(NFTA_DATA_VALUE, mask),
+            ),
+            attribute(
+                NFTA_BITWISE_XOR | NLA_F_NESTED,
+                &attribute(NFTA_DATA_VALUE, xor),
+            ),
         ];
         Step::new("bitwise", fields.concat())
     }

@@ -8,61 +8,67 @@ use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
+use super::rewrite::load_original;
 use super::{
-    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare, compared, load, load_meta,
-    mask, payload, untyped,
+    AddressField, Expr, NFT_CT_PROTO_DST, NFT_REG_1, NFTA_DATA_VALUE, Op, Step, TRANSPORT_HEADER,
+    UDP, VNI_OFFSET, attribute, compare, compare_with, encode_step, load_constant, load_meta,
+    load_payload, load_source_port, mask, octets,
 };
 
-/// `NFTA_MASQ_FLAGS`, `NFTA_MASQ_REG_PROTO_MIN`, `NFTA_MASQ_REG_PROTO_MAX`.
-const MASQUERADE_FIELDS: [u16; 3] = [1, 2, 3];
+const NFTA_MASQ_FLAGS: u16 = 1;
 
 impl Expr {
     /// `meta l4proto udp`.
     pub fn udp() -> Self {
-        /// `IPPROTO_UDP`.
-        const UDP: u8 = 17;
         Self(vec![load_meta(MetaKey::L4Proto), compare(vec![UDP])])
     }
 
-    /// `udp dport PORT vxlan vni & ~IGNORED == VNI & ~IGNORED`: matches the VNIs that differ from `vni` in the bits of `ignored` only.
+    /// `udp dport PORT vxlan vni & ~IGNORED == VNI & ~IGNORED`: matches the VNIs that differ from `vni` in the bits of
+    /// `ignored` only.
     pub fn vxlan_ignoring(port: u16, vni: u32, ignored: u32) -> Self {
-        // The VNI and a reserved byte end the VXLAN header, which follows the UDP header (RFC 7348, section 5).
-        let field = |vni: u32| (vni << 8).to_be_bytes().to_vec();
+        // Four bytes are compared: the three of the VNI, and a reserved one that the mask clears.
+        let with_reserved_byte = |vni: u32| (vni << 8).to_be_bytes().to_vec();
         Self::udp_destination_port(port).then(Self(vec![
-            payload(TRANSPORT_HEADER, 8 + 4, 4),
-            mask(field(!ignored)),
-            compare(field(vni & !ignored)),
+            load_payload(TRANSPORT_HEADER, VNI_OFFSET, 4),
+            mask(with_reserved_byte(!ignored)),
+            compare(with_reserved_byte(vni & !ignored)),
         ]))
     }
 
     /// `th sport FIRST-LAST`, or `!= FIRST-LAST`.
     pub fn source_ports(ports: &RangeInclusive<u16>, op: Op) -> Self {
-        /// `NFTA_RANGE_SREG`, `NFTA_RANGE_OP`, `NFTA_RANGE_FROM_DATA`, `NFTA_RANGE_TO_DATA`; `NFTA_DATA_VALUE`.
-        const FIELDS: [u16; 4] = [1, 2, 3 | NLA_F_NESTED, 4 | NLA_F_NESTED];
-        const VALUE: u16 = 1;
-        let bound = |port: &u16| attribute(VALUE, &port.to_be_bytes());
+        const NFTA_RANGE_SREG: u16 = 1;
+        const NFTA_RANGE_OP: u16 = 2;
+        const NFTA_RANGE_FROM_DATA: u16 = 3;
+        const NFTA_RANGE_TO_DATA: u16 = 4;
+        const NFT_RANGE_EQ: u32 = 0;
+        const NFT_RANGE_NEQ: u32 = 1;
+        let operator = match op {
+            Op::Equal => NFT_RANGE_EQ,
+            Op::NotEqual => NFT_RANGE_NEQ,
+        };
+        let bound = |port: &u16| attribute(NFTA_DATA_VALUE, &port.to_be_bytes());
         let fields = [
-            attribute(FIELDS[0], &u32::from(Register::Reg1).to_be_bytes()),
-            // `NFT_RANGE_EQ` is 0, `NFT_RANGE_NEQ` is 1.
-            attribute(FIELDS[1], &u32::from(op == Op::NotEqual).to_be_bytes()),
-            attribute(FIELDS[2], &bound(ports.start())),
-            attribute(FIELDS[3], &bound(ports.end())),
+            attribute(NFTA_RANGE_SREG, &NFT_REG_1.to_be_bytes()),
+            attribute(NFTA_RANGE_OP, &operator.to_be_bytes()),
+            attribute(NFTA_RANGE_FROM_DATA | NLA_F_NESTED, &bound(ports.start())),
+            attribute(NFTA_RANGE_TO_DATA | NLA_F_NESTED, &bound(ports.end())),
         ];
         Self(vec![
-            payload(TRANSPORT_HEADER, 0, 2),
+            load_source_port(),
             Step::new("range", fields.concat()),
         ])
     }
 
-    /// `ip daddr & HOST_MASK == ADDRESS & HOST_MASK`, or the same for IPv6: matches the address at the position of `address` in every
-    /// network with its prefix length.
+    /// `ip daddr & HOST_MASK == ADDRESS & HOST_MASK`, or the same for IPv6: matches the address at the position of
+    /// `address` in every network with its prefix length.
     pub fn destination_host_part(address: IpNetwork) -> Self {
-        let host_mask: Vec<u8> = bytes(address.mask()).iter().map(|byte| !byte).collect();
-        let parts = bytes(address.ip()).into_iter().zip(&host_mask);
+        let host_mask: Vec<u8> = octets(address.mask()).iter().map(|byte| !byte).collect();
+        let parts = octets(address.ip()).into_iter().zip(&host_mask);
         let host_part = parts.map(|(byte, mask)| byte & mask).collect();
         let family = IpFamily::of(address.ip());
         Self::of_family(family).then(Self(vec![
-            Field::Destination.load(family),
+            AddressField::Destination.load(family),
             mask(host_mask),
             compare(host_part),
         ]))
@@ -71,45 +77,42 @@ impl Expr {
     /// `ip daddr ADDRESS`, after an expression that has checked the address family.
     pub fn destination_address(address: IpAddr) -> Self {
         Self(vec![
-            Field::Destination.load(IpFamily::of(address)),
-            compare(bytes(address)),
+            AddressField::Destination.load(IpFamily::of(address)),
+            compare(octets(address)),
         ])
     }
 
     /// `ct original proto-dst != PORT`: matches connections that were opened to another port.
     pub fn ct_original_port_differs(port: u16) -> Self {
-        /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`; `NFT_CT_PROTO_DST`, `IP_CT_DIR_ORIGINAL`.
-        const FIELDS: [u16; 3] = [1, 2, 3];
-        const DESTINATION_PORT: u32 = 12;
-        const ORIGINAL: u8 = 0;
-        let fields = [
-            attribute(FIELDS[0], &u32::from(Register::Reg1).to_be_bytes()),
-            attribute(FIELDS[1], &DESTINATION_PORT.to_be_bytes()),
-            attribute(FIELDS[2], &[ORIGINAL]),
-        ];
         Self(vec![
-            Step::new("ct", fields.concat()),
-            compared(port.to_be_bytes().to_vec(), Op::NotEqual),
+            load_original(NFT_CT_PROTO_DST, NFT_REG_1),
+            compare_with(port.to_be_bytes().to_vec(), Op::NotEqual),
         ])
     }
 
     /// `masquerade to :FIRST-LAST`.
     pub fn masquerade_to(ports: &RangeInclusive<u16>) -> Self {
-        /// `NF_NAT_RANGE_PROTO_SPECIFIED`.
-        const PORTS: u32 = 1 << 1;
-        let values = [PORTS, Register::Reg1.into(), Register::Reg2.into()];
-        let fields: Vec<_> = MASQUERADE_FIELDS.into_iter().zip(values).collect();
+        const NFTA_MASQ_REG_PROTO_MIN: u16 = 2;
+        const NFTA_MASQ_REG_PROTO_MAX: u16 = 3;
+        const NF_NAT_RANGE_PROTO_SPECIFIED: u32 = 1 << 1;
+        let fields = [
+            (NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_SPECIFIED),
+            (NFTA_MASQ_REG_PROTO_MIN, Register::Reg1.into()),
+            (NFTA_MASQ_REG_PROTO_MAX, Register::Reg2.into()),
+        ];
         Self(vec![
-            load(Register::Reg1, ports.start().to_be_bytes().into()),
-            load(Register::Reg2, ports.end().to_be_bytes().into()),
-            untyped("masq", &fields),
+            load_constant(Register::Reg1, ports.start().to_be_bytes().into()),
+            load_constant(Register::Reg2, ports.end().to_be_bytes().into()),
+            encode_step("masq", &fields),
         ])
     }
 
     /// `masquerade fully-random`: does not keep the source port.
     pub fn masquerade_randomly() -> Self {
-        /// `NF_NAT_RANGE_PROTO_RANDOM_FULLY`.
-        const RANDOM: u32 = 1 << 4;
-        Self(vec![untyped("masq", &[(MASQUERADE_FIELDS[0], RANDOM)])])
+        const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
+        Self(vec![encode_step(
+            "masq",
+            &[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)],
+        )])
     }
 }

@@ -1,6 +1,7 @@
 //! Expressions that mark DNS queries by UDP, and translate the marked ones.
 //!
-//! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a packet, it passes through a forwarder.
+//! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a packet, it passes
+//! through a forwarder.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
@@ -8,22 +9,25 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{Bitwise, DataAttribute, Expressions, Register};
 
 use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
-use super::{Expr, Step, TRANSPORT_HEADER, bytes, compare, load, mask, payload, untyped};
+use super::{
+    Expr, NFT_NAT_DNAT, NFT_NAT_SNAT, NFTA_NAT_FAMILY, NFTA_NAT_REG_ADDR_MIN,
+    NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Step, TRANSPORT_HEADER, UDP_HEADER_LENGTH, compare,
+    encode_step, load_constant, load_destination_port, load_payload, mask, nfproto, octets,
+};
 
 const PORT: u16 = 53;
+/// The flags of a DNS message, which follow its id of two bytes.
 const FLAGS: HeaderField = HeaderField {
     header: TRANSPORT_HEADER,
-    offset: 8 + 2,
+    offset: UDP_HEADER_LENGTH + 2,
     length: 2,
-    checksum: Some(6),
+    checksum: UDP_DESTINATION.checksum,
 };
-/// `NFT_NAT_SNAT`, `NFT_NAT_DNAT`.
-const SOURCE_NAT: u32 = 0;
-const DESTINATION_NAT: u32 = 1;
 
 /// The mark in the 16 bits of flags of a DNS message.
 pub const DNS_MARK: u16 = 0x0040;
-/// A second mark, the bit AA, which has no meaning in a query. It asks for SERVFAIL, so that [`Expr::repeat_failed_dns_query`] applies.
+/// A second mark, the bit AA, which has no meaning in a query. The mark asks for SERVFAIL, so that
+/// [`Expr::repeat_failed_dns_query`] applies.
 pub const DNS_REPEAT_MARK: u16 = 0x0400;
 /// The bit QR and the response code, and their values for SERVFAIL.
 const OUTCOME: u16 = 0x800f;
@@ -31,7 +35,7 @@ const SERVER_FAILURE: u16 = 0x8002;
 const RECURSION_DESIRED: u16 = 0x0100;
 
 impl Expr {
-    /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject it in user namespaces.
+    /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject this statement in user namespaces.
     pub fn mark_dns_query(marks: u16) -> Self {
         let set_bit = Expressions::Bitwise(vec![
             Bitwise::SourceRegister(Register::Reg1),
@@ -47,13 +51,14 @@ impl Expr {
         ]))
     }
 
-    /// `udp dport PORT @th,80,5 0 @th,89,1 1 @th,96,48 0x100000000`: a standard query with the mark, one question, and no answer
-    /// or authority records. Other protocols use port 53, too.
+    /// `udp dport PORT @th,80,5 0 @th,89,1 1 @th,96,48 0x100000000`: a standard query with the mark, one question, and
+    /// no answer or authority records. Other protocols use port 53, too.
     pub fn marked_dns_query(port: u16) -> Self {
         /// The bit QR and the opcode, which are 0 in a standard query.
         const KIND: u16 = 0xf800;
+        /// The numbers of questions, answers and authority records, which follow the flags.
         const COUNTS: [u8; 6] = [0, 1, 0, 0, 0, 0];
-        let counts = payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6);
+        let counts = load_payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6);
         Self::udp_destination_port(port)
             .then(flags_are(KIND, 0))
             .then(flags_are(DNS_MARK, DNS_MARK))
@@ -67,28 +72,26 @@ impl Expr {
             .then(flags_are(DNS_REPEAT_MARK, DNS_REPEAT_MARK))
     }
 
-    /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client. It has the id and the
-    /// question of the client's query.
+    /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the port of the client.
+    /// The new query has the id and the question of the client's query.
     pub fn repeat_failed_dns_query(source: Ipv4Addr, server: SocketAddrV4) -> Self {
+        let is_server_failure = Self(vec![
+            load_flags(),
+            mask(OUTCOME.to_be_bytes().into()),
+            compare(SERVER_FAILURE.to_be_bytes().into()),
+        ]);
+        let copy_client_port_to_source = Self(vec![load_destination_port(), UDP_SOURCE.store()]);
         Self::udp()
-            .then(Self(vec![
-                load_flags(),
-                mask(OUTCOME.to_be_bytes().into()),
-                compare(SERVER_FAILURE.to_be_bytes().into()),
-                payload(
-                    TRANSPORT_HEADER,
-                    UDP_DESTINATION.offset,
-                    UDP_DESTINATION.length,
-                ),
-                UDP_SOURCE.store(),
-            ]))
+            .then(is_server_failure)
+            .then(copy_client_port_to_source)
             .then(Self::set_udp_destination_port(server.port()))
             .then(FLAGS.set(&(RECURSION_DESIRED | DNS_MARK).to_be_bytes()))
             .then(IPV4_SOURCE.set(&source.octets()))
             .then(IPV4_DESTINATION.set(&server.ip().octets()))
     }
 
-    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes an IPv4 response that of a resolver on a loopback address.
+    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes an IPv4 response that of a resolver on a
+    /// loopback address.
     pub fn respond_as_dns_resolver(resolver: Ipv4Addr) -> Self {
         UDP_SOURCE
             .set(&PORT.to_be_bytes())
@@ -98,31 +101,34 @@ impl Expr {
 
     /// `meta nfproto FAMILY dnat to ADDRESS:PORT`.
     pub fn dnat_to(target: SocketAddr) -> Self {
-        Self::translate(DESTINATION_NAT, target.ip(), Some(target.port()))
+        Self::translate(NFT_NAT_DNAT, target.ip(), Some(target.port()))
     }
 
     /// `meta nfproto FAMILY snat to ADDRESS`.
     pub fn snat_to(address: IpAddr) -> Self {
-        Self::translate(SOURCE_NAT, address, None)
+        Self::translate(NFT_NAT_SNAT, address, None)
     }
 
+    /// Source or destination NAT (`NFT_NAT_…`) to a constant address, and to a constant port if there is one.
     fn translate(kind: u32, address: IpAddr, port: Option<u16>) -> Self {
-        /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`, `_REG_PROTO_MIN`.
-        const FIELDS: [u16; 4] = [1, 2, 3, 5];
-        let family = IpFamily::of(address).choose(2, 10);
-        let values = [kind, family, Register::Reg1.into()].into_iter();
-        let values = values.chain(port.map(|_| Register::Reg2.into()));
-        let mut steps = vec![load(Register::Reg1, bytes(address))];
-        steps.extend(port.map(|port| load(Register::Reg2, port.to_be_bytes().into())));
-        steps.push(untyped(
-            "nat",
-            &Vec::from_iter(FIELDS.into_iter().zip(values)),
-        ));
-        Self::of_family(IpFamily::of(address)).then(Self(steps))
+        let family = IpFamily::of(address);
+        let mut steps = vec![load_constant(Register::Reg1, octets(address))];
+        let mut fields = vec![
+            (NFTA_NAT_TYPE, kind),
+            (NFTA_NAT_FAMILY, nfproto(family).into()),
+            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+        ];
+        if let Some(port) = port {
+            steps.push(load_constant(Register::Reg2, port.to_be_bytes().into()));
+            fields.push((NFTA_NAT_REG_PROTO_MIN, Register::Reg2.into()));
+        }
+        steps.push(encode_step("nat", &fields));
+        Self::of_family(family).then(Self(steps))
     }
 }
 
-/// The `bits` must be adjacent: with a gap, recent versions of `nft` list another match, which a saved ruleset would then load.
+/// Matches if these `bits` of the flags have this `value`. The `bits` must be adjacent: with a gap, recent versions of
+/// `nft` list another match, which a saved ruleset would then load.
 fn flags_are(bits: u16, value: u16) -> Expr {
     Expr(vec![
         load_flags(),
@@ -132,5 +138,5 @@ fn flags_are(bits: u16, value: u16) -> Expr {
 }
 
 fn load_flags() -> Step {
-    payload(FLAGS.header, FLAGS.offset, FLAGS.length)
+    load_payload(FLAGS.header, FLAGS.offset, FLAGS.length)
 }

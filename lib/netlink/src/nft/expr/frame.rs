@@ -5,10 +5,13 @@ use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
-use super::service::{header, meta};
+use super::service::{load_meta_into, load_payload_into};
 use super::{
-    Expr, LINK_HEADER, NETWORK_HEADER, Op, Step, TRANSPORT_HEADER, attribute, bytes, compare,
-    compared, load_meta, mask, member, payload, untyped,
+    AddressField, Expr, ICMPV6, LINK_HEADER, MAC_LENGTH, NETWORK_HEADER, NFT_DYNSET_OP_UPDATE,
+    NFT_REG_1, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY,
+    NFTA_EXPR_NAME, NFTA_META_DREG, NFTA_META_KEY, Op, SOURCE_MAC_OFFSET, Step, TRANSPORT_HEADER,
+    UDP, address_length, attribute, compare, compare_with, encode_step, is_in_set, load_meta,
+    load_payload, load_source_port, mask, octets, text_attribute,
 };
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
@@ -26,31 +29,72 @@ pub enum FrameSource {
     NeighbourAdvertisement,
 }
 
+/// Where a frame has a field.
+#[derive(Clone, Copy)]
+struct Location {
+    /// The header, such as [`NETWORK_HEADER`].
+    base: u32,
+    offset: u32,
+    length: u32,
+}
+
+impl Location {
+    fn load_into(self, register: Register) -> Step {
+        load_payload_into(register, self.base, self.offset, self.length)
+    }
+}
+
 impl FrameSource {
-    /// Header and offset of the MAC.
-    fn mac(self) -> (u32, u32) {
-        match self {
-            Self::ArpSender => (NETWORK_HEADER, 8),
-            _ => (LINK_HEADER, 6),
+    /// Where the frame has the MAC of this source.
+    fn mac(self) -> Location {
+        /// The offset of the sender's MAC in an ARP packet (RFC 826).
+        const ARP_SENDER_MAC: u32 = 8;
+        if self == Self::ArpSender {
+            Location {
+                base: NETWORK_HEADER,
+                offset: ARP_SENDER_MAC,
+                length: MAC_LENGTH,
+            }
+        } else {
+            Location {
+                base: LINK_HEADER,
+                offset: SOURCE_MAC_OFFSET,
+                length: MAC_LENGTH,
+            }
         }
     }
 
-    /// Header, offset and length of the IP address.
-    fn address(self) -> (u32, u32, u32) {
+    /// Where the frame has the IP address of this source.
+    fn address(self) -> Location {
+        /// The offsets of the sender's address in an ARP packet, and of the target in a neighbour advertisement.
+        const ARP_SENDER_ADDRESS: u32 = 14;
+        const TARGET_ADDRESS: u32 = 8;
+        let ip_source = |family| Location {
+            base: NETWORK_HEADER,
+            offset: AddressField::Source.offset(family),
+            length: address_length(family),
+        };
         match self {
-            Self::Ipv4 => (NETWORK_HEADER, 12, 4),
-            Self::Ipv6 => (NETWORK_HEADER, 8, 16),
-            Self::ArpFrame | Self::ArpSender => (NETWORK_HEADER, 14, 4),
-            Self::NeighbourAdvertisement => (TRANSPORT_HEADER, 8, 16),
+            Self::Ipv4 => ip_source(IpFamily::Ipv4),
+            Self::Ipv6 => ip_source(IpFamily::Ipv6),
+            Self::ArpFrame | Self::ArpSender => Location {
+                base: NETWORK_HEADER,
+                offset: ARP_SENDER_ADDRESS,
+                length: 4,
+            },
+            Self::NeighbourAdvertisement => Location {
+                base: TRANSPORT_HEADER,
+                offset: TARGET_ADDRESS,
+                length: 16,
+            },
         }
     }
 
-    /// Loads the input interface and the MAC as the start of a key.
+    /// Loads the input interface and the MAC as the start of a key. They fill the registers `Reg32_00` to `Reg32_05`.
     fn load_interface_and_mac(self) -> Expr {
-        let (base, offset) = self.mac();
         Expr(vec![
-            meta(MetaKey::Iifname, Register::Reg1),
-            header(Register::Reg32_04, base, offset, 6),
+            load_meta_into(MetaKey::Iifname, Register::Reg1),
+            self.mac().load_into(Register::Reg32_04),
         ])
     }
 }
@@ -58,23 +102,22 @@ impl FrameSource {
 impl Expr {
     /// `iifname . SOURCE @SET`, with a set of the type `InterfaceMacIpv4`, `InterfaceMacIpv6` or `InterfaceMacTarget`.
     pub fn frame_source_in_set(source: FrameSource, set: &str) -> Self {
-        let (base, offset, length) = source.address();
         source.load_interface_and_mac().then(Self(vec![
-            header(Register::Reg32_06, base, offset, length),
-            member(set),
+            source.address().load_into(Register::Reg32_06),
+            is_in_set(set),
         ]))
     }
 
     /// `iifname . ether saddr @SET`, or with the MAC of another source; the set has the type `InterfaceMac`.
     pub fn frame_mac_in_set(source: FrameSource, set: &str) -> Self {
-        let lookup = Self(vec![member(set)]);
+        let lookup = Self(vec![is_in_set(set)]);
         source.load_interface_and_mac().then(lookup)
     }
 
-    /// `ether daddr & 01:00:00:00:00:00 == 0`.
+    /// `ether daddr & 01:00:00:00:00:00 == 0`: the group bit in the first byte of the frame is not set.
     pub fn frame_is_unicast() -> Self {
         Self(vec![
-            payload(LINK_HEADER, 0, 4),
+            load_payload(LINK_HEADER, 0, 4),
             mask(vec![1, 0, 0, 0]),
             compare(vec![0; 4]),
         ])
@@ -82,74 +125,72 @@ impl Expr {
 
     /// `oifname @SET`.
     pub fn output_interface_in_set(set: &str) -> Self {
-        Self(vec![load_meta(MetaKey::Oifname), member(set)])
+        Self(vec![load_meta(MetaKey::Oifname), is_in_set(set)])
     }
 
     /// `ip saddr NETWORK`, or with the address of another source, which has the family of `network`.
     pub fn frame_address_in(source: FrameSource, network: IpNetwork) -> Self {
-        let (base, offset, length) = source.address();
         Self(vec![
-            payload(base, offset, length),
-            mask(bytes(network.mask())),
-            compare(bytes(network.network())),
+            source.address().load_into(Register::Reg1),
+            mask(octets(network.mask())),
+            compare(octets(network.network())),
         ])
     }
 
-    /// Matches an address in `fe80::/64` that is not derived from a MAC: it lacks the bytes `ff:fe` in the middle of its interface
-    /// identifier (RFC 4291, appendix A). `source` has an IPv6 address.
+    /// Matches an address in `fe80::/64` that is not derived from a MAC: it lacks the bytes `ff:fe` in the middle of
+    /// its interface identifier (RFC 4291, appendix A). `source` has an IPv6 address.
     pub fn frame_address_is_opaque_link_local(source: FrameSource) -> Self {
-        let (base, offset, _) = source.address();
+        /// The offset of `ff:fe` in an address that is derived from a MAC.
+        const FILLER_OFFSET: u32 = 11;
+        let Location { base, offset, .. } = source.address();
         Self(vec![
-            payload(base, offset, 8),
+            load_payload(base, offset, 8),
             compare(vec![0xfe, 0x80, 0, 0, 0, 0, 0, 0]),
-            payload(base, offset + 11, 2),
-            compared(vec![0xff, 0xfe], Op::NotEqual),
+            load_payload(base, offset + FILLER_OFFSET, 2),
+            compare_with(vec![0xff, 0xfe], Op::NotEqual),
         ])
     }
 
     /// `meta pkttype != host`: matches frames that are not addressed to the bridge itself.
     pub fn frame_is_for_other_hosts() -> Self {
-        /// `NFTA_META_DREG` with `NFT_REG_1`, `NFTA_META_KEY` with `NFT_META_PKTTYPE`, and `PACKET_HOST`.
-        const FIELDS: [(u16, u32); 2] = [(1, 1), (2, 19)];
-        const HOST: u8 = 0;
+        const NFT_META_PKTTYPE: u32 = 19;
+        const PACKET_HOST: u8 = 0;
+        let fields = [
+            (NFTA_META_DREG, NFT_REG_1),
+            (NFTA_META_KEY, NFT_META_PKTTYPE),
+        ];
         Self(vec![
-            untyped("meta", &FIELDS),
-            compared(vec![HOST], Op::NotEqual),
+            encode_step("meta", &fields),
+            compare_with(vec![PACKET_HOST], Op::NotEqual),
         ])
     }
 
-    /// `ether daddr & ff:ff:00:00:00:00 == 01:00:00:00:00:00 ip daddr 224.0.0.0/4`, or the same for IPv6: matches IP multicast (RFC 1112,
-    /// section 6.4; RFC 2464, section 7).
+    /// `ether daddr & ff:ff:00:00:00:00 == 01:00:00:00:00:00 ip daddr 224.0.0.0/4`, or the same for IPv6: matches IP
+    /// multicast (RFC 1112, section 6.4; RFC 2464, section 7).
     pub fn frame_is_for_group(family: IpFamily) -> Self {
-        let (ether_type, mac, offset, [bits, first]) = match family {
-            IpFamily::Ipv4 => (0x0800, [0x01, 0x00], 16, [0xf0, 0xe0]),
-            IpFamily::Ipv6 => (0x86dd, [0x33, 0x33], 24, [0xff, 0xff]),
-        };
-        Self::protocol(ether_type).then(Self(vec![
-            payload(LINK_HEADER, 0, 2),
-            compare(mac.to_vec()),
-            payload(NETWORK_HEADER, offset, 4),
-            mask(vec![bits, 0, 0, 0]),
-            compare(vec![first, 0, 0, 0]),
+        const ETH_P_IP: u16 = 0x0800;
+        const ETH_P_IPV6: u16 = 0x86dd;
+        let mac_prefix = family.choose([0x01, 0x00], [0x33, 0x33]);
+        // The first byte of 224.0.0.0/4 or ff00::/8, and of its mask.
+        let first_byte = family.choose(0xe0, 0xff);
+        let first_byte_mask = family.choose(0xf0, 0xff);
+        Self::protocol(family.choose(ETH_P_IP, ETH_P_IPV6)).then(Self(vec![
+            load_payload(LINK_HEADER, 0, 2),
+            compare(mac_prefix.to_vec()),
+            load_payload(NETWORK_HEADER, AddressField::Destination.offset(family), 4),
+            mask(vec![first_byte_mask, 0, 0, 0]),
+            compare(vec![first_byte, 0, 0, 0]),
         ]))
     }
 
     /// `update @SET { iifname counter }`: counts the frame for its interface, and restarts the timeout of that element.
     pub fn count_input_interface(set: &str) -> Self {
-        /// `NFTA_DYNSET_SET_NAME`, `NFTA_DYNSET_OP` with `NFT_DYNSET_OP_UPDATE`, `NFTA_DYNSET_SREG_KEY` with `NFT_REG_1`, and
-        /// `NFTA_DYNSET_EXPR`, which contains `NFTA_EXPR_NAME`.
-        const SET: u16 = 1;
-        const OPERATION: u16 = 3;
-        const UPDATE: u32 = 1;
-        const KEY: u16 = 4;
-        const REGISTER: u32 = 1;
-        const EXPRESSION: u16 = 7;
-        const NAME: u16 = 1;
+        let counter = attribute(NFTA_EXPR_NAME, b"counter\0");
         let fields = [
-            attribute(SET, &[set.as_bytes(), &[0]].concat()),
-            attribute(OPERATION, &UPDATE.to_be_bytes()),
-            attribute(KEY, &REGISTER.to_be_bytes()),
-            attribute(EXPRESSION | NLA_F_NESTED, &attribute(NAME, b"counter\0")),
+            text_attribute(NFTA_DYNSET_SET_NAME, set),
+            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
+            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
+            attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &counter),
         ];
         Self(vec![
             load_meta(MetaKey::Iifname),
@@ -174,35 +215,29 @@ impl Expr {
 
     /// `icmpv6 type TYPE`.
     pub fn icmpv6_type(message_type: u8) -> Self {
-        /// `IPPROTO_ICMPV6`.
-        const ICMPV6: u8 = 58;
-        Self(vec![
-            load_meta(MetaKey::L4Proto),
-            compare(vec![ICMPV6]),
-            payload(TRANSPORT_HEADER, 0, 1),
-            compare(vec![message_type]),
-        ])
+        Self::icmp(ICMPV6, message_type)
     }
 
-    /// `icmpv6 type mld2-listener-report @th,96,104 0xff0200000000000000000001ff`: matches MLDv2 reports that begin with a solicited-node
-    /// address (RFC 3810, section 5.2; RFC 4291, section 2.7.1).
+    /// `icmpv6 type mld2-listener-report @th,96,104 0xff0200000000000000000001ff`: matches MLDv2 reports that begin
+    /// with a solicited-node address (RFC 3810, section 5.2; RFC 4291, section 2.7.1).
     pub fn solicited_node_report() -> Self {
         const REPORT: u8 = 143;
+        /// The offset of the group in the first record of a report.
+        const FIRST_GROUP_OFFSET: u32 = 12;
+        /// ff02::1:ff00:0/104.
         const PREFIX: [u8; 13] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff];
         Self::icmpv6_type(REPORT).then(Self(vec![
-            payload(TRANSPORT_HEADER, 12, 13),
+            load_payload(TRANSPORT_HEADER, FIRST_GROUP_OFFSET, 13),
             compare(PREFIX.to_vec()),
         ]))
     }
 
     /// `udp sport PORT`.
     pub fn udp_source_port(port: u16) -> Self {
-        /// `IPPROTO_UDP`.
-        const UDP: u8 = 17;
         Self(vec![
             load_meta(MetaKey::L4Proto),
             compare(vec![UDP]),
-            payload(TRANSPORT_HEADER, 0, 2),
+            load_source_port(),
             compare(port.to_be_bytes().to_vec()),
         ])
     }

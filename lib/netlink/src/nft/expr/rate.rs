@@ -2,40 +2,37 @@
 
 use base::IpFamily;
 use netlink_packet_core::NLA_F_NESTED;
-use netlink_packet_netfilter::nftables::{MetaKey, Register};
+use netlink_packet_netfilter::nftables::MetaKey;
 
 use super::{
-    Expr, Field, Op, Step, TRANSPORT_HEADER, attribute, compare, compared, load_meta, mask, payload,
+    AddressField, Expr, NFT_DYNSET_OP_UPDATE, NFT_REG_1, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
+    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, NFTA_EXPR_DATA, NFTA_EXPR_NAME, Op, Step, TCP,
+    TRANSPORT_HEADER, attribute, compare, compare_with, load_meta, load_payload, mask,
+    text_attribute,
 };
 
-/// Byte 13 of the header (RFC 9293, section 3.1).
+/// The offset of the flags in the TCP header, and two of them (RFC 9293, section 3.1).
+const TCP_FLAGS_OFFSET: u32 = 13;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
 impl Expr {
     /// `tcp dport PORT tcp flags & (syn | ack) == syn`: matches the first packet of a connection.
     pub fn new_tcp_connection(port: u16) -> Self {
-        Self::handshake(
-            Self(vec![
-                payload(TRANSPORT_HEADER, 2, 2),
-                compare(port.to_be_bytes().to_vec()),
-            ]),
-            SYN,
-        )
+        Self::handshake(Self::destination_port(port), SYN)
     }
 
     /// `tcp flags & (syn | ack) == syn | ack`.
     pub fn accepted_tcp_connection() -> Self {
-        Self::handshake(Self(Vec::new()), SYN | ACK)
+        let any_port = Self::default();
+        Self::handshake(any_port, SYN | ACK)
     }
 
+    /// Matches TCP packets that match `ports`, and that have just these `flags` among SYN and ACK.
     fn handshake(ports: Self, flags: u8) -> Self {
-        let tcp = Self(vec![
-            load_meta(MetaKey::L4Proto),
-            compare(vec![base::Protocol::Tcp.number()]),
-        ]);
+        let tcp = Self(vec![load_meta(MetaKey::L4Proto), compare(vec![TCP])]);
         tcp.then(ports).then(Self(vec![
-            payload(TRANSPORT_HEADER, 13, 1),
+            load_payload(TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1),
             mask(vec![SYN | ACK]),
             compare(vec![flags]),
         ]))
@@ -45,7 +42,7 @@ impl Expr {
     pub fn sender_is_root(op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::SocketUserId),
-            compared(vec![0; 4], op),
+            compare_with(vec![0; 4], op),
         ])
     }
 
@@ -56,33 +53,34 @@ impl Expr {
 
     /// `update @SET { ip saddr limit rate over RATE/second burst BURST packets }`, or `ip6 saddr`.
     pub fn source_over_rate(set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
-        Self::address_over_rate(Field::Source, set, family, rate, burst)
+        Self::address_over_rate(AddressField::Source, set, family, rate, burst)
     }
 
-    /// The same with `ip daddr`.
+    /// `update @SET { ip daddr limit rate over RATE/second burst BURST packets }`, or `ip6 daddr`.
     pub fn destination_over_rate(set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
-        Self::address_over_rate(Field::Destination, set, family, rate, burst)
+        Self::address_over_rate(AddressField::Destination, set, family, rate, burst)
     }
 
-    fn address_over_rate(field: Field, set: &str, family: IpFamily, rate: u32, burst: u32) -> Self {
-        /// `NFTA_EXPR_NAME`, `NFTA_EXPR_DATA`.
-        const NAME: u16 = 1;
-        const DATA: u16 = 2;
-        /// `NFTA_DYNSET_SET_NAME`, `NFTA_DYNSET_OP` with `NFT_DYNSET_OP_UPDATE`, `NFTA_DYNSET_SREG_KEY`, `NFTA_DYNSET_EXPR`.
-        const SET: u16 = 1;
-        const OPERATION: u16 = 3;
-        const UPDATE: u32 = 1;
-        const KEY: u16 = 4;
-        const EXPRESSION: u16 = 7;
+    /// Matches the packets over a rate, which the dynamic set keeps for each value of the address `field`.
+    fn address_over_rate(
+        field: AddressField,
+        set: &str,
+        family: IpFamily,
+        rate: u32,
+        burst: u32,
+    ) -> Self {
         let limit = [
-            attribute(NAME, b"limit\0"),
-            attribute(DATA | NLA_F_NESTED, &Self::limit(rate.into(), burst)),
+            attribute(NFTA_EXPR_NAME, b"limit\0"),
+            attribute(
+                NFTA_EXPR_DATA | NLA_F_NESTED,
+                &Self::limit(rate.into(), burst),
+            ),
         ];
         let fields = [
-            attribute(SET, &[set.as_bytes(), &[0]].concat()),
-            attribute(OPERATION, &UPDATE.to_be_bytes()),
-            attribute(KEY, &u32::from(Register::Reg1).to_be_bytes()),
-            attribute(EXPRESSION | NLA_F_NESTED, &limit.concat()),
+            text_attribute(NFTA_DYNSET_SET_NAME, set),
+            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
+            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
+            attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &limit.concat()),
         ];
         Self::of_family(family).then(Self(vec![
             field.load(family),
@@ -90,9 +88,10 @@ impl Expr {
         ]))
     }
 
-    /// The attributes of the expression `limit`.
+    /// The attributes of the expression `limit` that matches the packets over `rate` per second.
     fn limit(rate: u64, burst: u32) -> Vec<u8> {
-        /// `NFTA_LIMIT_RATE`, `NFTA_LIMIT_UNIT` (in seconds), `NFTA_LIMIT_BURST`, `NFTA_LIMIT_FLAGS` with `NFT_LIMIT_F_INV`.
+        /// `NFTA_LIMIT_RATE`, `NFTA_LIMIT_UNIT` (in seconds), `NFTA_LIMIT_BURST`, `NFTA_LIMIT_FLAGS` with
+        /// `NFT_LIMIT_F_INV`.
         const RATE: u16 = 1;
         const UNIT: u16 = 2;
         const BURST: u16 = 3;

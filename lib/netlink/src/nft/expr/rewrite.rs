@@ -1,14 +1,18 @@
-//! Expressions that change packets. Recent kernels reject them in user namespaces (`nft_payload_set_init`, net/netfilter/nft_payload.c).
+//! Expressions that change packets. Recent kernels reject them in user namespaces
+//! (`nft_payload_set_init`, net/netfilter/nft_payload.c).
 
 use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, attribute, compare, load, load_meta, untyped,
+    Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST, NFT_REG_1, NFTA_CT_DREG,
+    NFTA_CT_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET, Step, TCP,
+    TRANSPORT_HEADER, attribute, compare, encode_step, load_constant, load_meta,
 };
 
 /// A field of a header, and the checksums that cover it.
 pub(super) struct HeaderField {
+    /// The header, such as [`NETWORK_HEADER`].
     pub header: u32,
     pub offset: u32,
     pub length: u32,
@@ -57,78 +61,87 @@ impl Expr {
         UDP_DESTINATION.set(&port.to_be_bytes())
     }
 
-    /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression for each family.
-    /// They undo the destination NAT of a TCP packet in the original direction.
+    /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression
+    /// for each family. The expressions undo the destination NAT of a TCP packet in the original direction.
     pub fn restore_tcp_destination() -> [Self; 2] {
-        /// `IPPROTO_TCP`; `NFT_CT_PROTO_DST`, `NFT_CT_DST_IP` and `NFT_CT_DST_IP6`.
-        const TCP: u8 = 6;
-        const PORT: u32 = 12;
-        const IPV4_ADDRESS: u32 = 20;
-        const IPV6_ADDRESS: u32 = 22;
-        let restore = |key, address: HeaderField| {
-            Self(vec![
+        let restore = |family: IpFamily| {
+            let original_address = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
+            let address = family.choose(IPV4_DESTINATION, IPV6_DESTINATION);
+            Self::of_family(family).then(Self(vec![
                 load_meta(MetaKey::L4Proto),
                 compare(vec![TCP]),
-                load_original(key, Register::Reg1.into()),
+                load_original(original_address, NFT_REG_1),
                 address.store(),
-                load_original(PORT, Register::Reg1.into()),
+                load_original(NFT_CT_PROTO_DST, NFT_REG_1),
                 TCP_DESTINATION.store(),
-            ])
+            ]))
         };
-        [
-            Self::of_family(IpFamily::Ipv4).then(restore(IPV4_ADDRESS, IPV4_DESTINATION)),
-            Self::of_family(IpFamily::Ipv6).then(restore(IPV6_ADDRESS, IPV6_DESTINATION)),
-        ]
+        [restore(IpFamily::Ipv4), restore(IpFamily::Ipv6)]
     }
 }
 
 impl HeaderField {
     /// Writes a constant to the field.
     pub fn set(&self, value: &[u8]) -> Expr {
-        Expr(vec![load(Register::Reg1, value.to_vec()), self.store()])
+        Expr(vec![
+            load_constant(Register::Reg1, value.to_vec()),
+            self.store(),
+        ])
     }
 
-    /// Writes the loaded value to the field.
+    /// Writes the loaded value to the field, and corrects the checksums.
     pub fn store(&self) -> Step {
-        /// `NFTA_PAYLOAD_BASE`, `_OFFSET`, `_LEN`, `_SREG`, `_CSUM_TYPE`, `_CSUM_OFFSET` and `_CSUM_FLAGS`.
-        const FIELDS: [u16; 7] = [2, 3, 4, 5, 6, 7, 8];
-        let values = [
-            self.header,
-            self.offset,
-            self.length,
-            Register::Reg1.into(),
-            // `NFT_PAYLOAD_CSUM_INET` is 1.
-            self.checksum.is_some().into(),
-            self.checksum.unwrap_or_default(),
-            // So is `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`: the checksum of the transport header covers the addresses.
-            (self.header == NETWORK_HEADER).into(),
+        const NFTA_PAYLOAD_SREG: u16 = 5;
+        const NFTA_PAYLOAD_CSUM_TYPE: u16 = 6;
+        const NFTA_PAYLOAD_CSUM_OFFSET: u16 = 7;
+        const NFTA_PAYLOAD_CSUM_FLAGS: u16 = 8;
+        const NFT_PAYLOAD_CSUM_NONE: u32 = 0;
+        const NFT_PAYLOAD_CSUM_INET: u32 = 1;
+        const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: u32 = 1;
+        let checksum_type = match self.checksum {
+            Some(_) => NFT_PAYLOAD_CSUM_INET,
+            None => NFT_PAYLOAD_CSUM_NONE,
+        };
+        // The checksum of the transport header also covers the addresses in the network header.
+        let checksum_flags = if self.header == NETWORK_HEADER {
+            NFT_PAYLOAD_L4CSUM_PSEUDOHDR
+        } else {
+            0
+        };
+        let fields = [
+            (NFTA_PAYLOAD_BASE, self.header),
+            (NFTA_PAYLOAD_OFFSET, self.offset),
+            (NFTA_PAYLOAD_LEN, self.length),
+            (NFTA_PAYLOAD_SREG, NFT_REG_1),
+            (NFTA_PAYLOAD_CSUM_TYPE, checksum_type),
+            (NFTA_PAYLOAD_CSUM_OFFSET, self.checksum.unwrap_or(0)),
+            (NFTA_PAYLOAD_CSUM_FLAGS, checksum_flags),
         ];
-        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
-        untyped("payload", &fields)
+        encode_step("payload", &fields)
     }
 }
 
-/// `ct original KEY`.
+/// Loads `ct original KEY` into a register. `key` is one of `NFT_CT_…`.
 pub(super) fn load_original(key: u32, register: u32) -> Step {
     /// `IP_CT_DIR_ORIGINAL`.
     const ORIGINAL: u8 = 0;
     load_directed(key, ORIGINAL, register)
 }
 
-/// `ct reply KEY`.
+/// Loads `ct reply KEY` into a register. `key` is one of `NFT_CT_…`.
 pub(super) fn load_reply(key: u32, register: u32) -> Step {
     /// `IP_CT_DIR_REPLY`.
     const REPLY: u8 = 1;
     load_directed(key, REPLY, register)
 }
 
+/// Loads a property of one direction of the packet's connection into a register.
 fn load_directed(key: u32, direction: u8, register: u32) -> Step {
-    /// `NFTA_CT_DREG`, `NFTA_CT_KEY`, `NFTA_CT_DIRECTION`.
-    const FIELDS: [u16; 3] = [1, 2, 3];
+    const NFTA_CT_DIRECTION: u16 = 3;
     let fields = [
-        attribute(FIELDS[0], &register.to_be_bytes()),
-        attribute(FIELDS[1], &key.to_be_bytes()),
-        attribute(FIELDS[2], &[direction]),
+        attribute(NFTA_CT_DREG, &register.to_be_bytes()),
+        attribute(NFTA_CT_KEY, &key.to_be_bytes()),
+        attribute(NFTA_CT_DIRECTION, &[direction]),
     ];
     Step::new("ct", fields.concat())
 }

@@ -4,7 +4,11 @@
 use base::IpFamily;
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Payload, Register};
 
-use super::{Expr, NETWORK_HEADER, Step, TRANSPORT_HEADER, member, untyped};
+use super::{
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_NAT_DNAT, NFTA_NAT_FAMILY,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, PORT_LENGTH, Step,
+    TRANSPORT_HEADER, encode_step, is_in_set, nfproto,
+};
 
 /// The key of a service map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +29,19 @@ impl Expr {
 
     /// `meta l4proto . th dport . iifname @SET`.
     pub fn service_interface_in_set(service: ServiceKey, set: &str) -> Self {
-        let link = match (service.by_address, service.family) {
-            (false, _) => Register::Reg32_02,
-            (true, IpFamily::Ipv4) => Register::Reg32_03,
-            (true, IpFamily::Ipv6) => Register::Reg32_06,
+        let register_behind_port = if service.by_address {
+            service
+                .family
+                .choose(Register::Reg32_03, Register::Reg32_06)
+        } else {
+            Register::Reg32_02
         };
         Self::of_family(service.family)
             .then(Self(service.load()))
-            .then(Self(vec![meta(MetaKey::Iifname, link), member(set)]))
+            .then(Self(vec![
+                load_meta_into(MetaKey::Iifname, register_behind_port),
+                is_in_set(set),
+            ]))
     }
 
     /// `dnat ip to meta l4proto . th dport map @MAP`.
@@ -44,58 +53,67 @@ impl Expr {
 
     /// Translates to the address and port that a map has for the loaded key.
     pub(super) fn dnat_by_map(family: IpFamily, map: &str) -> Self {
-        /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`, `_REG_PROTO_MIN`; `NFT_NAT_DNAT`.
-        const FIELDS: [u16; 4] = [1, 2, 3, 5];
-        const DNAT: u32 = 1;
-        let (family, port) = family.choose((2, Register::Reg32_01), (10, Register::Reg2));
-        let values = [DNAT, family, Register::Reg1.into(), port.into()];
-        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
-        look_up(map, Register::Reg1).then(Self(vec![untyped("nat", &fields)]))
+        // The lookup writes the address to the first registers, and the port behind it.
+        let port_register = family.choose(Register::Reg32_01, Register::Reg2);
+        let fields = [
+            (NFTA_NAT_TYPE, NFT_NAT_DNAT),
+            (NFTA_NAT_FAMILY, nfproto(family).into()),
+            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+            (NFTA_NAT_REG_PROTO_MIN, port_register.into()),
+        ];
+        look_up(map, Register::Reg1).then(Self(vec![encode_step("nat", &fields)]))
     }
 
     /// `dnat ip to ip daddr map @MAP`, for a map from address to address. The port stays.
     pub fn address_dnat(family: IpFamily, map: &str) -> Self {
-        /// `NFTA_NAT_TYPE`, `_FAMILY`, `_REG_ADDR_MIN`; `NFT_NAT_DNAT`.
-        const FIELDS: [u16; 3] = [1, 2, 3];
-        const DNAT: u32 = 1;
-        let (offset, length) = family.choose((16, 4), (24, 16));
-        let destination = header(Register::Reg1, NETWORK_HEADER, offset, length);
-        let values = [DNAT, family.choose(2, 10), Register::Reg1.into()];
-        let fields: Vec<_> = FIELDS.into_iter().zip(values).collect();
+        let destination = AddressField::Destination.load(family);
+        let fields = [
+            (NFTA_NAT_TYPE, NFT_NAT_DNAT),
+            (NFTA_NAT_FAMILY, nfproto(family).into()),
+            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+        ];
         Self::of_family(family)
             .then(Self(vec![destination]))
             .then(look_up(map, Register::Reg1))
-            .then(Self(vec![untyped("nat", &fields)]))
+            .then(Self(vec![encode_step("nat", &fields)]))
     }
 }
 
 impl ServiceKey {
-    /// Loads the parts of the key into consecutive registers of four bytes.
+    /// Loads the parts of the key into consecutive registers of four bytes. Each fourth one has the name of the register
+    /// of 16 bytes that begins with it: `Reg1` is `Reg32_00`, and `Reg2` is `Reg32_04`.
     pub(super) fn load(self) -> Vec<Step> {
-        let (mut steps, protocol, port) = match (self.by_address, self.family) {
-            (false, _) => (Vec::new(), Register::Reg1, Register::Reg32_01),
-            (true, IpFamily::Ipv4) => (
-                vec![header(Register::Reg1, NETWORK_HEADER, 16, 4)],
-                Register::Reg32_01,
-                Register::Reg32_02,
-            ),
-            (true, IpFamily::Ipv6) => (
-                vec![header(Register::Reg1, NETWORK_HEADER, 24, 16)],
-                Register::Reg2,
-                Register::Reg32_05,
-            ),
+        let protocol = |register| load_meta_into(MetaKey::L4Proto, register);
+        let port = |register| {
+            load_payload_into(
+                register,
+                TRANSPORT_HEADER,
+                DESTINATION_PORT_OFFSET,
+                PORT_LENGTH,
+            )
         };
-        steps.push(meta(MetaKey::L4Proto, protocol));
-        steps.push(header(port, TRANSPORT_HEADER, 2, 2));
-        steps
+        if !self.by_address {
+            return vec![protocol(Register::Reg1), port(Register::Reg32_01)];
+        }
+        let address = AddressField::Destination.load(self.family);
+        match self.family {
+            IpFamily::Ipv4 => vec![
+                address,
+                protocol(Register::Reg32_01),
+                port(Register::Reg32_02),
+            ],
+            IpFamily::Ipv6 => vec![address, protocol(Register::Reg2), port(Register::Reg32_05)],
+        }
     }
 }
 
-pub(super) fn meta(key: MetaKey, register: Register) -> Step {
+/// Loads a property of the packet that is not in its headers into a register.
+pub(super) fn load_meta_into(key: MetaKey, register: Register) -> Step {
     Expressions::Meta(vec![Meta::Key(key), Meta::DestinationRegister(register)]).into()
 }
 
-pub(super) fn header(register: Register, base: u32, offset: u32, length: u32) -> Step {
+/// Loads `length` bytes from `offset` in the header `base` into a register.
+pub(super) fn load_payload_into(register: Register, base: u32, offset: u32, length: u32) -> Step {
     Expressions::Payload(vec![
         Payload::DestinationRegister(register),
         Payload::Base(base),
@@ -105,6 +123,7 @@ pub(super) fn header(register: Register, base: u32, offset: u32, length: u32) ->
     .into()
 }
 
+/// Writes the value that a map has for the loaded key to a register. The rule ends if the map lacks the key.
 fn look_up(map: &str, into: Register) -> Expr {
     Expr(vec![
         Expressions::Lookup(vec![

@@ -7,18 +7,14 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{
-    Expr, Field, Key, Op, Step, TRANSPORT_HEADER, compare, compared, load_meta, mask, member,
-    payload, untyped,
+    AddressField, Expr, Key, NFT_REG_1, NFTA_CT_DREG, NFTA_CT_KEY, Op, Step, compare, compare_with,
+    encode_step, is_in_set, load_destination_port, load_meta, load_source_port, mask,
 };
 
 /// `NFT_CT_STATE`, `NFT_CT_STATUS` and `NFT_CT_MARK`, include/uapi/linux/netfilter/nf_tables.h.
 const STATE: u32 = 0;
 const STATUS: u32 = 2;
 const MARK: u32 = 3;
-/// `NFTA_CT_DREG`, `NFTA_CT_KEY` and `NFTA_CT_SREG`.
-const CT_LOAD: u16 = 1;
-const CT_KEY: u16 = 2;
-const CT_STORE: u16 = 4;
 /// `IPS_CONFIRMED` and `IPS_DST_NAT`.
 const CONFIRMED: u32 = 0x08;
 const DNAT: u32 = 0x20;
@@ -26,19 +22,19 @@ const DNAT: u32 = 0x20;
 impl Expr {
     /// `ip saddr NETWORK`, or `!= NETWORK`.
     pub fn source(network: IpNetwork, op: Op) -> Self {
-        Self::within(Field::Source, network, op)
+        Self::within(AddressField::Source, network, op)
     }
 
     /// `ip daddr NETWORK`, or `!= NETWORK`.
     pub fn destination(network: IpNetwork, op: Op) -> Self {
-        Self::within(Field::Destination, network, op)
+        Self::within(AddressField::Destination, network, op)
     }
 
     /// `iifname NAME`, or `!= NAME`.
     pub fn input_interface(name: &str, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Iifname),
-            compared(Key::interface(name).0, op),
+            compare_with(Key::interface(name).0, op),
         ])
     }
 
@@ -53,40 +49,40 @@ impl Expr {
     /// `iifname "PREFIX*"`, or `!= "PREFIX*"`.
     pub fn input_interface_prefix(prefix: &str, op: Op) -> Self {
         let prefix = prefix.as_bytes().to_vec();
-        Self(vec![load_meta(MetaKey::Iifname), compared(prefix, op)])
+        Self(vec![load_meta(MetaKey::Iifname), compare_with(prefix, op)])
     }
 
     /// `oifname NAME`, or `!= NAME`.
     pub fn output_interface(name: &str, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Oifname),
-            compared(Key::interface(name).0, op),
+            compare_with(Key::interface(name).0, op),
         ])
     }
 
     /// `oifname "PREFIX*"`, or `!= "PREFIX*"`.
     pub fn output_interface_prefix(prefix: &str, op: Op) -> Self {
         let prefix = prefix.as_bytes().to_vec();
-        Self(vec![load_meta(MetaKey::Oifname), compared(prefix, op)])
+        Self(vec![load_meta(MetaKey::Oifname), compare_with(prefix, op)])
     }
 
     /// `iifname @SET`.
     pub fn input_interface_in_set(set: &str) -> Self {
-        Self(vec![load_meta(MetaKey::Iifname), member(set)])
+        Self(vec![load_meta(MetaKey::Iifname), is_in_set(set)])
     }
 
     /// `th sport PORT`, or `!= PORT`.
     pub fn source_port(port: u16, op: Op) -> Self {
         Self(vec![
-            payload(TRANSPORT_HEADER, 0, 2),
-            compared(port.to_be_bytes().to_vec(), op),
+            load_source_port(),
+            compare_with(port.to_be_bytes().to_vec(), op),
         ])
     }
 
     /// `th dport PORT`.
     pub fn destination_port(port: u16) -> Self {
         Self(vec![
-            payload(TRANSPORT_HEADER, 2, 2),
+            load_destination_port(),
             compare(port.to_be_bytes().to_vec()),
         ])
     }
@@ -94,8 +90,8 @@ impl Expr {
     /// `th dport != PORT`.
     pub fn other_destination_port(port: u16) -> Self {
         Self(vec![
-            payload(TRANSPORT_HEADER, 2, 2),
-            compared(port.to_be_bytes().to_vec(), Op::NotEqual),
+            load_destination_port(),
+            compare_with(port.to_be_bytes().to_vec(), Op::NotEqual),
         ])
     }
 
@@ -103,7 +99,7 @@ impl Expr {
     pub fn mark(value: u32, op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
-            compared(value.to_ne_bytes().to_vec(), op),
+            compare_with(value.to_ne_bytes().to_vec(), op),
         ])
     }
 
@@ -120,7 +116,7 @@ impl Expr {
     pub fn set_mark_bits(bits: u32) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
-            with_bits(bits),
+            set_bits(bits),
             Expressions::Meta(vec![
                 Meta::Key(MetaKey::Mark),
                 Meta::SourceRegister(Register::Reg1),
@@ -131,90 +127,96 @@ impl Expr {
 
     /// `ct mark set ct mark | BITS`.
     pub fn set_ct_mark_bits(bits: u32) -> Self {
-        Self(vec![ct(CT_LOAD, MARK), with_bits(bits), ct(CT_STORE, MARK)])
+        Self(vec![load_ct(MARK), set_bits(bits), store_ct(MARK)])
     }
 
     /// `ct state established,related`.
     pub fn ct_state_established_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)` and `(IP_CT_RELATED)`.
         const KNOWN: u32 = 0b110;
-        Self::connection(STATE, KNOWN)
+        Self::ct_has_any(STATE, KNOWN)
     }
 
     /// `ct state established`.
     pub fn ct_state_established() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`.
         const ESTABLISHED: u32 = 0b10;
-        Self::connection(STATE, ESTABLISHED)
+        Self::ct_has_any(STATE, ESTABLISHED)
     }
 
     /// `ct state invalid`.
     pub fn ct_state_invalid() -> Self {
         /// `NF_CT_STATE_INVALID_BIT`.
         const INVALID: u32 = 1;
-        Self::connection(STATE, INVALID)
+        Self::ct_has_any(STATE, INVALID)
     }
 
     /// `ct state untracked`.
     pub fn ct_state_untracked() -> Self {
         /// `NF_CT_STATE_UNTRACKED_BIT`.
         const UNTRACKED: u32 = 1 << 6;
-        Self::connection(STATE, UNTRACKED)
+        Self::ct_has_any(STATE, UNTRACKED)
     }
 
     /// `ct state related`.
     pub fn ct_state_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
         const RELATED: u32 = 0b100;
-        Self::connection(STATE, RELATED)
+        Self::ct_has_any(STATE, RELATED)
     }
 
     /// `ct status confirmed`: an earlier packet of the connection has passed all hooks.
     pub fn ct_status_confirmed() -> Self {
-        Self::connection(STATUS, CONFIRMED)
+        Self::ct_has_any(STATUS, CONFIRMED)
     }
 
     /// `ct status ! confirmed`: the first packet of a tracked connection.
     pub fn ct_status_unconfirmed() -> Self {
-        Self::connection_bits(STATUS, CONFIRMED, Op::Equal)
+        Self::ct_has_none(STATUS, CONFIRMED)
     }
 
     /// `ct status dnat`.
     pub fn ct_status_dnat() -> Self {
-        Self::connection(STATUS, DNAT)
+        Self::ct_has_any(STATUS, DNAT)
     }
 
     /// `ct status ! dnat`.
     pub fn ct_status_without_dnat() -> Self {
-        Self::connection_bits(STATUS, DNAT, Op::Equal)
+        Self::ct_has_none(STATUS, DNAT)
     }
 
     /// `jump CHAIN`.
     pub fn jump(chain: &str) -> Self {
-        Self(vec![to(Verdict::Jump, chain)])
+        Self(vec![continue_in(Verdict::Jump, chain)])
     }
 
     /// `goto CHAIN`.
     pub fn goto(chain: &str) -> Self {
-        Self(vec![to(Verdict::Goto, chain)])
+        Self(vec![continue_in(Verdict::Goto, chain)])
     }
 
     /// `ct KEY & BITS != 0`.
-    fn connection(key: u32, bits: u32) -> Self {
-        Self::connection_bits(key, bits, Op::NotEqual)
+    fn ct_has_any(key: u32, bits: u32) -> Self {
+        Self::compare_ct_bits_with_zero(key, bits, Op::NotEqual)
+    }
+
+    /// `ct KEY & BITS == 0`.
+    fn ct_has_none(key: u32, bits: u32) -> Self {
+        Self::compare_ct_bits_with_zero(key, bits, Op::Equal)
     }
 
     /// `ct KEY & BITS == 0`, or `!= 0`.
-    fn connection_bits(key: u32, bits: u32, op: Op) -> Self {
+    fn compare_ct_bits_with_zero(key: u32, bits: u32, op: Op) -> Self {
         Self(vec![
-            ct(CT_LOAD, key),
+            load_ct(key),
             mask(bits.to_ne_bytes().to_vec()),
-            compared(vec![0; 4], op),
+            compare_with(vec![0; 4], op),
         ])
     }
 }
 
-fn with_bits(bits: u32) -> Step {
+/// Sets these bits in the loaded number, as `(value & !bits) ^ bits`.
+fn set_bits(bits: u32) -> Step {
     Expressions::Bitwise(vec![
         Bitwise::SourceRegister(Register::Reg1),
         Bitwise::DestinationRegister(Register::Reg1),
@@ -225,12 +227,19 @@ fn with_bits(bits: u32) -> Step {
     .into()
 }
 
-/// `direction` is the attribute of the register.
-fn ct(direction: u16, key: u32) -> Step {
-    untyped("ct", &[(direction, Register::Reg1.into()), (CT_KEY, key)])
+/// Loads a property (`NFT_CT_…`) of the packet's connection.
+fn load_ct(key: u32) -> Step {
+    encode_step("ct", &[(NFTA_CT_DREG, NFT_REG_1), (NFTA_CT_KEY, key)])
 }
 
-fn to(verdict: Verdict, chain: &str) -> Step {
+/// Writes the loaded value to a property (`NFT_CT_…`) of the packet's connection.
+fn store_ct(key: u32) -> Step {
+    const NFTA_CT_SREG: u16 = 4;
+    encode_step("ct", &[(NFTA_CT_SREG, NFT_REG_1), (NFTA_CT_KEY, key)])
+}
+
+/// The verdict `jump` or `goto`.
+fn continue_in(verdict: Verdict, chain: &str) -> Step {
     Expressions::Immediate(vec![
         Immediate::DestinationRegister(Register::Verdict),
         Immediate::Data(DataAttribute::Verdict(vec![

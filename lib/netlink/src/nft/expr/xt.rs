@@ -1,24 +1,33 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
 
-use base::{IpFamily, Protocol};
+use std::ffi::CStr;
+
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::MetaKey;
 
-use super::{Expr, Field, Op, Step, attribute, bytes, compare, load_meta};
-use crate::nft::message;
+use super::{
+    AddressField, Expr, NFTA_EXPR_DATA, NFTA_LIST_ELEM, Op, Step, TCP, attribute, compare,
+    load_meta, octets,
+};
+use crate::attributes::{encode_attribute, find_nested};
 use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
-use crate::request::emit;
+
+/// The attributes of the expression `match`. The attributes of `target` have the same numbers.
+const NFTA_MATCH_NAME: u16 = 1;
+const NFTA_MATCH_REV: u16 = 2;
+const NFTA_MATCH_INFO: u16 = 3;
 
 impl Expr {
     /// `-s NETWORK`, in a table of the network's family.
     pub fn iptables_source(network: impl Into<IpNetwork>) -> Self {
-        Self::iptables_address(Field::Source, network.into())
+        Self::iptables_address(AddressField::Source, network.into())
     }
 
     /// `-d NETWORK`, in a table of the network's family.
     pub fn iptables_destination(network: impl Into<IpNetwork>) -> Self {
-        Self::iptables_address(Field::Destination, network.into())
+        Self::iptables_address(AddressField::Destination, network.into())
     }
 
     /// `-m conntrack --ctstate RELATED,ESTABLISHED`.
@@ -31,7 +40,7 @@ impl Expr {
         Self::iptables_ctstate(DNAT)
     }
 
-    /// `struct xt_conntrack_mtinfo3` in include/uapi/linux/netfilter/xt_conntrack.h, through `nft_compat`.
+    /// `-m conntrack --ctstate STATES`, as `struct xt_conntrack_mtinfo3` (include/uapi/linux/netfilter/xt_conntrack.h).
     fn iptables_ctstate(states: u16) -> Self {
         /// Length of the structure, a multiple of eight bytes, and offsets of its fields.
         const LENGTH: usize = 168;
@@ -47,75 +56,78 @@ impl Expr {
 
     /// `-m connmark --mark BITS/BITS`.
     pub fn iptables_connmark(bits: u32) -> Self {
+        const REVISION: u32 = 1;
         // `struct xt_connmark_mtinfo1`: the mark, the mask, and the inversion, padded to a multiple of eight bytes.
-        Self::extension(
-            "match",
-            c"connmark",
-            1,
-            [bits, bits, 0, 0].map(u32::to_ne_bytes).concat(),
-        )
+        let info = [bits, bits, 0, 0].map(u32::to_ne_bytes);
+        Self::extension("match", c"connmark", REVISION, info.concat())
     }
 
     /// `-p tcp -m tcp --dport PORT`.
     pub fn iptables_tcp_port(port: u16) -> Self {
-        let protocol = Self(vec![
-            load_meta(MetaKey::L4Proto),
-            compare(vec![Protocol::Tcp.number()]),
-        ]);
-        // `struct xt_tcp`: the ranges of source and destination ports, then options and flags, padded to a multiple of eight bytes.
+        const REVISION: u32 = 0;
+        let protocol = Self(vec![load_meta(MetaKey::L4Proto), compare(vec![TCP])]);
+        // `struct xt_tcp`: the ranges of source and destination ports, then options and flags, padded to a multiple of
+        // eight bytes.
         let info = [0, u16::MAX, port, port, 0, 0, 0, 0].map(u16::to_ne_bytes);
-        protocol.then(Self::extension("match", c"tcp", 0, info.concat()))
+        protocol.then(Self::extension("match", c"tcp", REVISION, info.concat()))
     }
 
-    /// The attribute of a rule with [`Self::iptables_tcp_port`]. The kernel accepts that match only in a rule that declares its protocol.
+    /// The attribute by which a rule declares the protocol TCP; `None` unless the rule has [`Self::iptables_tcp_port`].
+    /// The kernel accepts that match only in a rule with this attribute.
     pub(in crate::nft) fn iptables_protocol(&self) -> Option<DefaultNla> {
-        /// `NFTA_RULE_COMPAT`, and in it `NFTA_RULE_COMPAT_PROTO` and `NFTA_RULE_COMPAT_FLAGS`.
-        const COMPATIBILITY: u16 = 5;
-        const PROTOCOL: u16 = 1;
-        const FLAGS: u16 = 2;
-        /// `NFTA_LIST_ELEM`, in it `NFTA_EXPR_DATA`, and in that `NFTA_MATCH_NAME`.
-        const NAME: [u16; 3] = [1, 2, 1];
+        const NFTA_RULE_COMPAT: u16 = 5;
+        const NFTA_RULE_COMPAT_PROTO: u16 = 1;
+        const NFTA_RULE_COMPAT_FLAGS: u16 = 2;
         let is_tcp_match = |step: &Step| {
             step.name() == b"match"
-                && NAME.into_iter().fold(&step.0[..], message::attribute) == b"tcp\0"
+                && find_nested(&step.0, &[NFTA_LIST_ELEM, NFTA_EXPR_DATA, NFTA_MATCH_NAME])
+                    == b"tcp\0"
         };
-        self.0.iter().any(is_tcp_match).then(|| {
-            let protocol = u32::from(Protocol::Tcp.number());
-            let fields = [
-                attribute(PROTOCOL, &protocol.to_be_bytes()),
-                attribute(FLAGS, &[0; 4]),
-            ];
-            DefaultNla::new(COMPATIBILITY | NLA_F_NESTED, fields.concat())
-        })
+        if !self.0.iter().any(is_tcp_match) {
+            return None;
+        }
+        let fields = [
+            attribute(NFTA_RULE_COMPAT_PROTO, &u32::from(TCP).to_be_bytes()),
+            attribute(NFTA_RULE_COMPAT_FLAGS, &0_u32.to_be_bytes()),
+        ];
+        Some(DefaultNla::new(
+            NFTA_RULE_COMPAT | NLA_F_NESTED,
+            fields.concat(),
+        ))
     }
 
     /// `-j NFQUEUE --queue-num NUMBER --queue-bypass`, for kernels without [`Expr::queue`].
     pub fn iptables_queue(number: u16) -> Self {
-        // `struct xt_NFQ_info_v3`: the first queue, the number of queues and the flags, padded to eight bytes.
-        Self::extension(
-            "target",
-            c"NFQUEUE",
-            3,
-            [number, 1, 1, 0].map(u16::to_ne_bytes).concat(),
-        )
+        const REVISION: u32 = 3;
+        const QUEUE_COUNT: u16 = 1;
+        const NFQ_FLAG_BYPASS: u16 = 1;
+        // `struct xt_NFQ_info_v3`, padded to eight bytes.
+        let info = [number, QUEUE_COUNT, NFQ_FLAG_BYPASS, 0].map(u16::to_ne_bytes);
+        Self::extension("target", c"NFQUEUE", REVISION, info.concat())
     }
 
-    fn extension(kind: &str, name: &std::ffi::CStr, revision: u32, info: Vec<u8>) -> Self {
-        // NFTA_MATCH_NAME, NFTA_MATCH_REV, NFTA_MATCH_INFO, or the same of a target.
-        let mut data = emit(&DefaultNla::new(1, name.to_bytes_with_nul().to_vec()));
-        data.extend(emit(&DefaultNla::new(2, revision.to_be_bytes().to_vec())));
-        data.extend(emit(&DefaultNla::new(3, info)));
+    /// An extension of iptables, which the module `nft_compat` runs. `kind` is `match` or `target`, and `info` is the C
+    /// structure with the options of this `revision`.
+    fn extension(kind: &str, name: &CStr, revision: u32, info: Vec<u8>) -> Self {
+        let mut data = encode_attribute(NFTA_MATCH_NAME, name.to_bytes_with_nul().to_vec());
+        data.extend(encode_attribute(
+            NFTA_MATCH_REV,
+            revision.to_be_bytes().to_vec(),
+        ));
+        data.extend(encode_attribute(NFTA_MATCH_INFO, info));
         Self(vec![Step::new(kind, data)])
     }
 
-    fn iptables_address(field: Field, network: IpNetwork) -> Self {
+    /// Compares an address with `network` as `iptables` does: a single address needs no mask.
+    fn iptables_address(field: AddressField, network: IpNetwork) -> Self {
         let address = network.ip();
-        if network != IpNetwork::from(address) {
+        let is_single_address = network == IpNetwork::from(address);
+        if !is_single_address {
             return Self::masked(field, network, Op::Equal);
         }
         Self(vec![
             field.load(IpFamily::of(address)),
-            compare(bytes(address)),
+            compare(octets(address)),
         ])
     }
 }

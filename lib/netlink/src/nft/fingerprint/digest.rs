@@ -1,12 +1,17 @@
 //! Digests of the attributes of nftables objects that are equal for a request and for the kernel's dump of its result.
 //!
-//! A dump has the attributes in another order, lacks `NLA_F_NESTED`, adds optional attributes with the value zero, and renumbers
-//! registers. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
+//! A dump has the attributes in another order, lacks `NLA_F_NESTED`, adds optional attributes with the value zero, and
+//! renumbers registers. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::nft::message::{attribute, each_attribute, name};
+use crate::attributes::{as_array, each_attribute, find_attribute};
+use crate::nft::message::find_name;
 
+/// `NFTA_SET_FLAGS`.
+const SET_FLAGS: u16 = 3;
+
+/// The digest of a table's flags and comment.
 pub(super) fn table(attributes: &[u8]) -> u64 {
     const FLAGS: u16 = 2;
     const USER_DATA: u16 = 6;
@@ -16,6 +21,7 @@ pub(super) fn table(attributes: &[u8]) -> u64 {
     })
 }
 
+/// The digest of a chain's hook, policy, type and comment.
 pub(super) fn chain(attributes: &[u8]) -> u64 {
     const HOOK: u16 = 4;
     const POLICY: u16 = 5;
@@ -31,7 +37,7 @@ pub(super) fn chain(attributes: &[u8]) -> u64 {
     })
 }
 
-/// The digest of a chain's rules after one more.
+/// The digest of a chain's rules after one more. `rules` is the digest of the earlier ones.
 pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
     const EXPRESSIONS: u16 = 4;
     const USER_DATA: u16 = 7;
@@ -46,12 +52,14 @@ pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
     hash((rules, rule))
 }
 
+/// The digest of one expression of a rule, without what changes in the kernel or is added by it.
 fn expression(attributes: &[u8]) -> u64 {
     const NAME: u16 = 1;
     const DATA: u16 = 2;
-    let expression_name = name(attributes, NAME);
-    let fields = unordered(attribute(attributes, DATA), |kind, value| {
+    let expression_name = find_name(attributes, NAME);
+    let fields = unordered(find_attribute(attributes, DATA), |kind, value| {
         match (expression_name, kind) {
+            // The counts change with each packet.
             ("counter", _) => None,
             // `NFTA_…_DREG`, `NFTA_…_SREG`, `NFTA_NAT_REG_…_MIN`.
             ("immediate" | "payload" | "meta", 1) | ("lookup", 2 | 3) | ("nat", 3 | 5) => {
@@ -62,14 +70,15 @@ fn expression(attributes: &[u8]) -> u64 {
             // `NFTA_IMMEDIATE_DATA`.
             ("immediate", 2) => Some(data(value)),
             // `NFTA_DYNSET_EXPR`. The kernel allows no dynset within a dynset.
-            ("dynset", 7) if name(value, NAME) != "dynset" => Some(expression(value)),
+            ("dynset", 7) if find_name(value, NAME) != "dynset" => Some(expression(value)),
             _ => scalar(value),
         }
     });
     hash((expression_name, fields))
 }
 
-/// Each fourth register of 32 bits is also one of 128 bits, as which `nft_dump_register` reports it.
+/// The digest of a register's number. Each fourth register of 32 bits is also one of 128 bits, and `nft_dump_register`
+/// reports it as that, so both numbers get the same digest.
 fn register(value: &[u8]) -> u64 {
     const REG_1: u32 = 1;
     const REG32_00: u32 = 8;
@@ -80,7 +89,7 @@ fn register(value: &[u8]) -> u64 {
     }
 }
 
-/// A constant or a verdict.
+/// The digest of a constant or a verdict.
 fn data(attributes: &[u8]) -> u64 {
     const VERDICT: u16 = 2;
     unordered(attributes, |kind, value| match kind {
@@ -89,8 +98,7 @@ fn data(attributes: &[u8]) -> u64 {
     })
 }
 
-const SET_FLAGS: u16 = 3;
-
+/// The digest of a set's definition, without its name and its elements.
 pub(super) fn set(attributes: &[u8]) -> u64 {
     const DATA_TYPE: u16 = 6;
     const POLICY: u16 = 8;
@@ -100,27 +108,38 @@ pub(super) fn set(attributes: &[u8]) -> u64 {
     const EXPRESSION: u16 = 17;
     const EXPRESSIONS: u16 = 18;
     unordered(attributes, |kind, value| match kind {
+        // The ranges include the type and length of the keys, and the interval of the garbage collection.
         SET_FLAGS..=DATA_TYPE | POLICY | TIMEOUT..=USER_DATA => scalar(value),
+        // An empty description equals a missing one.
         DESCRIPTION => Some(scalars(value)).filter(|digest| *digest != 0),
+        // Our sets have no expressions, so their presence is difference enough.
         EXPRESSION | EXPRESSIONS => Some(0),
         _ => None,
     })
 }
 
+/// Whether rules add elements to the set with these attributes.
 pub(super) fn is_dynamic_set(attributes: &[u8]) -> bool {
     /// `NFT_SET_EVAL`.
     const DYNAMIC: u32 = 0x20;
-    number(attribute(attributes, SET_FLAGS)) & DYNAMIC != 0
+    number(find_attribute(attributes, SET_FLAGS)) & DYNAMIC != 0
 }
 
-/// For each element of a message, the digest of its key, and that of all other attributes if it has any.
-pub(super) fn elements(attributes: &[u8]) -> impl Iterator<Item = (u64, Option<u64>)> {
+/// The digests of one element of a set.
+pub(super) struct ElementDigest {
+    pub key: u64,
+    /// The digest of all other attributes, such as the value and the comment; `None` if the element has none.
+    pub value: Option<u64>,
+}
+
+/// The digests of the elements in a message.
+pub(super) fn elements(attributes: &[u8]) -> impl Iterator<Item = ElementDigest> {
     const ELEMENTS: u16 = 3;
     const KEY: u16 = 1;
     const DATA: u16 = 2;
     const FLAGS: u16 = 3;
     const KEY_END: u16 = 10;
-    each_attribute(attribute(attributes, ELEMENTS)).map(|(_, element)| {
+    each_attribute(find_attribute(attributes, ELEMENTS)).map(|(_, element)| {
         let key = unordered(element, |kind, value| match kind {
             KEY | FLAGS | KEY_END => scalar(value),
             _ => None,
@@ -130,29 +149,38 @@ pub(super) fn elements(attributes: &[u8]) -> impl Iterator<Item = (u64, Option<u
             DATA => Some(data(value)),
             _ => scalar(value),
         });
-        (hash(key), (value != 0).then_some(value))
+        ElementDigest {
+            key: hash(key),
+            value: (value != 0).then_some(value),
+        }
     })
 }
 
 /// Combines the digests of attributes regardless of their order; 0 if `digest` skips all of them.
 fn unordered(attributes: &[u8], digest: impl Fn(u16, &[u8]) -> Option<u64>) -> u64 {
-    each_attribute(attributes)
-        .filter_map(|(kind, value)| Some(hash((kind, digest(kind, value)?))))
-        .fold(0, u64::wrapping_add)
+    let mut sum = 0_u64;
+    for (kind, value) in each_attribute(attributes) {
+        if let Some(of_value) = digest(kind, value) {
+            sum = sum.wrapping_add(hash((kind, of_value)));
+        }
+    }
+    sum
 }
 
+/// The digest of attributes that are all numbers or strings.
 fn scalars(attributes: &[u8]) -> u64 {
     unordered(attributes, |_, value| scalar(value))
 }
 
-/// Ignores trailing zeros, such as the end of a string. `None` for zero, which equals a missing attribute.
+/// The digest of a number or a string, without trailing zeros. `None` for zero, which equals a missing attribute.
 fn scalar(value: &[u8]) -> Option<u64> {
     let last = value.iter().rposition(|byte| *byte != 0)?;
     Some(hash(&value[..=last]))
 }
 
+/// A value of four bytes as a number in network byte order; 0 for any other length.
 fn number(value: &[u8]) -> u32 {
-    value.try_into().map_or(0, u32::from_be_bytes)
+    as_array(value).map_or(0, u32::from_be_bytes)
 }
 
 fn hash(value: impl Hash) -> u64 {
