@@ -4,12 +4,15 @@
 mod addresses;
 mod batches;
 mod fdb;
+mod ipsec;
 mod kinds;
 mod links;
 mod monitor;
+mod multipath;
 mod namespaces;
 mod neighbours;
 mod nexthops;
+mod offloads;
 mod paths;
 mod ports;
 mod queues;
@@ -99,6 +102,17 @@ fn main() -> ExitCode {
             nexthops_of_other_protocols_are_not_listed,
             a_thousand_are_listed
         ),
+        cases!(
+            multipath,
+            route_with_several_paths_is_found_in_any_table,
+            group_of_nexthops_is_found
+        ),
+        cases!(
+            offloads,
+            one_feature_is_switched_at_a_time,
+            missing_link_has_no_features
+        ),
+        cases!(ipsec, policy_of_each_direction_is_found),
         cases!(
             neighbours,
             neighbours_are_created_replaced_and_deleted,
