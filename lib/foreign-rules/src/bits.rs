@@ -2,13 +2,15 @@
 
 use std::ops::RangeInclusive;
 
-/// The result of a condition for the packets of one direction. Of two uncertain results, the greater one says less.
+/// The result of a condition for the packets of one direction.
+///
+/// The order of the variants matters: the result of two conditions together is the greater of their results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Truth {
     Always,
-    /// The same for all packets, but unknown.
+    /// The result is unknown, but equal for all packets.
     Constant,
-    /// It can differ between packets.
+    /// The result can differ between packets.
     Varying,
     Never,
 }
@@ -18,49 +20,71 @@ impl Truth {
         if is_true { Self::Always } else { Self::Never }
     }
 
+    /// The result of the negated condition if `is_inverted`. An uncertain result stays as it is.
     pub fn inverted_if(self, is_inverted: bool) -> Self {
         match self {
-            Self::Always | Self::Never => Self::of((self == Self::Always) != is_inverted),
-            uncertain => uncertain,
+            Self::Always if is_inverted => Self::Never,
+            Self::Never if is_inverted => Self::Always,
+            unchanged => unchanged,
         }
     }
 }
 
-/// Bits that are neither `constant` nor `varying` have their `value`.
+/// What is known about one byte of the packets of a direction. Each bit is known, constant or varying.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Byte {
+    /// The values of the known bits: those that are in neither mask.
     pub value: u8,
+    /// The mask of the bits that are unknown, but equal in all packets.
     pub constant: u8,
+    /// The mask of the bits that can differ between packets.
     pub varying: u8,
 }
 
 impl Byte {
-    pub const CONSTANT: Self = Self::partly(0, 0xff, 0);
-    pub const VARYING: Self = Self::partly(0, 0, 0xff);
+    pub const CONSTANT: Self = Self::known(0).with_constant(0xff);
+    pub const VARYING: Self = Self::known(0).with_varying(0xff);
 
-    pub const fn partly(value: u8, constant: u8, varying: u8) -> Self {
+    pub const fn known(value: u8) -> Self {
         Self {
             value,
-            constant,
-            varying,
+            constant: 0,
+            varying: 0,
         }
     }
 
-    pub fn masked(self, mask: u8, xor: u8) -> Self {
-        Self::partly(
-            (self.value & mask) ^ xor,
-            self.constant & mask,
-            self.varying & mask,
-        )
+    /// Declares these bits as unknown, but equal in all packets.
+    pub const fn with_constant(self, constant: u8) -> Self {
+        Self { constant, ..self }
     }
 
+    /// Declares these bits as differing between packets.
+    pub const fn with_varying(self, varying: u8) -> Self {
+        Self { varying, ..self }
+    }
+
+    /// `(self & mask) ^ xor`. The bits that the mask clears become known.
+    pub fn masked(self, mask: u8, xor: u8) -> Self {
+        Self {
+            value: (self.value & mask) ^ xor,
+            constant: self.constant & mask,
+            varying: self.varying & mask,
+        }
+    }
+
+    fn unknown_bits(self) -> u8 {
+        self.constant | self.varying
+    }
+
+    /// Whether a known bit differs from that bit of `other`, so that the two are certainly unequal.
     fn differs_from(self, other: u8) -> bool {
-        (self.value ^ other) & !(self.constant | self.varying) != 0
+        (self.value ^ other) & !self.unknown_bits() != 0
     }
 }
 
+/// Bytes of which all bits are known.
 pub(super) fn known(bytes: &[u8]) -> Vec<Byte> {
-    bytes.iter().map(|byte| Byte::partly(*byte, 0, 0)).collect()
+    bytes.iter().copied().map(Byte::known).collect()
 }
 
 /// The result of an unknown condition on these bytes.
@@ -76,18 +100,30 @@ pub(super) fn uncertainty(bytes: &[Byte]) -> Truth {
 pub(super) fn is_in(bytes: &[Byte], ranges: &[RangeInclusive<Vec<u8>>]) -> Truth {
     let mut result = Truth::Never;
     for range in ranges {
-        let bytes = bytes.get(..range.start().len()).unwrap_or(bytes);
-        let values = || bytes.iter().map(|byte| &byte.value);
-        let mut pairs = bytes.iter().zip(range.start());
-        if bytes.iter().all(|byte| byte.constant | byte.varying == 0) {
-            if values().ge(range.start()) && values().le(range.end()) {
-                return Truth::Always;
-            }
-        } else if range.start() != range.end()
-            || !pairs.any(|(byte, other)| byte.differs_from(*other))
-        {
-            result = uncertainty(bytes);
+        match is_in_range(bytes, range) {
+            Truth::Always => return Truth::Always,
+            Truth::Never => {}
+            uncertain => result = uncertain,
         }
     }
     result
+}
+
+/// Whether the first bytes, as many as the bounds have, are in the range.
+fn is_in_range(bytes: &[Byte], range: &RangeInclusive<Vec<u8>>) -> Truth {
+    let bytes = bytes.get(..range.start().len()).unwrap_or(bytes);
+    let is_known = bytes.iter().all(|byte| byte.unknown_bits() == 0);
+    if is_known {
+        // Numbers in network byte order compare as their sequences of bytes do.
+        let values = || bytes.iter().map(|byte| &byte.value);
+        return Truth::of(values().ge(range.start()) && values().le(range.end()));
+    }
+    // The known bits can rule out a single value. A longer range stays uncertain.
+    let is_single_value = range.start() == range.end();
+    let mut pairs = bytes.iter().zip(range.start());
+    if is_single_value && pairs.any(|(byte, wanted)| byte.differs_from(*wanted)) {
+        Truth::Never
+    } else {
+        uncertainty(bytes)
+    }
 }

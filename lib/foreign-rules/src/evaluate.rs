@@ -5,25 +5,27 @@ use std::sync::Arc;
 use netlink::Result;
 
 use super::bits::{Byte, Truth, is_in, uncertainty};
-use super::steps::{Field, Register, Rule, Step, Verdict};
+use super::steps::{DecodedRule, Field, Register, Step, Verdict};
 
-/// The size of all registers: `NFT_REG32_NUM` words.
-pub(super) const REGISTERS: usize = 80;
-/// The kernel allows 16 nested jumps in nftables, and any number in iptables-legacy.
+/// The size of all registers in bytes: `NFT_REG32_NUM` words.
+pub(super) const REGISTERS_LENGTH: usize = 80;
+/// The number of nested jumps that are followed. The kernel allows 16 nested jumps in nftables, and any number in
+/// iptables-legacy.
 pub(super) const MAX_DEPTH: usize = 64;
 
 /// Returns the rules of a chain in the same table.
-pub(super) type Reader<'a> = &'a mut dyn FnMut(&str) -> Result<Arc<[Rule]>>;
+pub(super) type ChainReader<'a> = &'a mut dyn FnMut(&str) -> Result<Arc<[DecodedRule]>>;
 
 /// What is known about the packets for which rules are evaluated.
 pub(super) trait Packets {
+    /// What is known about the bytes of a field.
     fn load(&self, field: &Field) -> Vec<Byte>;
 }
 
 /// The state of one rule between two of its steps.
 pub(super) struct Evaluator<'a> {
     packets: &'a dyn Packets,
-    registers: [Byte; REGISTERS],
+    registers: [Byte; REGISTERS_LENGTH],
     /// Whether the conditions so far hold.
     pub truth: Truth,
     /// The verdicts so far that can apply, each with whether it does.
@@ -34,13 +36,14 @@ impl<'a> Evaluator<'a> {
     pub fn new(packets: &'a dyn Packets) -> Self {
         Self {
             packets,
-            registers: [Byte::default(); REGISTERS],
+            registers: [Byte::default(); REGISTERS_LENGTH],
             truth: Truth::Always,
             verdicts: Vec::new(),
         }
     }
 
-    /// Statements other than verdicts are left to the caller.
+    /// Applies one step to the registers, the conditions and the verdicts. Statements other than verdicts are left to the
+    /// caller.
     pub fn execute(&mut self, step: &'a Step) {
         match step {
             Step::Load(to, field) => self.write(*to, &self.packets.load(field)),
@@ -50,8 +53,8 @@ impl<'a> Evaluator<'a> {
                 mask,
                 xor,
             } => {
-                let bytes = self.read(*from).iter().zip(mask).zip(xor);
-                let bytes: Vec<Byte> = bytes
+                let operands = self.read(*from).iter().zip(mask).zip(xor);
+                let bytes: Vec<Byte> = operands
                     .map(|((byte, mask), xor)| byte.masked(*mask, *xor))
                     .collect();
                 self.write(*to, &bytes);
@@ -68,10 +71,13 @@ impl<'a> Evaluator<'a> {
                 register,
                 ranges,
                 is_inverted,
-            } => self.require(is_in(self.read(*register), ranges).inverted_if(*is_inverted)),
+            } => {
+                let is_in_ranges = is_in(self.read(*register), ranges);
+                self.require(is_in_ranges.inverted_if(*is_inverted));
+            }
             Step::Test(register) => self.require(uncertainty(self.read(*register))),
             Step::Condition(condition) => self.require(*condition),
-            Step::Verdict(verdict) => self.decide(Truth::Always, verdict),
+            Step::Verdict(verdict) => self.record_verdict(Truth::Always, verdict),
             Step::Dispatch(register, elements) => {
                 for (element, verdict) in elements {
                     let key = self.read(*register);
@@ -79,7 +85,7 @@ impl<'a> Evaluator<'a> {
                         Some(element) => is_in(key, &[element.clone()..=element.clone()]),
                         None => uncertainty(key),
                     };
-                    self.decide(is_element, verdict);
+                    self.record_verdict(is_element, verdict);
                 }
             }
             // An unknown expression may write to any register.
@@ -93,16 +99,18 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Adds a condition.
+    /// Adds a condition, which the later verdicts of the rule depend on.
     pub fn require(&mut self, condition: Truth) {
         self.truth = self.truth.max(condition);
     }
 
+    /// Whether the value from this register on can differ between packets.
     pub fn is_varying(&self, register: Register) -> bool {
         uncertainty(self.read(register)) == Truth::Varying
     }
 
-    fn decide(&mut self, condition: Truth, verdict: &'a Verdict) {
+    /// Records a verdict that applies if `condition` and the earlier conditions hold, unless they never do.
+    fn record_verdict(&mut self, condition: Truth, verdict: &'a Verdict) {
         let truth = self.truth.max(condition);
         if truth != Truth::Never {
             self.verdicts.push((truth, verdict));
@@ -114,14 +122,12 @@ impl<'a> Evaluator<'a> {
         self.registers.get(register..).unwrap_or_default()
     }
 
-    /// Also clears the following registers, which belong to an earlier value: the parts of a key are loaded in order.
+    /// Writes bytes from a register on. Also clears the following registers, which belong to an earlier value: the parts
+    /// of a key are loaded in order.
     fn write(&mut self, register: Register, bytes: &[Byte]) {
-        let bytes = bytes
-            .iter()
-            .copied()
-            .chain(std::iter::repeat(Byte::default()));
-        for (target, byte) in self.registers.iter_mut().skip(register).zip(bytes) {
-            *target = byte;
+        let targets = self.registers.iter_mut().skip(register);
+        for (position, target) in targets.enumerate() {
+            *target = bytes.get(position).copied().unwrap_or(Byte::known(0));
         }
     }
 }

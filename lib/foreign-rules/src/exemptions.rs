@@ -10,18 +10,20 @@ use netlink::nft::IpFamily;
 use netlink::raw::{NETLINK_NETFILTER, Socket};
 
 use super::passage::{BaseChain, IPV4, IPV6};
-use super::steps::{Field, Header, Rule, Step, Verdict, equalities};
+use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 use super::{LegacyTable, nftables};
 
 const TABLE: &str = "nat";
 const BASE_CHAIN: &str = "POSTROUTING";
+/// The targets of iptables and the expressions of nftables that translate the source.
+const SOURCE_NAT: [&str; 4] = ["MASQUERADE", "masq", "SNAT", "nat"];
 
 /// A rule that keeps packets from the later NAT rules of its table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exemption {
     /// The variant of iptables that shows the rule.
     pub program: &'static str,
-    /// Its chain.
+    /// The name of the rule's chain.
     pub chain: String,
     /// The position in the chain, from 1.
     pub position: usize,
@@ -34,12 +36,10 @@ pub struct Exemption {
 /// # Errors
 /// The kernel's error.
 pub fn nat_exemptions(sources: IpNetwork) -> Result<Vec<Exemption>> {
-    let (family, program) = match sources {
-        IpNetwork::V4(_) => (IPV4, "iptables-nft"),
-        IpNetwork::V6(_) => (IPV6, "ip6tables-nft"),
-    };
+    let family = IpFamily::of(sources.ip());
+    let program = family.choose("iptables-nft", "ip6tables-nft");
     let base = BaseChain {
-        family,
+        family: family.choose(IPV4, IPV6),
         table: TABLE.to_owned(),
         ..BaseChain::default()
     };
@@ -47,63 +47,69 @@ pub fn nat_exemptions(sources: IpNetwork) -> Result<Vec<Exemption>> {
     let mut found = search(program, sources, |chain| {
         Ok(nftables::rules(&mut socket, &base, chain)?.into())
     })?;
-    if let Some(table) = LegacyTable::read(IpFamily::of(sources.ip()), TABLE)? {
-        found.extend(search(table.program, sources, |chain| {
-            Ok(table.rules(chain))
-        })?);
+    if let Some(table) = LegacyTable::read(family, TABLE)? {
+        let of_legacy = search(table.program, sources, |chain| Ok(table.rules(chain)))?;
+        found.extend(of_legacy);
     }
     Ok(found)
 }
 
+/// The exemptions in all chains of one table that packets from `sources` can reach. `read` returns the rules of a chain.
 fn search(
     program: &'static str,
     sources: IpNetwork,
-    mut read: impl FnMut(&str) -> Result<Arc<[Rule]>>,
+    mut read: impl FnMut(&str) -> Result<Arc<[DecodedRule]>>,
 ) -> Result<Vec<Exemption>> {
-    // The offsets of the addresses in the IP header.
-    let (source, destination) = if sources.is_ipv4() { (12, 16) } else { (8, 24) };
+    let family = IpFamily::of(sources.ip());
+    let header = IpHeader::of(family);
     let mut found = Vec::new();
     let mut pending = vec![BASE_CHAIN.to_owned()];
     let mut visited = BTreeSet::new();
     while let Some(chain) = pending.pop() {
-        if !visited.insert(chain.clone()) {
+        let is_new = visited.insert(chain.clone());
+        if !is_new {
             continue;
         }
-        for (position, rule) in (1..).zip(read(&chain)?.iter()) {
-            if selector(rule, source, sources).is_some_and(|it| !it.may_match(sources)) {
+        let rules = read(&chain)?;
+        for (position, rule) in (1..).zip(rules.iter()) {
+            let by_source = selector(rule, header.source, family);
+            if by_source.is_some_and(|selector| !selector.may_match(sources)) {
                 continue;
             }
-            let to = selector(rule, destination, sources);
-            let destination = match (rule.last(), to) {
-                (Some(Step::Verdict(Verdict::Jump(target) | Verdict::Goto(target))), _) => {
-                    pending.push(target.clone());
-                    continue;
-                }
-                (Some(Step::Verdict(Verdict::Accept | Verdict::Return)), to) => match to {
-                    Some(Selector::In(network)) => Some(network),
-                    // The chains of other programs return for many reasons.
-                    _ if chain != BASE_CHAIN || !has_condition(rule) => continue,
-                    _ => None,
-                },
-                (Some(Step::Effect(name)), Some(Selector::NotIn(network)))
-                    if ["MASQUERADE", "masq", "SNAT", "nat"].contains(&name.as_str()) =>
-                {
-                    Some(network)
-                }
-                _ => continue,
-            };
-            found.push(Exemption {
+            let exemption = |destination| Exemption {
                 program,
                 chain: chain.clone(),
                 position,
                 destination,
-            });
+            };
+            let by_destination = selector(rule, header.destination, family);
+            match rule.last() {
+                Some(Step::Verdict(Verdict::Jump(target) | Verdict::Goto(target))) => {
+                    pending.push(target.clone());
+                }
+                Some(Step::Verdict(Verdict::Accept | Verdict::Return)) => {
+                    if let Some(Selector::In(network)) = by_destination {
+                        found.push(exemption(Some(network)));
+                    } else if chain == BASE_CHAIN && has_condition(rule) {
+                        // Only in the base chain: the chains of other programs return for many reasons.
+                        found.push(exemption(None));
+                    }
+                }
+                // Source NAT for all destinations but a network exempts that network.
+                Some(Step::Effect(name)) if SOURCE_NAT.contains(&name.as_str()) => {
+                    if let Some(Selector::NotIn(network)) = by_destination {
+                        found.push(exemption(Some(network)));
+                    }
+                }
+                _ => {}
+            }
         }
     }
     Ok(found)
 }
 
-fn has_condition(rule: &Rule) -> bool {
+/// Whether a rule has more than a comment, a counter and a verdict.
+fn has_condition(rule: &DecodedRule) -> bool {
     rule.iter()
         .any(|step| !matches!(step, Step::Comment(_) | Step::Counter | Step::Verdict(_)))
 }
@@ -116,6 +122,7 @@ enum Selector {
 }
 
 impl Selector {
+    /// Whether the condition holds for at least one of these addresses.
     fn may_match(self, addresses: IpNetwork) -> bool {
         match self {
             Self::In(network) => {
@@ -128,21 +135,23 @@ impl Selector {
     }
 }
 
-/// The condition on the address at `offset`, which has the family of `like`. iptables-nft loads only the bytes of a prefix if it can.
-fn selector(rule: &Rule, offset: usize, like: IpNetwork) -> Option<Selector> {
-    let equality = equalities(rule)
-        .find(|it| matches!(it.field, Field::Header(Header::Network, at, _) if *at == offset))?;
+/// The rule's condition on the address at `offset` in the IP header; `None` if it has none that describes a network.
+fn selector(rule: &DecodedRule, offset: usize, family: IpFamily) -> Option<Selector> {
+    let is_address = |field: &Field| matches!(field, Field::Header(Header::Network, start, _) if *start == offset);
+    let equality = equalities(rule).find(|equality| is_address(equality.field))?;
+    // If it can, iptables-nft loads only the bytes of the prefix, and needs no mask.
     let value = equality.value;
-    let prefix = match equality.mask {
+    let prefix: usize = match equality.mask {
         Some(mask) => mask.iter().map(|byte| byte.count_ones() as usize).sum(),
         None => 8 * value.len(),
     };
-    let mut bytes = [0; 16];
-    bytes.get_mut(..value.len())?.copy_from_slice(value);
-    let address = match like {
-        IpNetwork::V4(_) => IpAddr::from(*bytes.first_chunk::<4>()?),
-        IpNetwork::V6(_) => IpAddr::from(bytes),
+    let mut octets = [0; 16];
+    octets.get_mut(..value.len())?.copy_from_slice(value);
+    let address = match family {
+        IpFamily::Ipv4 => IpAddr::from(*octets.first_chunk::<4>()?),
+        IpFamily::Ipv6 => IpAddr::from(octets),
     };
+    // A comparison that is longer than an address describes no network.
     let network = IpNetwork::new(address, prefix.try_into().ok()?).ok()?;
     Some(if equality.is_inverted {
         Selector::NotIn(network)

@@ -1,4 +1,7 @@
-//! The matches and targets of iptables. Their structures are in include/uapi/linux/netfilter/xt_NAME.h.
+//! Translates the matches and targets of iptables to [`Step`]s, for iptables-nft and iptables-legacy alike.
+//!
+//! An extension has a name, a revision, and its options in a C structure, here called `info`. The structures are in
+//! include/uapi/linux/netfilter/xt_NAME.h. A decoder returns `None` if `info` is too short for its structure.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -7,11 +10,10 @@ use netlink::raw::{ip, text};
 
 use super::bits::Truth;
 use super::passage::IPV6;
-use super::steps::{Field, Header, SetId, Step, Verdict, masked};
+use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked, has_any_bit};
 
 /// Matches without a state whose result is the same for all packets of a direction, or changes only with the time of day.
-const CONSTANT: [&str; 24] = [
-    "addrtype",
+const CONSTANT: [&str; 23] = [
     "ah",
     "cgroup",
     "connlabel",
@@ -48,34 +50,22 @@ const VARYING: [&str; 8] = [
     "u32",
 ];
 
+/// The length of the two ranges of ports with which `struct xt_tcp` and `struct xt_udp` begin.
+const PORT_RANGES_LENGTH: usize = 8;
+
+/// The steps of a match. A match that is unknown or cannot be decoded counts as an effect on each packet.
 pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
-        // `source` in `struct xt_addrtype_info_v1`.
-        "addrtype" if half(info, 0) != Some(0) => Some(origin()),
-        // `--dst-type LOCAL` without flags, by which ufw passes packets to its rules for ports.
-        "addrtype"
-            if revision == 1
-                && half(info, 2) == Some(1 << 2)
-                && info.get(4..8).and_then(word) == Some(0) =>
-        {
-            Some(masked(Field::IsLocal, &[1], &[1], false).into())
-        }
-        "physdev" => Some(origin()),
-        // `index` in `struct xt_set_info`.
-        "set" => half(info, 0).map(|index| {
-            vec![
-                Step::Condition(Truth::Constant),
-                Step::Set(SetId::Ipset(index)),
-            ]
-        }),
+        "addrtype" => Some(address_type(revision, info)),
+        "physdev" => Some(depends_on_origin()),
+        "set" => ipset(info),
         "mark" => mark(info),
         "sctp" => sctp(info),
         "conntrack" => conntrack(revision, info),
-        "state" => word(info)
-            .map(|states| masked(Field::State, &states.to_ne_bytes(), &[0; 4], true).into()),
+        "state" => state(info),
         "tcp" => tcp(info),
-        "udp" => info.get(8).and_then(|inverted| ports(info, *inverted)),
+        "udp" => udp(info),
         "multiport" => multiport(info),
         _ if CONSTANT.contains(&name) => Some(vec![Step::Condition(Truth::Constant)]),
         _ if VARYING.contains(&name) => Some(vec![Step::Condition(Truth::Varying)]),
@@ -84,92 +74,162 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     steps.unwrap_or_else(|| vec![Step::Effect(name.to_owned())])
 }
 
+/// The step of a target in a table of `family` (`NFPROTO_…`). An unknown target counts as an effect on each packet.
 pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step {
     match name {
         "REJECT" => Step::Verdict(Verdict::Refuse),
-        "DNAT" => Step::Translate(destination(revision, info, family).into_iter().collect()),
+        "DNAT" => Step::Translate(
+            dnat_destination(revision, info, family)
+                .into_iter()
+                .collect(),
+        ),
         "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     }
 }
 
-/// The first address and port in `struct nf_nat_ipv4_multi_range_compat` (revision 0) or `struct nf_nat_range`; `None` without a port.
-fn destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
-    let (address, port) = match (revision, family) {
-        (0, _) => (8..12, 16),
-        (_, IPV6) => (4..20, 36),
-        _ => (4..8, 36),
+/// The first address and port of the target `DNAT`; `None` without a port. Revision 0 has a
+/// `struct nf_nat_ipv4_multi_range_compat`, and later ones have a `struct nf_nat_range`.
+fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
+    let address_offset = if revision == 0 { 8 } else { 4 };
+    let port_offset = if revision == 0 { 16 } else { 36 };
+    let address_length = if revision != 0 && family == IPV6 {
+        16
+    } else {
+        4
     };
-    let port = half(info, port).filter(|port| *port != 0)?;
-    Some((ip(info.get(address)?)?, u16::from_be(port)).into())
+    let port = u16::from_be(u16_at(info, port_offset)?);
+    if port == 0 {
+        return None;
+    }
+    let address = ip(info.get(address_offset..address_offset + address_length)?)?;
+    Some(SocketAddr::new(address, port))
 }
 
-fn origin() -> Vec<Step> {
-    vec![Step::Load(0, Field::Origin), Step::Test(0)]
+/// A condition on the source or the input port of the packets, whose result is unknown.
+fn depends_on_origin() -> Vec<Step> {
+    vec![Step::Load(SCRATCH, Field::Origin), Step::Test(SCRATCH)]
 }
 
-/// `struct xt_mark_mtinfo1`.
+/// The match `addrtype`, with `struct xt_addrtype_info_v1`.
+fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
+    const SOURCE_TYPES_OFFSET: usize = 0;
+    const DESTINATION_TYPES_OFFSET: usize = 2;
+    const FLAGS_OFFSET: usize = 4;
+    const XT_ADDRTYPE_LOCAL: u16 = 1 << 2;
+    if u16_at(info, SOURCE_TYPES_OFFSET) != Some(0) {
+        return depends_on_origin();
+    }
+    // `--dst-type LOCAL` without flags, by which ufw passes packets to its rules for ports.
+    let selects_local_destinations = revision == 1
+        && u16_at(info, DESTINATION_TYPES_OFFSET) == Some(XT_ADDRTYPE_LOCAL)
+        && u32_at(info, FLAGS_OFFSET) == Some(0);
+    if !selects_local_destinations {
+        return vec![Step::Condition(Truth::Constant)];
+    }
+    let is_inverted = false;
+    compare_masked(Field::IsLocal, &[1], &[1], is_inverted).into()
+}
+
+/// The match `set`, whose `struct xt_set_info` begins with the index of the set.
+fn ipset(info: &[u8]) -> Option<Vec<Step>> {
+    let index = u16_at(info, 0)?;
+    Some(vec![
+        Step::Condition(Truth::Constant),
+        Step::Set(SetId::Ipset(index)),
+    ])
+}
+
+/// The match `mark`, with `struct xt_mark_mtinfo1`.
 fn mark(info: &[u8]) -> Option<Vec<Step>> {
-    let (value, mask, inverted) = (info.get(..4)?, info.get(4..8)?, info.get(8)?);
-    Some(masked(Field::Mark, mask, value, *inverted != 0).into())
+    let value = info.get(..4)?;
+    let mask = info.get(4..8)?;
+    let is_inverted = *info.get(8)? != 0;
+    Some(compare_masked(Field::Mark, mask, value, is_inverted).into())
 }
 
-/// `struct xt_sctp_info`.
+/// The match `sctp`, with `struct xt_sctp_info`.
 fn sctp(info: &[u8]) -> Option<Vec<Step>> {
-    /// `XT_SCTP_SRC_PORTS` and `XT_SCTP_DEST_PORTS`, each with the offset of its range; `XT_SCTP_CHUNK_TYPES`.
-    const PORTS: [(u32, usize); 2] = [(1, 4), (2, 0)];
-    const CHUNK_TYPES: u32 = 4;
-    let (flags, inverted) = (word(info.get(284..)?)?, word(info.get(288..)?)?);
+    const DESTINATION_PORTS_OFFSET: usize = 0;
+    const SOURCE_PORTS_OFFSET: usize = 4;
+    const FLAGS_OFFSET: usize = 284;
+    const INVERTED_FLAGS_OFFSET: usize = 288;
+    const XT_SCTP_SRC_PORTS: u32 = 1;
+    const XT_SCTP_DEST_PORTS: u32 = 2;
+    const XT_SCTP_CHUNK_TYPES: u32 = 4;
+    let flags = u32_at(info, FLAGS_OFFSET)?;
+    let inverted = u32_at(info, INVERTED_FLAGS_OFFSET)?;
     let mut steps = Vec::new();
-    for (side, (flag, offset)) in PORTS.into_iter().enumerate() {
+    for (port, flag, offset) in [
+        (Field::SOURCE_PORT, XT_SCTP_SRC_PORTS, SOURCE_PORTS_OFFSET),
+        (
+            Field::DESTINATION_PORT,
+            XT_SCTP_DEST_PORTS,
+            DESTINATION_PORTS_OFFSET,
+        ),
+    ] {
         if flags & flag != 0 {
-            let range = half(info, offset)?..=half(info, offset + 2)?;
-            steps.extend(port_in(side, vec![range], inverted & flag != 0));
+            let range = port_range_at(info, offset)?;
+            steps.extend(port_in(port, &[range], inverted & flag != 0));
         }
     }
-    if flags & CHUNK_TYPES != 0 {
+    if flags & XT_SCTP_CHUNK_TYPES != 0 {
         steps.push(Step::Condition(Truth::Varying));
     }
     Some(steps)
 }
 
-/// `struct xt_conntrack_mtinfo1` to `3`.
+/// The match `conntrack`, with `struct xt_conntrack_mtinfo1` to `3`.
 fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
-    /// `XT_CONNTRACK_STATE` and `XT_CONNTRACK_STATE_ALIAS`.
-    const BY_STATE: u16 = 1;
-    const ALIAS: u16 = 1 << 13;
-    let (flags, inverted) = (half(info, 146)?, half(info, 148)?);
+    const FLAGS_OFFSET: usize = 146;
+    const INVERTED_FLAGS_OFFSET: usize = 148;
+    const STATES_OFFSET: usize = 150;
+    const XT_CONNTRACK_STATE: u16 = 1;
+    const XT_CONNTRACK_STATE_ALIAS: u16 = 1 << 13;
+    let flags = u16_at(info, FLAGS_OFFSET)?;
+    let inverted = u16_at(info, INVERTED_FLAGS_OFFSET)?;
+    // The first revision has only one byte for the states.
     let states = match revision {
-        1 => u16::from(*info.get(150)?),
-        _ => half(info, 150)?,
+        1 => u16::from(*info.get(STATES_OFFSET)?),
+        _ => u16_at(info, STATES_OFFSET)?,
     };
     let mut steps = Vec::new();
-    if flags & BY_STATE != 0 {
-        steps.extend(masked(
+    if flags & XT_CONNTRACK_STATE != 0 {
+        let is_inverted = inverted & XT_CONNTRACK_STATE != 0;
+        steps.extend(has_any_bit(
             Field::IptablesState,
             &states.to_ne_bytes(),
-            &[0; 2],
-            inverted & BY_STATE == 0,
+            is_inverted,
         ));
     }
-    if flags & !(BY_STATE | ALIAS) != 0 {
+    let has_other_options = flags & !(XT_CONNTRACK_STATE | XT_CONNTRACK_STATE_ALIAS) != 0;
+    if has_other_options {
         steps.push(Step::Condition(Truth::Constant));
     }
     Some(steps)
 }
 
-/// `struct xt_tcp`.
+/// The match `state`, whose `struct xt_state_info` has only a mask of states.
+fn state(info: &[u8]) -> Option<Vec<Step>> {
+    let states = u32_at(info, 0)?;
+    // iptables inverts the mask for `! --state`.
+    let is_inverted = false;
+    Some(has_any_bit(Field::State, &states.to_ne_bytes(), is_inverted).into())
+}
+
+/// The match `tcp`, with `struct xt_tcp`.
 fn tcp(info: &[u8]) -> Option<Vec<Step>> {
-    /// `XT_TCP_INV_FLAGS`.
-    const INVERTED_FLAGS: u8 = 4;
-    let [option, mask, flags, inverted] = *info.get(8..)?.first_chunk()?;
-    let mut steps = ports(info, inverted)?;
-    let field = Field::Header(Header::Transport, 13, 1);
-    steps.extend(masked(
-        field,
-        &[mask],
+    const XT_TCP_INV_FLAGS: u8 = 4;
+    /// The byte with the flags in the TCP header (RFC 9293, section 3.1).
+    const TCP_FLAGS: Field = Field::Header(Header::Transport, 13, 1);
+    let [option, flags_mask, flags, inverted] = *info.get(PORT_RANGES_LENGTH..)?.first_chunk()?;
+    let mut steps = port_ranges(info, inverted)?;
+    let are_flags_inverted = inverted & XT_TCP_INV_FLAGS != 0;
+    steps.extend(compare_masked(
+        TCP_FLAGS,
+        &[flags_mask],
         &[flags],
-        inverted & INVERTED_FLAGS != 0,
+        are_flags_inverted,
     ));
     if option != 0 {
         steps.push(Step::Condition(Truth::Varying));
@@ -177,59 +237,93 @@ fn tcp(info: &[u8]) -> Option<Vec<Step>> {
     Some(steps)
 }
 
-/// The ranges of source and destination ports at the start of `struct xt_tcp` and `struct xt_udp`.
-fn ports(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
+/// The match `udp`, with `struct xt_udp`.
+fn udp(info: &[u8]) -> Option<Vec<Step>> {
+    let inverted = *info.get(PORT_RANGES_LENGTH)?;
+    port_ranges(info, inverted)
+}
+
+/// The conditions for the ranges of source and destination ports at the start of `struct xt_tcp` and `struct xt_udp`.
+/// `inverted` has the flags `XT_…_INV_…` of the match.
+fn port_ranges(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
+    const SOURCE_PORTS_OFFSET: usize = 0;
+    const DESTINATION_PORTS_OFFSET: usize = 4;
+    const INVERTED_SOURCE: u8 = 1;
+    const INVERTED_DESTINATION: u8 = 2;
     let mut steps = Vec::new();
-    for side in 0..2 {
-        let range = half(info, side * 4)?..=half(info, side * 4 + 2)?;
-        let is_inverted = inverted & (1 << side) != 0;
-        // The range of all ports also matches an unknown port.
+    for (port, flag, offset) in [
+        (Field::SOURCE_PORT, INVERTED_SOURCE, SOURCE_PORTS_OFFSET),
+        (
+            Field::DESTINATION_PORT,
+            INVERTED_DESTINATION,
+            DESTINATION_PORTS_OFFSET,
+        ),
+    ] {
+        let range = port_range_at(info, offset)?;
+        let is_inverted = inverted & flag != 0;
+        // The range of all ports gets no condition, so that it also matches an unknown port.
         if is_inverted || range != (0..=u16::MAX) {
-            steps.extend(port_in(side, vec![range], is_inverted));
+            steps.extend(port_in(port, &[range], is_inverted));
         }
     }
     Some(steps)
 }
 
-/// `struct xt_multiport_v1`.
+/// The match `multiport`, with `struct xt_multiport_v1`.
 fn multiport(info: &[u8]) -> Option<Vec<Step>> {
+    const XT_MULTIPORT_SOURCE: u8 = 0;
+    const XT_MULTIPORT_DESTINATION: u8 = 1;
+    /// The array of ports, and an array with one byte for each that says whether it begins a range.
+    const PORTS_OFFSET: usize = 2;
+    const BEGINS_RANGE_OFFSET: usize = 32;
+    const INVERTED_OFFSET: usize = 47;
     let [side, count] = *info.first_chunk()?;
-    // `XT_MULTIPORT_EITHER`.
-    if side > 1 {
-        return Some(vec![Step::Condition(Truth::Constant)]);
-    }
+    let field = match side {
+        XT_MULTIPORT_SOURCE => Field::SOURCE_PORT,
+        XT_MULTIPORT_DESTINATION => Field::DESTINATION_PORT,
+        // `XT_MULTIPORT_EITHER` is not evaluated.
+        _ => return Some(vec![Step::Condition(Truth::Constant)]),
+    };
+    let port = |index: usize| u16_at(info, PORTS_OFFSET + 2 * index);
     let mut ranges = Vec::new();
     let mut first = 0;
     while first < usize::from(count) {
-        let last = first + usize::from(*info.get(32 + first)? != 0);
-        ranges.push(half(info, 2 + 2 * first)?..=half(info, 2 + 2 * last)?);
+        let begins_range = *info.get(BEGINS_RANGE_OFFSET + first)? != 0;
+        let last = if begins_range { first + 1 } else { first };
+        ranges.push(port(first)?..=port(last)?);
         first = last + 1;
     }
-    Some(port_in(side.into(), ranges, *info.get(47)? != 0).into())
+    let is_inverted = *info.get(INVERTED_OFFSET)? != 0;
+    Some(port_in(field, &ranges, is_inverted).into())
 }
 
-/// `side` is 0 for the source port, and 1 for the destination port.
-fn port_in(side: usize, ranges: Vec<RangeInclusive<u16>>, is_inverted: bool) -> [Step; 2] {
+/// The steps that match if the field `port` is in one of the ranges, or with `is_inverted` in none.
+fn port_in(port: Field, ranges: &[RangeInclusive<u16>], is_inverted: bool) -> [Step; 2] {
     let bytes = |port: &u16| port.to_be_bytes().to_vec();
     let ranges = ranges
         .iter()
         .map(|range| bytes(range.start())..=bytes(range.end()));
     [
-        Step::Load(0, Field::Header(Header::Transport, side * 2, 2)),
+        Step::Load(SCRATCH, port),
         Step::Compare {
-            register: 0,
+            register: SCRATCH,
             ranges: ranges.collect(),
             is_inverted,
         },
     ]
 }
 
-/// Two bytes in host byte order.
-pub(super) fn half(bytes: &[u8], offset: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
+/// The first and the last port of a range, at an offset of a structure.
+fn port_range_at(info: &[u8], offset: usize) -> Option<RangeInclusive<u16>> {
+    Some(u16_at(info, offset)?..=u16_at(info, offset + 2)?)
 }
 
-/// The first four bytes in host byte order.
-pub(super) fn word(bytes: &[u8]) -> Option<u32> {
-    bytes.first_chunk().copied().map(u32::from_ne_bytes)
+/// The number at an offset of a structure, in host byte order; `None` if the structure is too short.
+pub(super) fn u16_at(structure: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
+}
+
+/// As [`u16_at`], for a number of four bytes.
+pub(super) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
 }

@@ -2,10 +2,12 @@
 
 use std::net::IpAddr;
 
+use netlink::nft::IpFamily;
+
 use super::bits::{Byte, Truth, known};
 use super::evaluate::{Evaluator, Packets};
 use super::passage::{NAME_LENGTH, family_of, interface_name};
-use super::steps::{Field, Header, Rule, Step, Verdict};
+use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict};
 
 /// The bit of the state `new`, in nftables and in the matches of iptables.
 const NEW: u32 = 1 << 3;
@@ -14,7 +16,8 @@ const LOOPBACK: u32 = 1;
 /// Expressions with an effect that match every packet. Any other one, such as `limit`, may end its rule.
 const STATEMENTS: [&str; 4] = ["ct", "meta", "notrack", "payload"];
 
-/// The first packet of a connection, without a mark and without NAT, on other interfaces than loopback. `None` is an unknown value.
+/// The first packet of a connection, without a mark and without NAT, on other interfaces than loopback. `None` is an
+/// unknown value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstPacket {
     /// Source address. The unspecified address stands for any address of its family.
@@ -33,57 +36,47 @@ pub struct FirstPacket {
 
 impl FirstPacket {
     /// The verdicts of a rule that can apply, each with whether it does.
-    pub(super) fn verdicts<'a>(&'a self, rule: &'a Rule) -> Vec<(Truth, &'a Verdict)> {
+    pub(super) fn verdicts<'a>(&'a self, rule: &'a DecodedRule) -> Vec<(Truth, &'a Verdict)> {
         let mut evaluator = Evaluator::new(self);
-        let mut previous = None;
+        let mut has_loaded_index = false;
         for step in rule {
-            match (previous.replace(step), step) {
-                // Known bits cannot express "any index but that of loopback".
-                (
-                    Some(Step::Load(_, Field::InputIndex | Field::OutputIndex)),
-                    Step::Compare { is_inverted, .. },
-                ) if step.compared_value() == Some(&LOOPBACK.to_ne_bytes()) => {
-                    evaluator.require(Truth::of(*is_inverted));
+            match step {
+                // The interfaces are not loopback, but known bits cannot express "any index but that one".
+                Step::Compare { is_inverted, .. }
+                    if has_loaded_index
+                        && step.compared_value() == Some(&LOOPBACK.to_ne_bytes()) =>
+                {
+                    evaluator.require(Truth::Never.inverted_if(*is_inverted));
                 }
-                (_, Step::Effect(name)) if !STATEMENTS.contains(&name.as_str()) => {
+                Step::Effect(name) if !STATEMENTS.contains(&name.as_str()) => {
                     evaluator.require(Truth::Varying);
                     evaluator.execute(step);
                 }
                 _ => evaluator.execute(step),
             }
+            has_loaded_index =
+                matches!(step, Step::Load(_, Field::InputIndex | Field::OutputIndex));
         }
         evaluator.verdicts
     }
 
-    /// RFC 791, section 3.1; RFC 8200, section 3; RFC 9293, section 3.1. What follows these bytes is unknown.
+    /// What is known about the start of a header. All that follows these bytes is unknown.
     fn header(&self, header: Header) -> Vec<Byte> {
-        let address = |address: IpAddr| {
-            let bytes = match address {
-                IpAddr::V4(address) => known(&address.octets()),
-                IpAddr::V6(address) => known(&address.octets()),
-            };
-            if address.is_unspecified() {
-                unknown(bytes.len())
-            } else {
+        match header {
+            Header::Link => Vec::new(),
+            Header::Network => {
+                let offsets = IpHeader::of(IpFamily::of(self.source));
+                let mut bytes = unknown(offsets.source);
+                bytes[offsets.protocol] = Byte::known(self.protocol);
+                bytes.extend(address_bytes(self.source));
+                bytes.extend(address_bytes(self.destination));
                 bytes
             }
-        };
-        let (before_protocol, after_protocol) = if self.source.is_ipv4() {
-            (9, 2)
-        } else {
-            (6, 1)
-        };
-        match (header, self.port) {
-            (Header::Network, _) => [
-                unknown(before_protocol),
-                known(&[self.protocol]),
-                unknown(after_protocol),
-                address(self.source),
-                address(self.destination),
-            ]
-            .concat(),
-            (Header::Transport, Some(port)) => [unknown(2), known(&port.to_be_bytes())].concat(),
-            (Header::Transport | Header::Link, _) => Vec::new(),
+            Header::Transport => match self.port {
+                // The source port precedes the destination port.
+                Some(port) => [unknown(2), known(&port.to_be_bytes())].concat(),
+                None => Vec::new(),
+            },
         }
     }
 }
@@ -106,6 +99,7 @@ impl Packets for FirstPacket {
             Field::OutputName => name(self.output.as_deref()),
             Field::State | Field::IptablesState => known(&NEW.to_ne_bytes()),
             Field::Mark | Field::Status => known(&[0; 4]),
+            // A packet without an output interface is for the host itself.
             Field::IsLocal if self.output.is_none() && !self.destination.is_multicast() => {
                 known(&[1])
             }
@@ -121,6 +115,20 @@ impl Packets for FirstPacket {
     }
 }
 
+/// The bytes of an address. All of them are unknown for the unspecified address.
+fn address_bytes(address: IpAddr) -> Vec<Byte> {
+    let bytes = match address {
+        IpAddr::V4(address) => known(&address.octets()),
+        IpAddr::V6(address) => known(&address.octets()),
+    };
+    if address.is_unspecified() {
+        unknown(bytes.len())
+    } else {
+        bytes
+    }
+}
+
+/// Unknown bytes. Such bytes count as constant, because there is only one packet.
 fn unknown(length: usize) -> Vec<Byte> {
     vec![Byte::CONSTANT; length]
 }

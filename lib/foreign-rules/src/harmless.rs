@@ -1,7 +1,8 @@
-//! The expressions of nftables that can leave a connection on the fast path, with their attributes and values. All others count as an effect
-//! on each packet, and so does whatever a later kernel adds.
+//! The expressions of nftables that can leave a connection on the fast path, with their attributes and values. All
+//! others count as an effect on each packet, and so does whatever a later kernel adds.
 //!
-//! Each list has the ends of the names of an `enum` in include/uapi/linux/netfilter/nf_tables.h, in their order. `!` marks a harmful one.
+//! Each list has the ends of the names of an `enum` in include/uapi/linux/netfilter/nf_tables.h, in their order. `!`
+//! marks a harmful one.
 
 /// An expression, and `enum nft_NAME_attributes`.
 const EXPRESSIONS: [(&str, &str); 17] = [
@@ -30,7 +31,9 @@ const EXPRESSIONS: [(&str, &str); 17] = [
     ("xfrm", "!UNSPEC DREG KEY DIR SPNUM"),
 ];
 
-/// The name of an `enum` without `nft_`, which begins with its expression; the attribute that has its values; and these. Flags are bits.
+/// The attributes whose value is an `enum`. Each row has the name of the `enum` without `nft_`, which begins with the
+/// name of its expression; the type of the attribute; and the members. For an `enum` of flags, a member's position is
+/// its bit.
 const VALUES: [(&str, u16, &str); 15] = [
     ("bitwise_ops", 6, "MASK_XOR LSHIFT RSHIFT !AND !OR !XOR"),
     ("byteorder_ops", 3, "NTOH HTON"),
@@ -72,41 +75,49 @@ const VALUES: [(&str, u16, &str); 15] = [
 const ELEMENT: &str =
     "!UNSPEC KEY DATA FLAGS TIMEOUT EXPIRATION USERDATA !EXPR PAD !OBJREF KEY_END !EXPRESSIONS";
 
-/// For an expression with the kind and the value of each attribute.
+/// Whether the expression `name` is harmless with these attributes, given by type and value.
 pub(super) fn is_harmless<'a>(
     name: &str,
     mut attributes: impl Iterator<Item = (u16, &'a [u8])>,
 ) -> bool {
-    let known = EXPRESSIONS.iter().find(|(known, _)| *known == name);
-    known.is_some_and(|(_, list)| {
-        attributes
-            .all(|(kind, value)| admits(list, kind.into()) && is_harmless_value(name, kind, value))
+    let Some((_, known_attributes)) = EXPRESSIONS.iter().find(|(known, _)| *known == name) else {
+        return false;
+    };
+    attributes.all(|(kind, value)| {
+        is_harmless_member(known_attributes, kind.into()) && is_harmless_value(name, kind, value)
     })
 }
 
-/// For an attribute of the element of a set.
+/// Whether an attribute of this type is harmless in the element of a set.
 pub(super) fn is_harmless_in_element(kind: u16) -> bool {
-    admits(ELEMENT, kind.into())
+    is_harmless_member(ELEMENT, kind.into())
 }
 
+/// Whether an attribute of an expression is harmless with this value. Any value is, unless [`VALUES`] has the attribute.
 fn is_harmless_value(expression: &str, attribute: u16, value: &[u8]) -> bool {
-    let mut lists = VALUES
-        .iter()
-        .filter(|(name, kind, _)| *kind == attribute && name.split('_').next() == Some(expression));
-    lists.all(
-        |(name, _, list)| match value.try_into().map(u32::from_be_bytes) {
-            Ok(flags) if name.ends_with("_flags") => {
-                (0..u32::BITS).all(|bit| flags >> bit & 1 == 0 || admits(list, bit))
-            }
-            number => number.is_ok_and(|number| admits(list, number)),
-        },
-    )
+    let row = VALUES.iter().find(|(enum_name, kind, _)| {
+        let its_expression = enum_name.split('_').next();
+        *kind == attribute && its_expression == Some(expression)
+    });
+    let Some((enum_name, _, members)) = row else {
+        return true;
+    };
+    // A value of another length is unknown, and so harmful.
+    let Ok(number) = value.try_into().map(u32::from_be_bytes) else {
+        return false;
+    };
+    if enum_name.ends_with("_flags") {
+        let mut set_bits = (0..u32::BITS).filter(|bit| number & (1_u32 << bit) != 0);
+        set_bits.all(|bit| is_harmless_member(members, bit))
+    } else {
+        is_harmless_member(members, number)
+    }
 }
 
-fn admits(list: &str, number: u32) -> bool {
-    list.split(' ')
-        .nth(number as usize)
-        .is_some_and(|name| !name.starts_with('!'))
+/// Whether a list has a member at this position, and that is not marked with `!`.
+fn is_harmless_member(list: &str, position: u32) -> bool {
+    let member = list.split(' ').nth(position as usize);
+    member.is_some_and(|name| !name.starts_with('!'))
 }
 
 #[cfg(test)]
@@ -115,7 +126,8 @@ mod tests {
 
     use super::*;
 
-    /// The starts of the other enums: of harmful expressions and objects, of details that change no verdict, and of the ruleset's structure.
+    /// The starts of the other enums: of harmful expressions and objects, of details that change no verdict, and of the
+    /// ruleset's structure.
     const OTHERS: &str = "connlimit ct_expectation ct_helper ct_timeout dup dynset fwd inner last limit masq nat ng objref offload osf payload_csum queue \
         quota redir secmark socket synproxy tproxy tunnel log_level reject_inet reject_types chain data devices expr flowtable gen hook list object \
         registers rule set table trace verdict";

@@ -6,35 +6,46 @@ use netlink::Result;
 use netlink::raw::{Socket, body, emit};
 use netlink_packet_core::DefaultNla;
 
-use super::extension::half;
+use super::extension::u16_at;
 use super::nftables::Attributes;
 
-/// `NFNL_SUBSYS_IPSET` and `IPSET_CMD_LIST`.
+/// The message type of `NFNL_SUBSYS_IPSET` and `IPSET_CMD_LIST`.
 const LIST: u16 = 0x0607;
-/// The first version whose replies have the index of a set.
+/// The first version of the protocol whose replies have the index of a set.
 const PROTOCOL: u8 = 7;
-const LIST_HEADER: u32 = 1 << 2;
-const WITH_COUNTERS: u32 = 1 << 3;
+const IPSET_ATTR_PROTOCOL: u16 = 1;
+const IPSET_ATTR_SETNAME: u16 = 2;
+const IPSET_ATTR_TYPENAME: u16 = 3;
+const IPSET_ATTR_FLAGS: u16 = 6;
+const IPSET_ATTR_DATA: u16 = 7;
+const IPSET_ATTR_CADT_FLAGS: u16 = 8;
+const IPSET_ATTR_INDEX: u16 = 11;
+/// Lists the sets without their elements.
+const IPSET_FLAG_LIST_HEADER: u32 = 1 << 2;
+const IPSET_FLAG_WITH_COUNTERS: u32 = 1 << 3;
 
+/// A set without its elements.
 pub(crate) struct SetHeader {
     index: u16,
     name: String,
     has_counters: bool,
-    /// The elements are other sets.
+    /// Whether the elements are other sets.
     is_list: bool,
 }
 
-/// The names of these sets, by the index that rules refer to. The request loads the module `ip_set`.
+/// The names of the sets that may count packets, by the index that rules refer to. The request loads the module `ip_set`.
 pub(super) fn counting_sets(socket: &mut Socket) -> Result<HashMap<u16, String>> {
-    // `struct nfgenmsg`, `IPSET_ATTR_PROTOCOL` and `IPSET_ATTR_FLAGS`.
-    let query = [
-        vec![0; 4],
-        emit(&DefaultNla::new(1, vec![PROTOCOL])),
-        emit(&DefaultNla::new(6, LIST_HEADER.to_ne_bytes().into())),
-    ];
-    let sets = socket.dump(LIST, &query.concat(), "sets of ipset", |_, payload| {
+    let nfgenmsg = vec![0; 4];
+    let protocol = emit(&DefaultNla::new(IPSET_ATTR_PROTOCOL, vec![PROTOCOL]));
+    let flags = emit(&DefaultNla::new(
+        IPSET_ATTR_FLAGS,
+        IPSET_FLAG_LIST_HEADER.to_ne_bytes().into(),
+    ));
+    let query = [nfgenmsg, protocol, flags].concat();
+    let sets = socket.dump(LIST, &query, "sets of ipset", |_, payload| {
         Ok(parse(payload))
     })?;
+    // The members of a list are not read, so any list may contain a set that counts.
     let any_counts = sets.iter().any(|set| set.has_counters);
     Ok(sets
         .into_iter()
@@ -43,16 +54,15 @@ pub(super) fn counting_sets(socket: &mut Socket) -> Result<HashMap<u16, String>>
         .collect())
 }
 
+/// Parses a message about a set; `None` if it lacks the index.
 pub(crate) fn parse(payload: &[u8]) -> Option<SetHeader> {
-    // `IPSET_ATTR_*`: 2 name, 3 type, 7 data with 8 flags, 11 index.
     let set = Attributes(body(payload));
+    let index = set.get(IPSET_ATTR_INDEX)?;
+    let flags = set.nested(IPSET_ATTR_DATA).number(IPSET_ATTR_CADT_FLAGS);
     Some(SetHeader {
-        index: u16::from_be(half(set.get(11)?.0, 0)?),
-        name: set.text(2),
-        has_counters: set
-            .nested(7)
-            .number(8)
-            .is_some_and(|flags| flags & WITH_COUNTERS != 0),
-        is_list: set.text(3) == "list:set",
+        index: u16::from_be(u16_at(index.0, 0)?),
+        name: set.text(IPSET_ATTR_SETNAME),
+        has_counters: flags.is_some_and(|flags| flags & IPSET_FLAG_WITH_COUNTERS != 0),
+        is_list: set.text(IPSET_ATTR_TYPENAME) == "list:set",
     })
 }

@@ -1,7 +1,11 @@
 //! Reads the tables of iptables-legacy. The structures are in include/uapi/linux/netfilter_ipv4/ip_tables.h and
 //! netfilter_ipv6/ip6_tables.h; the offsets are those of 64-bit machines.
 //!
-//! Reading needs `CAP_NET_ADMIN`. Unlike `iptables-legacy-save`, it needs no raw socket and no lock, loads no module and creates no table.
+//! The kernel returns a table as one block of entries, one for each rule, and the offsets at which the base chains begin.
+//! [`Layout::parse`] splits the block into chains, and translates each entry to [`Step`]s.
+//!
+//! Reading needs `CAP_NET_ADMIN`. Unlike `iptables-legacy-save`, it needs no raw socket and no lock, loads no module
+//! and creates no table.
 
 mod socket;
 
@@ -18,12 +22,14 @@ use nix::libc::{IPPROTO_IP, IPPROTO_IPV6};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 
 use self::socket::get_option;
-use super::extension::{self, half, word};
+use super::extension::{self, u16_at, u32_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
 use super::passage::{BaseChain, IPV4, IPV6};
 use super::refusal::{FilterHook, Refusal};
-use super::steps::{Field, Header, Rule, Step, Verdict, masked};
+use super::steps::{
+    DecodedRule, Field, Header, IpHeader, Step, Verdict, compare_masked, has_any_bit,
+};
 
 /// `IPT_SO_GET_INFO` and `IPT_SO_GET_ENTRIES`.
 const GET_INFO: i32 = 64;
@@ -33,27 +39,35 @@ const NAME_LENGTH: usize = 32;
 const INFO_LENGTH: usize = 84;
 const ENTRIES_HEADER: usize = 40;
 const EXTENSION_HEADER: usize = 32;
+/// The offsets of `valid_hooks`, of the array `hook_entry` and of `size` in `struct ipt_getinfo`.
+const VALID_HOOKS_OFFSET: usize = 32;
+const HOOK_ENTRIES_OFFSET: usize = 36;
+const SIZE_OFFSET: usize = 80;
+/// The names of the base chains, by the number of their hook.
 const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
-/// Reads of a table that another program replaces meanwhile.
+/// The maximum number of attempts to read a table that another program replaces meanwhile.
 const READ_ATTEMPTS: usize = 5;
 
 /// A table of iptables-legacy, which the kernel evaluates in addition to nftables, and which netlink does not show.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LegacyTable {
+    /// The program that shows the table.
     pub(super) program: &'static str,
+    /// `NFPROTO_…`.
     family: u8,
     pub(super) base_chains: Vec<BaseChain>,
-    pub(super) chains: BTreeMap<String, Arc<[Rule]>>,
+    pub(super) chains: BTreeMap<String, Arc<[DecodedRule]>>,
 }
 
 impl LegacyTable {
-    /// `None` if the table does not exist. Equals `iptables-legacy-save -t NAME`.
+    /// Reads a table; `None` if it does not exist. Equals `iptables-legacy-save -t NAME`.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn read(family: IpFamily, name: &str) -> Result<Option<Self>> {
         let [ipv4, ipv6] = &LAYOUTS;
-        Ok(family.choose(ipv4, ipv6).tables(|it| it == name)?.pop())
+        let mut tables = family.choose(ipv4, ipv6).tables(|table| table == name)?;
+        Ok(tables.pop())
     }
 
     /// The number of rules in a chain; `None` if the chain does not exist.
@@ -65,39 +79,47 @@ impl LegacyTable {
     pub fn refusal(&self, hook: FilterHook, packet: &FirstPacket) -> Option<Refusal> {
         let mut chains = self.base_chains.iter();
         let base = chains.find(|base| base.hook == hook.number())?;
+        // Only reading a chain can fail, and these chains are in memory.
         Refusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
     }
 
     /// All rules, as far as they translate destinations.
     pub fn nat_rules(&self) -> Vec<NatRule> {
-        let chains = self.chains.iter();
-        chains
-            .flat_map(|(chain, rules)| rules.iter().map(move |rule| (chain, rule)))
-            .map(|(chain, rule)| NatRule::of(self.family, chain.clone(), rule))
-            .collect()
+        let mut summaries = Vec::new();
+        for (chain, rules) in &self.chains {
+            for rule in rules.iter() {
+                summaries.push(NatRule::of(self.family, chain.clone(), rule));
+            }
+        }
+        summaries
     }
 
-    pub(super) fn rules(&self, chain: &str) -> Arc<[Rule]> {
+    /// The rules of a chain; none if it does not exist.
+    pub(super) fn rules(&self, chain: &str) -> Arc<[DecodedRule]> {
         self.chains.get(chain).cloned().unwrap_or_default()
     }
 }
 
-/// What differs between `struct ipt_entry` and `struct ip6t_entry`.
+/// What differs between iptables-legacy and ip6tables-legacy, above all between `struct ipt_entry` and
+/// `struct ip6t_entry`.
 pub(crate) struct Layout {
     program: &'static str,
+    /// The file with the names of the existing tables.
     names_file: &'static str,
+    /// `NFPROTO_…`.
     family: u8,
+    /// The domain of the socket, and the level of its options.
     domain: AddressFamily,
     level: i32,
-    address_length: usize,
-    /// The offset of the source address in the IP header.
-    source: usize,
-    /// The offsets of `flags`, `target_offset` and the first match.
-    flags: usize,
-    target: usize,
-    matches: usize,
-    /// `IPT_F_GOTO`.
-    goto: u8,
+    ip_header: IpHeader,
+    /// The offset of the field `flags` in an entry. `invflags` follows.
+    flags_offset: usize,
+    /// The offset of the field `target_offset` in an entry. `next_offset`, the length of the entry, follows.
+    target_field_offset: usize,
+    /// The offset of the first match in an entry.
+    matches_offset: usize,
+    /// `IPT_F_GOTO` or `IP6T_F_GOTO`.
+    goto_flag: u8,
 }
 
 pub(crate) const LAYOUTS: [Layout; 2] = [
@@ -107,12 +129,11 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
         family: IPV4,
         domain: AddressFamily::Inet,
         level: IPPROTO_IP,
-        address_length: 4,
-        source: 12,
-        flags: 82,
-        target: 88,
-        matches: 112,
-        goto: 2,
+        ip_header: IpHeader::IPV4,
+        flags_offset: 82,
+        target_field_offset: 88,
+        matches_offset: 112,
+        goto_flag: 2,
     },
     Layout {
         program: "ip6tables-legacy",
@@ -120,40 +141,58 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
         family: IPV6,
         domain: AddressFamily::Inet6,
         level: IPPROTO_IPV6,
-        address_length: 16,
-        source: 8,
-        flags: 131,
-        target: 140,
-        matches: 168,
-        goto: 4,
+        ip_header: IpHeader::IPV6,
+        flags_offset: 131,
+        target_field_offset: 140,
+        matches_offset: 168,
+        goto_flag: 4,
     },
 ];
+
+/// A table as the kernel returns it.
+struct RawTable {
+    /// `struct ipt_getinfo`.
+    info: Vec<u8>,
+    entries: Vec<u8>,
+}
+
+/// The names of the chains, by the offset of their first entry.
+type ChainStarts = BTreeMap<usize, String>;
 
 impl Layout {
     /// The wanted tables that exist. A request for any other table would load its module and create it.
     pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
         let names = fs::read_to_string(self.names_file).unwrap_or_default();
-        let table = |name: &str| {
-            let failed = |errno: Errno| {
-                Error::io(format!("read the table {name} of {}", self.program))(errno.into())
-            };
-            let mut attempts = std::iter::repeat_with(|| self.read(name)).take(READ_ATTEMPTS);
-            let (info, entries) = attempts
-                .find(|result| !matches!(result, Err(Errno::EAGAIN)))
-                .unwrap_or(Err(Errno::EAGAIN))
-                .map_err(failed)?;
-            self.parse(name, &info, &entries)
-                .ok_or_else(|| failed(Errno::EBADMSG))
-        };
         names
             .lines()
             .filter(|name| is_wanted(name))
-            .map(table)
+            .map(|name| self.table(name))
             .collect()
     }
 
-    /// `struct ipt_getinfo`, and the entries.
-    fn read(&self, table: &str) -> nix::Result<(Vec<u8>, Vec<u8>)> {
+    /// Reads and parses a table that exists.
+    fn table(&self, name: &str) -> Result<LegacyTable> {
+        let failed = |errno: Errno| {
+            Error::io(format!("read the table {name} of {}", self.program))(errno.into())
+        };
+        let raw = self.read_with_retry(name).map_err(failed)?;
+        self.parse(name, &raw.info, &raw.entries)
+            .ok_or_else(|| failed(Errno::EBADMSG))
+    }
+
+    fn read_with_retry(&self, table: &str) -> nix::Result<RawTable> {
+        for _ in 0..READ_ATTEMPTS {
+            match self.read(table) {
+                // Another program has replaced the table between the two requests.
+                Err(Errno::EAGAIN) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(Errno::EAGAIN)
+    }
+
+    /// Asks the kernel for the size of a table, and then for its entries.
+    fn read(&self, table: &str) -> nix::Result<RawTable> {
         let socket = nix::sys::socket::socket(
             self.domain,
             SockType::Datagram,
@@ -163,23 +202,26 @@ impl Layout {
         let mut info = table.as_bytes().to_vec();
         info.resize(INFO_LENGTH, 0);
         get_option(socket.as_fd(), self.level, GET_INFO, &mut info)?;
-        let size = &info[INFO_LENGTH - 4..];
-        let mut request = [&info[..NAME_LENGTH], size].concat();
-        request.resize(ENTRIES_HEADER + word(size).unwrap_or(0) as usize, 0);
-        get_option(socket.as_fd(), self.level, GET_ENTRIES, &mut request)?;
-        Ok((info, request.split_off(ENTRIES_HEADER)))
+        let size = u32_at(&info, SIZE_OFFSET).ok_or(Errno::EBADMSG)?;
+        // `struct ipt_get_entries`: the name and the size, followed by room for the entries.
+        let mut buffer = info[..NAME_LENGTH].to_vec();
+        buffer.extend(size.to_ne_bytes());
+        buffer.resize(ENTRIES_HEADER + size as usize, 0);
+        get_option(socket.as_fd(), self.level, GET_ENTRIES, &mut buffer)?;
+        let entries = buffer.split_off(ENTRIES_HEADER);
+        Ok(RawTable { info, entries })
     }
 
-    /// The entries of all chains follow each other. The last one of a chain is its policy, or returns.
-    pub(crate) fn parse(&self, table: &str, info: &[u8], bytes: &[u8]) -> Option<LegacyTable> {
-        let valid_hooks = word(info.get(NAME_LENGTH..)?)?;
-        let mut starts = BTreeMap::new();
+    /// Parses a table from its `struct ipt_getinfo` and its entries; `None` if they are malformed.
+    pub(crate) fn parse(&self, table: &str, info: &[u8], entries: &[u8]) -> Option<LegacyTable> {
+        let valid_hooks = u32_at(info, VALID_HOOKS_OFFSET)?;
+        let mut starts = ChainStarts::new();
         let mut base_chains = Vec::new();
-        for (hook, name) in (0..)
-            .zip(HOOKS)
-            .filter(|(hook, _)| valid_hooks & (1 << hook) != 0)
-        {
-            let start = word(info.get(NAME_LENGTH + 4 + 4 * hook as usize..)?)?;
+        for (hook, name) in (0_u32..).zip(HOOKS) {
+            if valid_hooks & (1 << hook) == 0 {
+                continue;
+            }
+            let start = u32_at(info, HOOK_ENTRIES_OFFSET + 4 * hook as usize)?;
             starts.insert(start as usize, name.to_owned());
             base_chains.push(BaseChain {
                 family: self.family,
@@ -190,139 +232,206 @@ impl Layout {
                 devices: Vec::new(),
             });
         }
-        let mut entries = Vec::new();
-        let mut offset = 0;
-        while offset < bytes.len() {
-            let length = usize::from(half(bytes, offset + self.target + 2)?);
-            let entry = bytes.get(offset..offset + length)?;
-            let (name, _, data) =
-                split_extension(entry.get(usize::from(half(entry, self.target)?)..)?)?;
-            // This entry precedes a chain of the user, and contains the name of that chain.
-            if name == "ERROR" {
-                starts.insert(offset + length, text(data));
-            } else {
-                entries.push((offset, entry));
-            }
-            offset += length;
-        }
-        let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
-        for (offset, entry) in entries {
-            let (_, chain) = starts.range(..=offset).next_back()?;
-            chains
-                .entry(chain.clone())
-                .or_default()
-                .push(self.rule(entry, &starts)?);
-        }
-        for (name, rules) in &mut chains {
+        let mut chains = BTreeMap::new();
+        for (name, mut rules) in self.parse_chains(entries, starts)? {
+            // The last entry of a chain is no rule: it is the policy of a base chain, and returns from any other chain.
             let policy = rules.pop()?;
-            if let Some(base) = base_chains.iter_mut().find(|base| base.name == *name) {
+            if let Some(base) = base_chains.iter_mut().find(|base| base.name == name) {
                 base.drops = policy.last() == Some(&Step::Verdict(Verdict::Refuse));
             }
+            chains.insert(name, Arc::from(rules));
         }
         Some(LegacyTable {
             program: self.program,
             family: self.family,
             base_chains,
-            chains: chains
-                .into_iter()
-                .map(|(name, rules)| (name, rules.into()))
-                .collect(),
+            chains,
         })
     }
 
-    fn rule(&self, entry: &[u8], starts: &BTreeMap<usize, String>) -> Option<Rule> {
-        let mut rule = self.conditions(entry)?;
-        let target = usize::from(half(entry, self.target)?);
-        let mut matches = entry.get(self.matches..target)?;
+    /// Translates the entries, which follow each other for all chains, and groups them by chain. `starts` has the base
+    /// chains. `None` if an entry is malformed.
+    fn parse_chains(
+        &self,
+        entries: &[u8],
+        mut starts: ChainStarts,
+    ) -> Option<BTreeMap<String, Vec<DecodedRule>>> {
+        // A jump names its target by an offset, so the starts of all chains must be known first.
+        let mut rule_entries = Vec::new();
+        let mut offset = 0;
+        while offset < entries.len() {
+            let length = usize::from(u16_at(entries, offset + self.target_field_offset + 2)?);
+            let entry = entries.get(offset..offset + length)?;
+            let target = Extension::parse(entry.get(self.target_offset(entry)?..)?)?;
+            if target.name == "ERROR" {
+                // This entry precedes a chain of the user, and contains the name of that chain.
+                starts.insert(offset + length, text(target.info));
+            } else {
+                rule_entries.push((offset, entry));
+            }
+            offset += length;
+        }
+        let mut chains: BTreeMap<String, Vec<DecodedRule>> = BTreeMap::new();
+        for (offset, entry) in rule_entries {
+            let (_, chain) = starts.range(..=offset).next_back()?;
+            let rule = self.parse_rule(entry, &starts)?;
+            chains.entry(chain.clone()).or_default().push(rule);
+        }
+        Some(chains)
+    }
+
+    /// Where the matches of an entry end and its target begins.
+    fn target_offset(&self, entry: &[u8]) -> Option<usize> {
+        u16_at(entry, self.target_field_offset).map(usize::from)
+    }
+
+    /// Translates an entry: its built-in conditions, its matches, its counter and its target. `None` if it is malformed.
+    fn parse_rule(&self, entry: &[u8], starts: &ChainStarts) -> Option<DecodedRule> {
+        let mut rule = self.built_in_conditions(entry)?;
+        let target_offset = self.target_offset(entry)?;
+        let mut matches = entry.get(self.matches_offset..target_offset)?;
         while !matches.is_empty() {
-            let (name, revision, info) = split_extension(matches)?;
-            rule.extend(extension::condition(&name, revision.into(), info));
+            let Extension {
+                name,
+                revision,
+                info,
+            } = Extension::parse(matches)?;
+            rule.extend(extension::condition(&name, revision, info));
             matches = matches.get(EXTENSION_HEADER + info.len()..)?;
         }
         rule.push(Step::Counter);
-        let (name, revision, data) = split_extension(entry.get(target..)?)?;
-        if !name.is_empty() {
-            rule.push(extension::target(&name, revision.into(), data, self.family));
-            return Some(rule);
+        let Extension {
+            name,
+            revision,
+            info,
+        } = Extension::parse(entry.get(target_offset..)?)?;
+        // The standard target has no name, and contains a verdict.
+        if name.is_empty() {
+            let is_goto = entry.get(self.flags_offset)? & self.goto_flag != 0;
+            let verdict = u32_at(info, 0)?.cast_signed();
+            rule.extend(standard_target(verdict, is_goto, starts));
+        } else {
+            rule.push(extension::target(&name, revision, info, self.family));
         }
-        let is_goto = entry.get(self.flags)? & self.goto != 0;
-        // `-NF_DROP - 1`, `-NF_ACCEPT - 1`, `XT_RETURN`, or an offset. That of a rule without a target leads to the next rule.
-        rule.extend(match word(data)?.cast_signed() {
-            -1 => Some(Step::Verdict(Verdict::Refuse)),
-            -2 => Some(Step::Verdict(Verdict::Accept)),
-            -5 => Some(Step::Verdict(Verdict::Return)),
-            ..0 => Some(Step::Effect("QUEUE".into())),
-            offset => starts.get(&(offset as usize)).cloned().map(|chain| {
-                Step::Verdict(if is_goto {
-                    Verdict::Goto(chain)
-                } else {
-                    Verdict::Jump(chain)
-                })
-            }),
-        });
         Some(rule)
     }
 
-    /// `struct ipt_ip`: two addresses, their masks, two interfaces, their masks, the protocol and flags.
-    fn conditions(&self, entry: &[u8]) -> Option<Rule> {
-        /// `IPT_INV_*`: source and destination, input and output interface, fragment, protocol.
-        const INVERTED_ADDRESSES: [u8; 2] = [0x08, 0x10];
-        const INVERTED_INTERFACES: [u8; 2] = [0x01, 0x02];
-        const INVERTED_FRAGMENT: u8 = 0x20;
-        const INVERTED_PROTOCOL: u8 = 0x40;
-        /// `IPT_F_FRAG`.
-        const FRAGMENT: u8 = 1;
-        let [flags, inverted] = *entry.get(self.flags..)?.first_chunk()?;
-        let length = self.address_length;
-        let mut rule = Rule::new();
-        let mut compare = |field: Field, start: usize, length: usize, bit: u8| {
-            let part = |start: usize| entry.get(start..start + length);
-            let (value, mask) = (part(start)?, part(start + 2 * length)?);
-            if mask.iter().any(|byte| *byte != 0) || inverted & bit != 0 {
-                rule.extend(masked(field, mask, value, inverted & bit != 0));
+    /// Translates `struct ipt_ip` or `struct ip6t_ip6`, with which an entry begins: the conditions on addresses,
+    /// interfaces, the protocol and fragments. `None` if the entry is malformed.
+    fn built_in_conditions(&self, entry: &[u8]) -> Option<DecodedRule> {
+        const IPT_INV_VIA_IN: u8 = 0x01;
+        const IPT_INV_VIA_OUT: u8 = 0x02;
+        const IPT_INV_SRCIP: u8 = 0x08;
+        const IPT_INV_DSTIP: u8 = 0x10;
+        const IPT_INV_FRAG: u8 = 0x20;
+        const IPT_INV_PROTO: u8 = 0x40;
+        const IPT_F_FRAG: u8 = 1;
+        const IFNAMSIZ: usize = 16;
+        /// The flags and the fragment offset in the IPv4 header, and the bits of the offset (RFC 791, section 3.1).
+        const FRAGMENT_FIELD: Field = Field::Header(Header::Network, 6, 2);
+        const FRAGMENT_OFFSET_BITS: [u8; 2] = [0x1f, 0xff];
+        let [flags, inverted] = *entry.get(self.flags_offset..)?.first_chunk()?;
+        let is_inverted = |flag: u8| inverted & flag != 0;
+
+        // The structure has two addresses and their masks, two interfaces and their masks, and the protocol.
+        let address_length = self.ip_header.address_length;
+        let (addresses, rest) = entry.split_at_checked(4 * address_length)?;
+        let (interfaces, rest) = rest.split_at_checked(4 * IFNAMSIZ)?;
+        let address = |position: usize| &addresses[position * address_length..][..address_length];
+        let interface = |position: usize| &interfaces[position * IFNAMSIZ..][..IFNAMSIZ];
+        let mut rule = DecodedRule::new();
+        for (field, value, mask, inversion) in [
+            (
+                self.ip_header.source_field(),
+                address(0),
+                address(2),
+                IPT_INV_SRCIP,
+            ),
+            (Field::InputName, interface(0), interface(2), IPT_INV_VIA_IN),
+            (
+                self.ip_header.destination_field(),
+                address(1),
+                address(3),
+                IPT_INV_DSTIP,
+            ),
+            (
+                Field::OutputName,
+                interface(1),
+                interface(3),
+                IPT_INV_VIA_OUT,
+            ),
+        ] {
+            let matches_all = mask.iter().all(|byte| *byte == 0) && !is_inverted(inversion);
+            if !matches_all {
+                rule.extend(compare_masked(field, mask, value, is_inverted(inversion)));
             }
-            Some(())
-        };
-        for (side, interface) in [Field::InputName, Field::OutputName]
-            .into_iter()
-            .enumerate()
-        {
-            let address = Field::Header(Header::Network, self.source + side * length, length);
-            compare(address, side * length, length, INVERTED_ADDRESSES[side])?;
-            compare(
-                interface,
-                4 * length + side * 16,
-                16,
-                INVERTED_INTERFACES[side],
-            )?;
         }
-        let protocol = u8::try_from(half(entry, 4 * length + 64)?).ok()?;
+        // A protocol above 255 makes the entry malformed, which the caller reports. 0 stands for all protocols.
+        let protocol = u8::try_from(u16_at(rest, 0)?).ok()?;
         if protocol != 0 {
-            rule.extend(masked(
+            rule.extend(compare_masked(
                 Field::Protocol,
                 &[0xff],
                 &[protocol],
-                inverted & INVERTED_PROTOCOL != 0,
+                is_inverted(IPT_INV_PROTO),
             ));
         }
-        if self.family == IPV4 && flags & FRAGMENT != 0 {
-            let offset = Field::Header(Header::Network, 6, 2);
-            rule.extend(masked(
-                offset,
-                &[0x1f, 0xff],
-                &[0, 0],
-                inverted & INVERTED_FRAGMENT == 0,
+        if self.family == IPV4 && flags & IPT_F_FRAG != 0 {
+            rule.extend(has_any_bit(
+                FRAGMENT_FIELD,
+                &FRAGMENT_OFFSET_BITS,
+                is_inverted(IPT_INV_FRAG),
             ));
         }
         Some(rule)
     }
 }
 
-/// The name, the revision and the data of the match or target at the start.
-fn split_extension(bytes: &[u8]) -> Option<(String, u8, &[u8])> {
-    let (header, data) = bytes
-        .get(..usize::from(half(bytes, 0)?))?
-        .split_first_chunk::<EXTENSION_HEADER>()?;
-    let [_, _, name @ .., revision] = header;
-    Some((text(name), *revision, data))
+/// The step for the `verdict` in the standard target: a negative code, or the offset of the next entry to be evaluated.
+/// `None` for a rule without a target, whose offset leads to the next rule.
+fn standard_target(verdict: i32, is_goto: bool, starts: &ChainStarts) -> Option<Step> {
+    /// `-NF_DROP - 1`, `-NF_ACCEPT - 1`, `XT_RETURN`.
+    const DROP: i32 = -1;
+    const ACCEPT: i32 = -2;
+    const RETURN: i32 = -5;
+    let verdict = match verdict {
+        DROP => Verdict::Refuse,
+        ACCEPT => Verdict::Accept,
+        RETURN => Verdict::Return,
+        ..0 => return Some(Step::Effect("QUEUE".into())),
+        offset => {
+            let chain = starts.get(&(offset as usize))?.clone();
+            if is_goto {
+                Verdict::Goto(chain)
+            } else {
+                Verdict::Jump(chain)
+            }
+        }
+    };
+    Some(Step::Verdict(verdict))
+}
+
+/// A match or a target of an entry.
+struct Extension<'a> {
+    name: String,
+    revision: u32,
+    /// The C structure with the options.
+    info: &'a [u8],
+}
+
+impl<'a> Extension<'a> {
+    /// Parses the `struct xt_entry_match` or `struct xt_entry_target` at the start; `None` if it is cut short.
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let length = usize::from(u16_at(bytes, 0)?);
+        let (header, info) = bytes
+            .get(..length)?
+            .split_first_chunk::<EXTENSION_HEADER>()?;
+        // The first two bytes are the length.
+        let [_, _, name @ .., revision] = header;
+        Some(Self {
+            name: text(name),
+            revision: u32::from(*revision),
+            info,
+        })
+    }
 }

@@ -1,4 +1,5 @@
-//! The rules of other programs: reads nftables, which includes iptables-nft, and iptables-legacy from the kernel, and evaluates them.
+//! The rules of other programs: reads nftables, which includes iptables-nft, and iptables-legacy from the kernel, and
+//! evaluates them.
 //!
 //! | question | answer | module |
 //! |---|---|---|
@@ -44,10 +45,9 @@ pub use self::legacy::LegacyTable;
 pub use self::nat::{NatRule, nat_rules};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
-use self::per_packet::Evaluation;
 pub use self::refusal::{FilterHook, Refusal, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
-use self::steps::Rule;
+use self::steps::DecodedRule;
 
 /// `IPPROTO_TCP`.
 pub const TCP: u8 = base::Protocol::Tcp.number();
@@ -68,13 +68,13 @@ pub struct PacketRule {
 /// Why a rule must see each packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// It has this statement or extension.
+    /// The rule has this statement or extension.
     Effect(String),
-    /// It matches only some packets of a connection.
+    /// The rule matches only some packets of a connection.
     Condition,
-    /// Its purpose is to count packets.
+    /// The purpose of the rule is to count packets.
     Counter,
-    /// It looks up this set, whose elements have limits, quotas or counters.
+    /// The rule looks up this set, whose elements have limits, quotas or counters.
     Elements(String),
 }
 
@@ -101,15 +101,18 @@ pub struct Ruleset {
     /// The names of tables of nftables that are left out.
     own_tables: Vec<&'static str>,
     base_chains: Vec<BaseChain>,
-    /// By family, table and chain. A chain is read when a packet can reach it: kube-proxy has thousands that none can.
-    chains: HashMap<(u8, String, String), Arc<[Rule]>>,
+    /// The rules of nftables, by family, table and chain. A chain is read when a packet can reach it: kube-proxy has
+    /// thousands that none can.
+    chains: HashMap<(u8, String, String), Arc<[DecodedRule]>>,
     sets: StatefulSets,
+    /// The names of the objects `ct timeout` of all tables.
     timeout_policies: Vec<String>,
     legacy: Vec<LegacyTable>,
 }
 
 impl Ruleset {
-    /// Knows no rules until it has read them. It leaves out the tables of nftables with the names `own_tables`.
+    /// A ruleset that is empty until [`Self::read_nftables`] and [`Self::read_legacy`] fill it. The tables of nftables
+    /// with the names `own_tables` are left out.
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
@@ -125,14 +128,15 @@ impl Ruleset {
         })
     }
 
-    /// Reads nftables. It must be repeated when [`netlink::nft::Handle::generation`] has changed.
+    /// Reads the base chains of nftables, and forgets all other chains. Call it again when
+    /// [`netlink::nft::Handle::generation`] has changed.
     ///
     /// # Errors
     /// The kernel's error.
     pub fn read_nftables(&mut self) -> Result<()> {
         self.base_chains = nftables::base_chains(&mut self.socket)?;
         self.base_chains
-            .retain(|base| !&self.own_tables.contains(&base.table.as_str()));
+            .retain(|base| !self.own_tables.contains(&base.table.as_str()));
         self.chains.clear();
         self.sets.forget_nftables();
         self.timeout_policies = nftables::timeout_policies(&mut self.socket)?;
@@ -146,14 +150,17 @@ impl Ruleset {
     pub fn read_legacy(&mut self) -> Result<bool> {
         let mut tables = Vec::new();
         for layout in &legacy::LAYOUTS {
+            // NAT rules see only the first packet of a connection.
             tables.extend(layout.tables(|name| name != "nat")?);
         }
-        let has_changed = self.sets.poll_ipset(&mut self.socket)? || tables != self.legacy;
+        let has_ipset_changed = self.sets.refresh_ipset(&mut self.socket)?;
+        let has_changed = has_ipset_changed || tables != self.legacy;
         self.legacy = tables;
         Ok(has_changed)
     }
 
-    /// The name of an object `ct timeout`. A rule assigns it at the first packet, and the entry does not show it.
+    /// The name of an object `ct timeout`, if any table has one. A rule assigns such an object at the first packet, and
+    /// the conntrack entry does not show it.
     pub fn timeout_policy(&self) -> Option<&str> {
         self.timeout_policies.first().map(String::as_str)
     }
@@ -163,38 +170,42 @@ impl Ruleset {
     /// # Errors
     /// If a chain cannot be read.
     pub fn packet_rule(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
+        if let Some(found) = self.packet_rule_of_nftables(passage)? {
+            return Ok(Some(found));
+        }
+        self.packet_rule_of_legacy(passage)
+    }
+
+    /// As [`Self::packet_rule`], for nftables only. Reads the chains that the packets reach, unless they are known.
+    fn packet_rule_of_nftables(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
         for base in &self.base_chains {
-            let mut rules = |chain: &str| {
+            let mut read_chain = |chain: &str| {
                 let key = (base.family, base.table.clone(), chain.to_owned());
                 if let Some(rules) = self.chains.get(&key) {
                     return Ok(Arc::clone(rules));
                 }
-                let rules: Arc<[Rule]> = nftables::rules(&mut self.socket, base, chain)?.into();
+                let rules: Arc<[DecodedRule]> =
+                    nftables::rules(&mut self.socket, base, chain)?.into();
                 self.chains.insert(key, Arc::clone(&rules));
                 Ok(rules)
             };
-            let mut lookups = Vec::new();
-            let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
-            if let Some(mut found) = self
-                .sets
-                .first_rule(&mut self.socket, base, lookups)?
-                .or(found)
-            {
+            let findings = per_packet::evaluate(base, passage, &mut read_chain)?;
+            if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
                 let family = nftables::family_name(base.family);
                 found.chain = format!("{family} {} {}", base.table, found.chain);
                 return Ok(Some(found));
             }
         }
+        Ok(None)
+    }
+
+    /// As [`Self::packet_rule`], for iptables-legacy only.
+    fn packet_rule_of_legacy(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
         for table in &self.legacy {
-            let mut rules = |chain: &str| Ok(table.rules(chain));
+            let mut read_chain = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
-                let mut lookups = Vec::new();
-                let found = Evaluation::run(base, passage, &mut rules, &mut lookups)?;
-                if let Some(mut found) = self
-                    .sets
-                    .first_rule(&mut self.socket, base, lookups)?
-                    .or(found)
-                {
+                let findings = per_packet::evaluate(base, passage, &mut read_chain)?;
+                if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
                     return Ok(Some(found));
                 }

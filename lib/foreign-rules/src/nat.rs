@@ -8,12 +8,12 @@ use netlink::raw::ip;
 
 use super::nftables;
 use super::passage::IPV6;
-use super::steps::{Field, Header, Rule, Step, Verdict, equalities};
+use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 
 /// The parts of a rule that decide where a connection is translated to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NatRule {
-    /// Name of its chain.
+    /// The name of the rule's chain.
     pub chain: String,
     /// Comment; empty if the rule has none.
     pub comment: String,
@@ -31,38 +31,39 @@ pub struct NatRule {
     pub translations: Vec<SocketAddr>,
 }
 
-/// The rules of a table of nftables in the family `ip` or `ip6`; empty if the table does not exist. Equals `nft list table`.
+/// The rules of a table of nftables in the family `ip` or `ip6`; empty if the table does not exist. Equals
+/// `nft list table`.
 ///
 /// # Errors
 /// The kernel's error.
 pub fn nat_rules(nft: &mut Handle, table: Table) -> Result<Vec<NatRule>> {
     let family = table.family.number();
     let rules = nftables::all_rules(nft.socket(), family, table.name)?;
-    let summary = |(chain, rule): (String, Rule)| NatRule::of(family, chain, &rule);
+    let summary = |(chain, rule): (String, DecodedRule)| NatRule::of(family, chain, &rule);
     Ok(rules.into_iter().map(summary).collect())
 }
 
 impl NatRule {
-    pub(crate) fn of(family: u8, chain: String, rule: &Rule) -> Self {
-        // Offsets in the IP header, and the length of an address.
-        let [protocol, source, destination, length] = if family == IPV6 {
-            [6, 8, 24, 16]
+    /// Summarises a rule of `chain` in a table of `family` (`NFPROTO_…`).
+    pub(crate) fn of(family: u8, chain: String, rule: &DecodedRule) -> Self {
+        let header = if family == IPV6 {
+            IpHeader::IPV6
         } else {
-            [9, 12, 16, 4]
+            IpHeader::IPV4
         };
-        let required = |field: Field| {
-            let mut all = equalities(rule);
-            let found = all.find(|it| *it.field == field && it.is_exact() && !it.is_inverted);
-            found.map(|equality| equality.value)
+        // A rule can read the protocol as a property of the packet, or from the IP header.
+        let protocol_in_header = Field::Header(Header::Network, header.protocol, 1);
+        let protocol = required_value(rule, &Field::Protocol)
+            .or_else(|| required_value(rule, &protocol_in_header));
+        let port = match required_value(rule, &Field::DESTINATION_PORT) {
+            Some(&[high, low]) => Some(u16::from_be_bytes([high, low])),
+            _ => None,
         };
         let mut summary = Self {
             chain,
-            destination: required(Field::Header(Header::Network, destination, length)).and_then(ip),
-            protocol: required(Field::Protocol)
-                .or_else(|| required(Field::Header(Header::Network, protocol, 1)))
-                .and_then(|value| value.first().copied()),
-            port: required(Field::Header(Header::Transport, 2, 2))
-                .and_then(|value| value.try_into().ok().map(u16::from_be_bytes)),
+            destination: required_value(rule, &header.destination_field()).and_then(ip),
+            protocol: protocol.and_then(|value| value.first().copied()),
+            port,
             ..Self::default()
         };
         for step in rule {
@@ -71,7 +72,9 @@ impl NatRule {
                 Step::Load(_, Field::InputIndex | Field::InputName | Field::Origin) => {
                     summary.depends_on_source = true;
                 }
-                Step::Load(_, Field::Header(Header::Network, offset, _)) if *offset == source => {
+                Step::Load(_, Field::Header(Header::Network, offset, _))
+                    if *offset == header.source =>
+                {
                     summary.depends_on_source = true;
                 }
                 Step::Verdict(verdict) => summary.add_target(verdict),
@@ -87,9 +90,17 @@ impl NatRule {
         summary
     }
 
+    /// Records the chain in which a verdict continues, if it names one.
     fn add_target(&mut self, verdict: &Verdict) {
         if let Verdict::Jump(chain) | Verdict::Goto(chain) = verdict {
             self.targets.push(chain.clone());
         }
     }
+}
+
+/// The value that a rule requires of all bits of a field, if it requires a single one.
+fn required_value<'a>(rule: &'a DecodedRule, field: &Field) -> Option<&'a [u8]> {
+    let found = equalities(rule)
+        .find(|equality| equality.field == field && equality.is_exact() && !equality.is_inverted);
+    found.map(|equality| equality.value)
 }

@@ -1,4 +1,7 @@
-//! Reads chains of nftables. The numbers are those of include/uapi/linux/netfilter/nf_tables.h.
+//! Reads the chains of nftables from the kernel, and translates each expression of a rule to a [`Step`].
+//!
+//! An expression that is unknown, harmful or cannot be decoded becomes a [`Step::Effect`], so that no rule is taken for
+//! harmless by mistake. The constants are those of include/uapi/linux/netfilter/nf_tables.h.
 
 use std::net::SocketAddr;
 
@@ -9,30 +12,39 @@ use netlink::raw::{
 };
 use netlink_packet_core::DefaultNla;
 
-use super::evaluate::REGISTERS;
+use super::evaluate::REGISTERS_LENGTH;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
-use super::steps::{Field, Header, Register, Rule, SetId, Step, Verdict};
+use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
 /// The name that `nft` gives to a set in braces. Its elements cannot change.
 const ANONYMOUS_SET: &str = "__set";
 /// The name that `nft` gives to a map in braces.
 const ANONYMOUS_MAP: &str = "__map";
 
+/// The family in a query for the objects of all families.
+const NFPROTO_UNSPEC: u8 = 0;
+/// The register that holds the verdict.
+const VERDICT_REGISTER: Register = 0;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NF_DROP: i32 = 0;
+
+/// An element of a set or map.
 #[derive(Clone)]
-pub(crate) struct Element {
-    /// `None` for an interval or a default.
+pub(crate) struct SetElement {
+    /// The key; `None` for the end of an interval, a whole interval, or a default.
     key: Option<Vec<u8>>,
-    /// In a verdict map.
+    /// The value in a verdict map.
     verdict: Option<Verdict>,
-    /// In any other map.
+    /// The value in any other map.
     value: Vec<u8>,
 }
 
 /// Returns the elements of a set in the same table.
-type Elements<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Element>>;
+type ElementReader<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<SetElement>>;
 
+/// The name that `nft` has for the family (`NFPROTO_…`) of a table that IP packets can pass.
 pub(super) fn family_name(family: u8) -> &'static str {
     match family {
         INET => "inet",
@@ -45,34 +57,46 @@ pub(super) fn family_name(family: u8) -> &'static str {
 
 /// The base chains of all families, without NAT chains.
 pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
-    socket.dump(GET_CHAIN, &query(0, &[]), "chains", |_, payload| {
+    let query = query(NFPROTO_UNSPEC, &[]);
+    socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
         Ok(parse_chain(payload))
     })
 }
 
+/// Parses a chain; `None` for a regular chain and for a NAT chain.
 pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
-    // `NFTA_CHAIN_*`: 1 table, 3 name, 4 hook, 5 policy, 7 type. `NFTA_HOOK_*`: 1 number, 3 device, 4 devices.
+    const NFTA_CHAIN_TABLE: u16 = 1;
+    const NFTA_CHAIN_NAME: u16 = 3;
+    const NFTA_CHAIN_HOOK: u16 = 4;
+    const NFTA_CHAIN_POLICY: u16 = 5;
+    const NFTA_CHAIN_TYPE: u16 = 7;
+    const NFTA_HOOK_HOOKNUM: u16 = 1;
+    const NFTA_HOOK_DEV: u16 = 3;
+    const NFTA_HOOK_DEVS: u16 = 4;
     let chain = Attributes(body(payload));
-    let hook = chain.get(4)?;
-    let devices = hook
-        .nested(4)
-        .all()
-        .map(|(_, name)| name)
-        .chain(hook.get(3));
+    let hook = chain.get(NFTA_CHAIN_HOOK)?;
+    if chain.text(NFTA_CHAIN_TYPE) == "nat" {
+        return None;
+    }
+    let listed_devices = hook.nested(NFTA_HOOK_DEVS).all().map(|(_, name)| name);
+    let devices = listed_devices.chain(hook.get(NFTA_HOOK_DEV));
     Some(BaseChain {
+        // `struct nfgenmsg` begins with the family.
         family: *payload.first()?,
-        table: chain.text(1),
-        name: chain.text(3),
-        hook: hook.number(1)?,
-        // `NF_DROP`.
-        drops: chain.number(5) == Some(0),
+        table: chain.text(NFTA_CHAIN_TABLE),
+        name: chain.text(NFTA_CHAIN_NAME),
+        hook: hook.number(NFTA_HOOK_HOOKNUM)?,
+        drops: chain.number(NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned()),
         devices: devices.map(|name| text(name.0)).collect(),
     })
-    .filter(|_| chain.text(7) != "nat")
 }
 
 /// The rules of a chain in the table of `base`; none if the chain has been deleted.
-pub(super) fn rules(socket: &mut Socket, base: &BaseChain, chain: &str) -> Result<Vec<Rule>> {
+pub(super) fn rules(
+    socket: &mut Socket,
+    base: &BaseChain,
+    chain: &str,
+) -> Result<Vec<DecodedRule>> {
     let messages = list(socket, GET_RULE, base.family, &[&base.table, chain])?;
     messages
         .iter()
@@ -85,18 +109,18 @@ pub(super) fn all_rules(
     socket: &mut Socket,
     family: u8,
     table: &str,
-) -> Result<Vec<(String, Rule)>> {
-    let messages = list(socket, GET_RULE, family, &[table])?;
-    let rule = |message: Vec<u8>| {
-        // `NFTA_RULE_CHAIN`.
-        let chain = Attributes(body(&message)).text(2);
-        Ok((chain, read_rule(socket, family, table, &message)?))
-    };
-    messages.into_iter().map(rule).collect()
+) -> Result<Vec<(String, DecodedRule)>> {
+    const NFTA_RULE_CHAIN: u16 = 2;
+    let mut rules = Vec::new();
+    for message in list(socket, GET_RULE, family, &[table])? {
+        let chain = Attributes(body(&message)).text(NFTA_RULE_CHAIN);
+        rules.push((chain, read_rule(socket, family, table, &message)?));
+    }
+    Ok(rules)
 }
 
 /// Parses a rule, and requests the elements that it needs.
-fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<Rule> {
+fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<DecodedRule> {
     parse_rule(message, &mut |set| {
         let messages = list(socket, GET_ELEMENT, family, &[table, set])?;
         Ok(messages
@@ -106,273 +130,474 @@ fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Re
     })
 }
 
-/// Whether an element of a set has a statement, such as a limit or a counter.
+/// Whether an element of a set in the table of `base` has a statement, such as a limit or a counter.
 pub(super) fn has_statements(socket: &mut Socket, base: &BaseChain, set: &str) -> Result<bool> {
-    let found = socket.dump(
-        GET_ELEMENT,
-        &query(base.family, &[&base.table, set]),
-        "elements",
-        |_, payload| {
-            let mut attributes = Attributes(body(payload))
-                .nested(3)
-                .all()
-                .flat_map(|(_, element)| element.all());
-            Ok(attributes
-                .any(|(kind, _)| !is_harmless_in_element(kind))
-                .then_some(()))
-        },
-    );
-    match found {
+    let query = query(base.family, &[&base.table, set]);
+    // The dump collects one `()` for each message with a statement.
+    let with_statement = socket.dump(GET_ELEMENT, &query, "elements", |_, payload| {
+        let elements = Attributes(body(payload)).nested(NFTA_SET_ELEM_LIST_ELEMENTS);
+        let mut attributes = elements.all().flat_map(|(_, element)| element.all());
+        let has_statement = attributes.any(|(kind, _)| !is_harmless_in_element(kind));
+        Ok(has_statement.then_some(()))
+    });
+    match with_statement {
+        Ok(messages) => Ok(!messages.is_empty()),
+        // The set has been deleted.
         Err(error) if error.is_not_found() => Ok(false),
-        found => Ok(!found?.is_empty()),
+        Err(error) => Err(error),
     }
 }
 
 /// The names of the objects `ct timeout` of all tables.
 pub(super) fn timeout_policies(socket: &mut Socket) -> Result<Vec<String>> {
-    socket.dump(GET_OBJECT, &query(0, &[]), "objects", |_, payload| {
-        // `NFTA_OBJ_*`: 2 name, 3 type, with `NFT_OBJECT_CT_TIMEOUT`.
+    const NFTA_OBJ_NAME: u16 = 2;
+    const NFTA_OBJ_TYPE: u16 = 3;
+    const NFT_OBJECT_CT_TIMEOUT: u32 = 7;
+    let query = query(NFPROTO_UNSPEC, &[]);
+    socket.dump(GET_OBJECT, &query, "objects", |_, payload| {
         let object = Attributes(body(payload));
-        Ok((object.number(3) == Some(7)).then(|| object.text(2)))
+        let is_timeout = object.number(NFTA_OBJ_TYPE) == Some(NFT_OBJECT_CT_TIMEOUT);
+        Ok(is_timeout.then(|| object.text(NFTA_OBJ_NAME)))
     })
 }
 
-/// The messages about rules or elements. `names` are the table, and optionally the chain or the set.
+/// The messages about rules or elements, depending on the message type `kind`. `names` are the table, and optionally the
+/// chain or the set; if one of them does not exist, there are no messages.
 fn list(socket: &mut Socket, kind: u16, family: u8, names: &[&str]) -> Result<Vec<Vec<u8>>> {
     let query = query(family, names);
-    match socket.dump(kind, &query, "rules", |_, payload| {
+    let messages = socket.dump(kind, &query, "rules", |_, payload| {
         Ok(Some(payload.to_vec()))
-    }) {
+    });
+    match messages {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
         messages => messages,
     }
 }
 
-/// `struct nfgenmsg`, and the names as the attributes 1, 2, ….
+/// Encodes a query: `struct nfgenmsg` and `names`. For rules and elements alike, the attribute 1 names the table, and the
+/// attribute 2 the chain or the set.
 fn query(family: u8, names: &[&str]) -> Vec<u8> {
-    let attribute =
-        |(kind, name): (u16, &&str)| emit(&DefaultNla::new(kind, [name.as_bytes(), &[0]].concat()));
-    let attributes = (1..).zip(names).flat_map(attribute);
-    [family, 0, 0, 0].into_iter().chain(attributes).collect()
+    let mut bytes = vec![family, 0, 0, 0];
+    for (kind, name) in (1..).zip(names) {
+        let terminated = [name.as_bytes(), &[0]].concat();
+        bytes.extend(emit(&DefaultNla::new(kind, terminated)));
+    }
+    bytes
 }
 
-pub(crate) fn parse_elements(payload: &[u8]) -> Vec<Element> {
-    // `NFTA_SET_ELEM_LIST_ELEMENTS`, and in each `NFTA_SET_ELEM_*`: 1 key, 2 data, 3 flags, 10 end of the key.
-    let elements = Attributes(body(payload)).nested(3).all();
-    let element = |(_, element): (u16, Attributes<'_>)| {
-        let is_single = element.number(3).unwrap_or(0) == 0 && element.get(10).is_none();
-        Element {
-            key: Some(element.value(1)).filter(|_| is_single),
-            verdict: verdict(element.nested(2)),
-            value: element.value(2),
-        }
-    };
-    elements.map(element).collect()
+/// Parses the elements in a message.
+pub(crate) fn parse_elements(payload: &[u8]) -> Vec<SetElement> {
+    let elements = Attributes(body(payload)).nested(NFTA_SET_ELEM_LIST_ELEMENTS);
+    elements
+        .all()
+        .map(|(_, element)| parse_element(element))
+        .collect()
 }
 
-pub(crate) fn parse_rule(payload: &[u8], elements: Elements<'_>) -> Result<Rule> {
-    // `NFTA_RULE_*`: 4 expressions, 7 user data. `NFTA_EXPR_*`: 1 name, 2 data.
+fn parse_element(element: Attributes<'_>) -> SetElement {
+    const NFTA_SET_ELEM_KEY: u16 = 1;
+    const NFTA_SET_ELEM_DATA: u16 = 2;
+    const NFTA_SET_ELEM_FLAGS: u16 = 3;
+    const NFTA_SET_ELEM_KEY_END: u16 = 10;
+    // A flag marks the end of an interval or a default.
+    let has_flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or(0) != 0;
+    let is_single_value = !has_flags && element.get(NFTA_SET_ELEM_KEY_END).is_none();
+    SetElement {
+        key: is_single_value.then(|| element.value(NFTA_SET_ELEM_KEY)),
+        verdict: verdict(element.nested(NFTA_SET_ELEM_DATA)),
+        value: element.value(NFTA_SET_ELEM_DATA),
+    }
+}
+
+/// Translates a rule to steps. Fails only if `read_elements` fails for a set that the rule looks up.
+pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Result<DecodedRule> {
+    const NFTA_RULE_EXPRESSIONS: u16 = 4;
+    const NFTA_RULE_USERDATA: u16 = 7;
+    const NFTA_EXPR_NAME: u16 = 1;
+    const NFTA_EXPR_DATA: u16 = 2;
+    /// The attributes of `match`. The attributes of `target` have the same numbers.
+    const NFTA_MATCH_NAME: u16 = 1;
+    const NFTA_MATCH_REV: u16 = 2;
+    const NFTA_MATCH_INFO: u16 = 3;
+    const NFTA_NAT_TYPE: u16 = 1;
+    const NFT_NAT_DNAT: u32 = 1;
+    const NFTA_LOOKUP_SET: u16 = 1;
     let attributes = Attributes(body(payload));
-    let family = payload.first().copied().unwrap_or_default();
-    let mut rule = Rule::from_iter(read_comment(attributes.nested(7).0).map(Step::Comment));
+    // `struct nfgenmsg` begins with the family.
+    let family = payload.first().copied().unwrap_or(NFPROTO_UNSPEC);
+    let mut rule = DecodedRule::new();
+    if let Some(comment) = read_comment(attributes.nested(NFTA_RULE_USERDATA).0) {
+        rule.push(Step::Comment(comment));
+    }
+    // The set of the last lookup, from which a later `nat` may take its destination.
     let mut last_set = String::new();
-    for (_, expression) in attributes.nested(4).all() {
-        let (name, data) = (expression.text(1), expression.nested(2));
-        // `NFTA_MATCH_*` and `NFTA_TARGET_*`: 1 name, 2 revision, 3 structure.
-        let (revision, info) = (data.number(2).unwrap_or(0), data.nested(3).0);
-        let step = match name.as_str() {
-            "match" => {
-                rule.extend(extension::condition(&data.text(1), revision, info));
-                continue;
+    for (_, expression) in attributes.nested(NFTA_RULE_EXPRESSIONS).all() {
+        let name = expression.text(NFTA_EXPR_NAME);
+        let data = expression.nested(NFTA_EXPR_DATA);
+        match name.as_str() {
+            "match" | "target" => {
+                let extension_name = data.text(NFTA_MATCH_NAME);
+                let revision = data.number(NFTA_MATCH_REV).unwrap_or(0);
+                let info = data.nested(NFTA_MATCH_INFO).0;
+                if name == "match" {
+                    rule.extend(extension::condition(&extension_name, revision, info));
+                } else {
+                    rule.push(extension::target(&extension_name, revision, info, family));
+                }
             }
-            "target" => Some(extension::target(&data.text(1), revision, info, family)),
-            // `NFTA_NAT_TYPE` with `NFT_NAT_DNAT`.
-            "nat" if data.number(1) == Some(1) => {
+            "nat" if data.number(NFTA_NAT_TYPE) == Some(NFT_NAT_DNAT) => {
                 let mut destinations = Vec::from_iter(constant_destination(&rule, data));
                 if last_set.starts_with(ANONYMOUS_MAP) {
-                    destinations.extend(elements(&last_set)?.iter().filter_map(mapped_destination));
+                    let elements = read_elements(&last_set)?;
+                    destinations.extend(elements.iter().filter_map(mapped_destination));
                 }
-                Some(Step::Translate(destinations))
+                rule.push(Step::Translate(destinations));
             }
-            _ if !is_harmless(&name, each_attribute(data.0)) => None,
+            _ if !is_harmless(&name, each_attribute(data.0)) => rule.push(Step::Effect(name)),
             "lookup" => {
-                last_set = data.text(1);
-                rule.push(lookup(data, elements)?.unwrap_or(Step::Effect(name)));
+                last_set = data.text(NFTA_LOOKUP_SET);
+                let step = lookup_step(&last_set, data, read_elements)?;
+                rule.push(step.unwrap_or(Step::Effect(name)));
                 rule.push(Step::Set(SetId::Nftables(last_set.clone())));
-                continue;
             }
-            _ => step(&name, data),
-        };
-        rule.push(step.unwrap_or(Step::Effect(name)));
+            _ => {
+                let step = simple_step(&name, data);
+                rule.push(step.unwrap_or(Step::Effect(name)));
+            }
+        }
     }
     Ok(rule)
 }
 
-/// The constants that `earlier` has loaded into `NFTA_NAT_REG_ADDR_MIN` and `NFTA_NAT_REG_PROTO_MIN`.
+/// The destination of the expression `nat`, if the `earlier` steps have loaded constants as its address and its port.
 fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketAddr> {
-    let constant = |register: Register| {
+    const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
+    const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
+    let constant_in = |register: Register| {
         earlier.iter().rev().find_map(|step| match step {
             Step::Load(to, Field::Value(bytes)) if *to == register => Some(bytes),
             _ => None,
         })
     };
-    let (address, port) = (constant(nat.register(3)?)?, constant(nat.register(5)?)?);
-    Some((ip(address)?, u16::from_be_bytes(*port.first_chunk()?)).into())
+    let address = constant_in(nat.register(NFTA_NAT_REG_ADDR_MIN)?)?;
+    let port = constant_in(nat.register(NFTA_NAT_REG_PROTO_MIN)?)?;
+    Some(SocketAddr::new(
+        ip(address)?,
+        u16::from_be_bytes(*port.first_chunk()?),
+    ))
 }
 
-/// The value is an address, and a port that is padded to four bytes.
-fn mapped_destination(element: &Element) -> Option<SocketAddr> {
+/// The destination in the value of an element, if that is an address and a port that is padded to four bytes.
+fn mapped_destination(element: &SetElement) -> Option<SocketAddr> {
     let (address, &[high, low, _, _]) = element.value.split_last_chunk()?;
-    Some((ip(address)?, u16::from_be_bytes([high, low])).into())
+    Some(SocketAddr::new(
+        ip(address)?,
+        u16::from_be_bytes([high, low]),
+    ))
 }
 
-/// `NFTA_LOOKUP_*`: 1 set, 2 source, 3 destination, 5 flags.
-fn lookup(data: Attributes<'_>, elements: Elements<'_>) -> Result<Option<Step>> {
-    let (set, Some(register)) = (data.text(1), data.register(2)) else {
+/// The step for the expression `lookup` of `set`; `None` if the expression has no register with a key.
+fn lookup_step(
+    set: &str,
+    data: Attributes<'_>,
+    read_elements: ElementReader<'_>,
+) -> Result<Option<Step>> {
+    const NFTA_LOOKUP_SREG: u16 = 2;
+    const NFTA_LOOKUP_DREG: u16 = 3;
+    const NFTA_LOOKUP_FLAGS: u16 = 5;
+    const NFT_LOOKUP_F_INV: u32 = 1;
+    let Some(key) = data.register(NFTA_LOOKUP_SREG) else {
         return Ok(None);
     };
-    Ok(Some(match data.register(3) {
-        Some(0) => {
-            let elements = elements(&set)?;
-            // Only the end of an interval shows that its start is no single value.
-            let has_intervals = elements.iter().any(|element| element.key.is_none());
-            let element = |it: Element| Some((it.key.filter(|_| !has_intervals), it.verdict?));
-            Step::Dispatch(register, elements.into_iter().filter_map(element).collect())
-        }
-        Some(to) => Step::Derive { from: register, to },
+    // Only the lookup in a map has a register for the result.
+    let step = match data.register(NFTA_LOOKUP_DREG) {
+        Some(VERDICT_REGISTER) => dispatch_step(key, read_elements(set)?),
+        Some(to) => Step::Derive { from: key, to },
         None if set.starts_with(ANONYMOUS_SET) => {
-            let ranges = elements(&set)?
-                .into_iter()
-                .map(|element| element.key.map(|key| key.clone()..=key));
-            ranges
-                .collect::<Option<_>>()
-                .map_or(Step::Test(register), |ranges| Step::Compare {
-                    register,
-                    ranges,
-                    is_inverted: data.number(5).is_some_and(|flags| flags & 1 != 0),
-                })
+            let flags = data.number(NFTA_LOOKUP_FLAGS).unwrap_or(0);
+            membership_step(key, read_elements(set)?, flags & NFT_LOOKUP_F_INV != 0)
         }
-        None => Step::Test(register),
-    }))
+        // The elements of a named set can change at any time.
+        None => Step::Test(key),
+    };
+    Ok(Some(step))
 }
 
-/// `None` for an expression with an effect, and for an unknown one. The attributes are numbered as in `enum nft_NAME_attributes`.
-fn step(name: &str, data: Attributes<'_>) -> Option<Step> {
-    Some(match name {
-        "immediate" => match verdict(data.nested(2)) {
-            Some(verdict) => Step::Verdict(verdict),
-            None => Step::Load(
-                data.register(1).filter(|to| *to != 0)?,
-                Field::Value(data.value(2)),
-            ),
-        },
-        "payload" => {
-            let headers = [Header::Link, Header::Network, Header::Transport];
-            let (offset, length) = (data.number(3)? as usize, data.number(4)? as usize);
-            let header = headers.get(data.number(2)? as usize);
-            let field = header.map_or(Field::Varying, |header| {
-                Field::Header(*header, offset, length.min(REGISTERS))
-            });
-            Step::Load(data.register(1)?, field)
+/// The step for the lookup of the register `key` in a verdict map with these elements.
+fn dispatch_step(key: Register, elements: Vec<SetElement>) -> Step {
+    // Only the end of an interval shows that its start is no single value, so in such a map all keys are unknown.
+    let has_intervals = elements.iter().any(|element| element.key.is_none());
+    let mut cases = Vec::new();
+    for element in elements {
+        if let Some(verdict) = element.verdict {
+            let value = if has_intervals { None } else { element.key };
+            cases.push((value, verdict));
         }
-        "meta" => match (data.register(3), data.number(2)?) {
-            // `NFT_META_PRIORITY`, `NFT_META_MARK`.
-            (Some(from), 2 | 3) => Step::Assign(Some(from)),
-            (_, key) => Step::Load(data.register(1)?, meta_field(key)),
-        },
-        "ct" => match (data.register(4), data.number(2)?) {
-            // `NFT_CT_MARK`, `NFT_CT_LABELS`.
-            (Some(from), 3 | 13) => Step::Assign(Some(from)),
-            (_, key) => Step::Load(data.register(1)?, connection_field(key)),
-        },
-        "cmp" => {
-            let (value, operator) = (data.value(3), data.number(2)?);
-            let (lowest, highest) = (vec![0; value.len()], vec![0xff; value.len()]);
-            // `enum nft_cmp_ops`: ==, !=, <, <=, >, >=.
-            let range = match operator {
-                0 | 1 => value.clone()..=value,
-                3 | 4 => lowest..=value,
-                _ => value..=highest,
-            };
-            Step::Compare {
-                register: data.register(1)?,
-                ranges: vec![range],
-                is_inverted: [1, 2, 4].contains(&operator),
-            }
-        }
-        "range" => Step::Compare {
-            register: data.register(1)?,
-            ranges: vec![data.value(3)..=data.value(4)],
-            is_inverted: data.number(2)? != 0,
-        },
-        "bitwise" if data.get(4).is_some() => Step::Mask {
-            from: data.register(1)?,
-            to: data.register(2)?,
-            mask: data.value(4),
-            xor: data.value(5),
-        },
-        "bitwise" | "byteorder" | "hash" => Step::Derive {
-            from: data.register(1)?,
-            to: data.register(2)?,
-        },
-        // `NFTA_FIB_FLAGS` with `NFTA_FIB_F_SADDR`.
-        "fib" if data.number(3).is_some_and(|flags| flags & 1 != 0) => {
-            Step::Load(data.register(1)?, Field::Origin)
-        }
-        "fib" | "rt" | "xfrm" => Step::Load(data.register(1)?, Field::Constant),
-        // The packets have no extension headers of IPv6 (operation 0), but options of TCP.
-        "exthdr" if data.number(6).unwrap_or(0) == 0 => {
-            Step::Load(data.register(1)?, Field::Constant)
-        }
-        "exthdr" => Step::Load(data.register(1)?, Field::Varying),
-        "counter" => Step::Counter,
-        "log" => Step::Log,
-        "reject" => Step::Verdict(Verdict::Refuse),
-        _ => return None,
+    }
+    Step::Dispatch(key, cases)
+}
+
+/// The step for the lookup of a register in a set whose elements cannot change. Intervals are not evaluated.
+fn membership_step(register: Register, elements: Vec<SetElement>, is_inverted: bool) -> Step {
+    let mut ranges = Vec::new();
+    for element in elements {
+        let Some(value) = element.key else {
+            return Step::Test(register);
+        };
+        ranges.push(value.clone()..=value);
+    }
+    Step::Compare {
+        register,
+        ranges,
+        is_inverted,
+    }
+}
+
+/// The step for an expression that needs no set; `None` for one with an effect, and for an unknown one.
+fn simple_step(name: &str, data: Attributes<'_>) -> Option<Step> {
+    /// `NFTA_RT_DREG`, `NFTA_XFRM_DREG`.
+    const DREG: u16 = 1;
+    match name {
+        "immediate" => immediate_step(data),
+        "payload" => payload_step(data),
+        "meta" => meta_step(data),
+        "ct" => connection_step(data),
+        "cmp" => comparison_step(data),
+        "range" => range_step(data),
+        "bitwise" => bitwise_step(data),
+        "byteorder" | "hash" => derivation_step(data),
+        "fib" => route_step(data),
+        "rt" | "xfrm" => Some(Step::Load(data.register(DREG)?, Field::Constant)),
+        "exthdr" => extension_header_step(data),
+        "counter" => Some(Step::Counter),
+        "log" => Some(Step::Log),
+        "reject" => Some(Step::Verdict(Verdict::Refuse)),
+        _ => None,
+    }
+}
+
+/// The expression `immediate`, which is a verdict or loads a constant; `None` for an unknown verdict.
+fn immediate_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_IMMEDIATE_DREG: u16 = 1;
+    const NFTA_IMMEDIATE_DATA: u16 = 2;
+    if let Some(verdict) = verdict(data.nested(NFTA_IMMEDIATE_DATA)) {
+        return Some(Step::Verdict(verdict));
+    }
+    match data.register(NFTA_IMMEDIATE_DREG)? {
+        VERDICT_REGISTER => None,
+        to => Some(Step::Load(
+            to,
+            Field::Value(data.value(NFTA_IMMEDIATE_DATA)),
+        )),
+    }
+}
+
+/// The expression `payload`, if it loads a part of the packet.
+fn payload_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_PAYLOAD_DREG: u16 = 1;
+    const NFTA_PAYLOAD_BASE: u16 = 2;
+    const NFTA_PAYLOAD_OFFSET: u16 = 3;
+    const NFTA_PAYLOAD_LEN: u16 = 4;
+    const NFT_PAYLOAD_LL_HEADER: u32 = 0;
+    const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
+    const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
+    let offset = data.number(NFTA_PAYLOAD_OFFSET)? as usize;
+    let length = REGISTERS_LENGTH.min(data.number(NFTA_PAYLOAD_LEN)? as usize);
+    let field = match data.number(NFTA_PAYLOAD_BASE)? {
+        NFT_PAYLOAD_LL_HEADER => Field::Header(Header::Link, offset, length),
+        NFT_PAYLOAD_NETWORK_HEADER => Field::Header(Header::Network, offset, length),
+        NFT_PAYLOAD_TRANSPORT_HEADER => Field::Header(Header::Transport, offset, length),
+        // The content of the packet.
+        _ => Field::Varying,
+    };
+    Some(Step::Load(data.register(NFTA_PAYLOAD_DREG)?, field))
+}
+
+/// The expression `meta`, if it loads a property of the packet, or sets its mark or priority.
+fn meta_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_META_DREG: u16 = 1;
+    const NFTA_META_KEY: u16 = 2;
+    const NFTA_META_SREG: u16 = 3;
+    const NFT_META_LEN: u32 = 0;
+    const NFT_META_PROTOCOL: u32 = 1;
+    const NFT_META_PRIORITY: u32 = 2;
+    const NFT_META_MARK: u32 = 3;
+    const NFT_META_IIF: u32 = 4;
+    const NFT_META_OIF: u32 = 5;
+    const NFT_META_IIFNAME: u32 = 6;
+    const NFT_META_OIFNAME: u32 = 7;
+    const NFT_META_NFPROTO: u32 = 15;
+    const NFT_META_L4PROTO: u32 = 16;
+    const NFT_META_CPU: u32 = 20;
+    const NFT_META_PRANDOM: u32 = 24;
+    let key = data.number(NFTA_META_KEY)?;
+    if let Some(from) = data.register(NFTA_META_SREG)
+        && matches!(key, NFT_META_PRIORITY | NFT_META_MARK)
+    {
+        return Some(Step::Assign(Some(from)));
+    }
+    let field = match key {
+        NFT_META_PROTOCOL => Field::EtherType,
+        NFT_META_MARK => Field::Mark,
+        NFT_META_IIF => Field::InputIndex,
+        NFT_META_OIF => Field::OutputIndex,
+        NFT_META_IIFNAME => Field::InputName,
+        NFT_META_OIFNAME => Field::OutputName,
+        NFT_META_NFPROTO => Field::Family,
+        NFT_META_L4PROTO => Field::Protocol,
+        NFT_META_LEN | NFT_META_CPU | NFT_META_PRANDOM => Field::Varying,
+        _ => Field::Constant,
+    };
+    Some(Step::Load(data.register(NFTA_META_DREG)?, field))
+}
+
+/// The expression `ct`, if it loads a property of the connection, or sets its mark or labels.
+fn connection_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_CT_DREG: u16 = 1;
+    const NFTA_CT_KEY: u16 = 2;
+    const NFTA_CT_SREG: u16 = 4;
+    const NFT_CT_STATE: u32 = 0;
+    const NFT_CT_DIRECTION: u32 = 1;
+    const NFT_CT_STATUS: u32 = 2;
+    const NFT_CT_MARK: u32 = 3;
+    const NFT_CT_EXPIRATION: u32 = 5;
+    const NFT_CT_LABELS: u32 = 13;
+    const NFT_CT_PKTS: u32 = 14;
+    const NFT_CT_BYTES: u32 = 15;
+    const NFT_CT_AVGPKT: u32 = 16;
+    let key = data.number(NFTA_CT_KEY)?;
+    if let Some(from) = data.register(NFTA_CT_SREG)
+        && matches!(key, NFT_CT_MARK | NFT_CT_LABELS)
+    {
+        return Some(Step::Assign(Some(from)));
+    }
+    let field = match key {
+        NFT_CT_STATE => Field::State,
+        NFT_CT_DIRECTION => Field::Direction,
+        NFT_CT_STATUS => Field::Status,
+        NFT_CT_EXPIRATION | NFT_CT_PKTS | NFT_CT_BYTES | NFT_CT_AVGPKT => Field::Varying,
+        _ => Field::Constant,
+    };
+    Some(Step::Load(data.register(NFTA_CT_DREG)?, field))
+}
+
+/// The expression `cmp`, as a range: `!=`, `>` and `<` are the negations of `==`, `<=` and `>=`.
+fn comparison_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_CMP_SREG: u16 = 1;
+    const NFTA_CMP_OP: u16 = 2;
+    const NFTA_CMP_DATA: u16 = 3;
+    const NFT_CMP_EQ: u32 = 0;
+    const NFT_CMP_NEQ: u32 = 1;
+    const NFT_CMP_LT: u32 = 2;
+    const NFT_CMP_LTE: u32 = 3;
+    const NFT_CMP_GT: u32 = 4;
+    let value = data.value(NFTA_CMP_DATA);
+    let operator = data.number(NFTA_CMP_OP)?;
+    let lowest = vec![0; value.len()];
+    let highest = vec![0xff; value.len()];
+    let range = match operator {
+        NFT_CMP_EQ | NFT_CMP_NEQ => value.clone()..=value,
+        NFT_CMP_LTE | NFT_CMP_GT => lowest..=value,
+        // `NFT_CMP_GTE` and `NFT_CMP_LT`.
+        _ => value..=highest,
+    };
+    Some(Step::Compare {
+        register: data.register(NFTA_CMP_SREG)?,
+        ranges: vec![range],
+        is_inverted: matches!(operator, NFT_CMP_NEQ | NFT_CMP_GT | NFT_CMP_LT),
     })
 }
 
-/// `enum nft_meta_keys`.
-fn meta_field(key: u32) -> Field {
-    match key {
-        1 => Field::EtherType,
-        3 => Field::Mark,
-        4 => Field::InputIndex,
-        5 => Field::OutputIndex,
-        6 => Field::InputName,
-        7 => Field::OutputName,
-        15 => Field::Family,
-        16 => Field::Protocol,
-        // The length, the CPU, a random number.
-        0 | 20 | 24 => Field::Varying,
-        _ => Field::Constant,
-    }
+/// The expression `range`.
+fn range_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_RANGE_SREG: u16 = 1;
+    const NFTA_RANGE_OP: u16 = 2;
+    const NFTA_RANGE_FROM_DATA: u16 = 3;
+    const NFTA_RANGE_TO_DATA: u16 = 4;
+    const NFT_RANGE_EQ: u32 = 0;
+    Some(Step::Compare {
+        register: data.register(NFTA_RANGE_SREG)?,
+        ranges: vec![data.value(NFTA_RANGE_FROM_DATA)..=data.value(NFTA_RANGE_TO_DATA)],
+        is_inverted: data.number(NFTA_RANGE_OP)? != NFT_RANGE_EQ,
+    })
 }
 
-/// `enum nft_ct_keys`.
-fn connection_field(key: u32) -> Field {
-    match key {
-        0 => Field::State,
-        1 => Field::Direction,
-        2 => Field::Status,
-        // The timeout, and the counters.
-        5 | 14..=16 => Field::Varying,
-        _ => Field::Constant,
+/// The expression `bitwise`. Without a mask it is a shift, whose result is not computed.
+fn bitwise_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_BITWISE_SREG: u16 = 1;
+    const NFTA_BITWISE_DREG: u16 = 2;
+    const NFTA_BITWISE_MASK: u16 = 4;
+    const NFTA_BITWISE_XOR: u16 = 5;
+    if data.get(NFTA_BITWISE_MASK).is_none() {
+        return derivation_step(data);
     }
+    Some(Step::Mask {
+        from: data.register(NFTA_BITWISE_SREG)?,
+        to: data.register(NFTA_BITWISE_DREG)?,
+        mask: data.value(NFTA_BITWISE_MASK),
+        xor: data.value(NFTA_BITWISE_XOR),
+    })
 }
 
-/// `NFTA_DATA_VERDICT`, with `NFTA_VERDICT_CODE` and `NFTA_VERDICT_CHAIN`. `None` for a value, and for `NF_QUEUE`.
+/// The expression `bitwise`, `byteorder` or `hash`, as an unknown function of a register.
+fn derivation_step(data: Attributes<'_>) -> Option<Step> {
+    /// `NFTA_…_SREG` and `NFTA_…_DREG` of all three expressions.
+    const SREG: u16 = 1;
+    const DREG: u16 = 2;
+    Some(Step::Derive {
+        from: data.register(SREG)?,
+        to: data.register(DREG)?,
+    })
+}
+
+/// The expression `fib`, which looks up the route to the source or to the destination.
+fn route_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_FIB_DREG: u16 = 1;
+    const NFTA_FIB_FLAGS: u16 = 3;
+    const NFTA_FIB_F_SADDR: u32 = 1;
+    let is_of_source = data.number(NFTA_FIB_FLAGS).unwrap_or(0) & NFTA_FIB_F_SADDR != 0;
+    let field = if is_of_source {
+        Field::Origin
+    } else {
+        Field::Constant
+    };
+    Some(Step::Load(data.register(NFTA_FIB_DREG)?, field))
+}
+
+/// The expression `exthdr`, which loads an extension header of IPv6 or an option.
+fn extension_header_step(data: Attributes<'_>) -> Option<Step> {
+    const NFTA_EXTHDR_DREG: u16 = 1;
+    const NFTA_EXTHDR_OP: u16 = 6;
+    const NFT_EXTHDR_OP_IPV6: u32 = 0;
+    // The packets have no extension headers of IPv6, but they do have options of TCP.
+    let field = match data.number(NFTA_EXTHDR_OP) {
+        None | Some(NFT_EXTHDR_OP_IPV6) => Field::Constant,
+        Some(_) => Field::Varying,
+    };
+    Some(Step::Load(data.register(NFTA_EXTHDR_DREG)?, field))
+}
+
+/// The verdict in the data of an expression or an element; `None` if the data is a value, and for `NF_QUEUE`.
 fn verdict(data: Attributes<'_>) -> Option<Verdict> {
-    let verdict = data.get(2)?;
-    Some(match verdict.number(1)?.cast_signed() {
-        0 => Verdict::Refuse,
-        1 => Verdict::Accept,
-        -2 | -1 => Verdict::Continue,
-        -3 => Verdict::Jump(verdict.text(2)),
-        -4 => Verdict::Goto(verdict.text(2)),
-        -5 => Verdict::Return,
-        _ => return None,
-    })
+    const NFTA_DATA_VERDICT: u16 = 2;
+    const NFTA_VERDICT_CODE: u16 = 1;
+    const NFTA_VERDICT_CHAIN: u16 = 2;
+    const NF_ACCEPT: i32 = 1;
+    const NFT_CONTINUE: i32 = -1;
+    const NFT_BREAK: i32 = -2;
+    const NFT_JUMP: i32 = -3;
+    const NFT_GOTO: i32 = -4;
+    const NFT_RETURN: i32 = -5;
+    let verdict = data.get(NFTA_DATA_VERDICT)?;
+    match verdict.number(NFTA_VERDICT_CODE)?.cast_signed() {
+        NF_DROP => Some(Verdict::Refuse),
+        NF_ACCEPT => Some(Verdict::Accept),
+        NFT_CONTINUE | NFT_BREAK => Some(Verdict::Continue),
+        NFT_JUMP => Some(Verdict::Jump(verdict.text(NFTA_VERDICT_CHAIN))),
+        NFT_GOTO => Some(Verdict::Goto(verdict.text(NFTA_VERDICT_CHAIN))),
+        NFT_RETURN => Some(Verdict::Return),
+        _ => None,
+    }
 }
 
 /// The value of an attribute, read as a list of attributes.
@@ -380,40 +605,51 @@ fn verdict(data: Attributes<'_>) -> Option<Verdict> {
 pub(super) struct Attributes<'a>(pub &'a [u8]);
 
 impl<'a> Attributes<'a> {
+    /// The type and the value of each attribute.
     fn all(self) -> impl Iterator<Item = (u16, Attributes<'a>)> {
         each_attribute(self.0).map(|(kind, value)| (kind, Self(value)))
     }
 
+    /// The value of the first attribute of a type, if there is one.
     pub fn get(self, kind: u16) -> Option<Self> {
         self.all()
             .find(|(found, _)| *found == kind)
             .map(|(_, value)| value)
     }
 
+    /// The value of the first attribute of a type; empty if there is none.
     pub fn nested(self, kind: u16) -> Self {
         self.get(kind).unwrap_or_default()
     }
 
+    /// A string attribute; empty if there is none.
     pub fn text(self, kind: u16) -> String {
         text(self.nested(kind).0)
     }
 
+    /// An attribute of four bytes as a number in network byte order; `None` if it is missing or has another length.
     pub fn number(self, kind: u16) -> Option<u32> {
-        self.get(kind)?.0.try_into().ok().map(u32::from_be_bytes)
+        let bytes = self.get(kind)?.0.try_into().ok()?;
+        Some(u32::from_be_bytes(bytes))
     }
 
-    /// `NFTA_DATA_VALUE`.
+    /// The bytes of the constant in an attribute; empty if it has none.
     fn value(self, kind: u16) -> Vec<u8> {
-        self.nested(kind).nested(1).0.to_vec()
+        const NFTA_DATA_VALUE: u16 = 1;
+        self.nested(kind).nested(NFTA_DATA_VALUE).0.to_vec()
     }
 
-    /// `NFT_REG_VERDICT` to `NFT_REG_4` have 16 bytes. `NFT_REG32_00` and the following ones have four, and start with `NFT_REG_1`.
+    /// The register that an attribute names, as an offset in bytes.
+    ///
+    /// The kernel has two numberings for the same memory. The numbers up to `NFT_REG_4` count registers of 16 bytes. The
+    /// numbers from `NFT_REG32_00`, which is 8, count registers of four bytes, and begin at the offset 16.
     fn register(self, kind: u16) -> Option<Register> {
+        const NFT_REG_4: usize = 4;
         let number = self.number(kind)? as usize;
-        Some(if number <= 4 {
-            number * 16
+        if number <= NFT_REG_4 {
+            Some(number * 16)
         } else {
-            (number - 4).saturating_mul(4)
-        })
+            Some((number - 4).saturating_mul(4))
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use netlink::conntrack::Tuple;
+use netlink::nft::IpFamily;
 
 use super::TCP;
 use super::bits::{Byte, known};
@@ -33,10 +34,11 @@ const IPTABLES_UNTRACKED: u32 = 1 << 8;
 /// `IFNAMSIZ`, and the size of a register.
 pub(super) const NAME_LENGTH: usize = 16;
 
-/// The packets of one direction of an established connection that a host forwards from or to a port of a bridge, or those of a tunnel.
+/// The packets of one direction of an established connection that a host forwards from or to a port of a bridge, or
+/// those of a tunnel.
 ///
-/// They have no IP options, are no fragments, and are equal in DSCP, hop limit, mark and priority. Those of TCP have the flag ACK, and
-/// none of SYN, FIN, RST and URG.
+/// The packets have no IP options, are no fragments, and are equal in DSCP, hop limit, mark and priority. TCP packets
+/// have the flag ACK, and none of SYN, FIN, RST and URG.
 #[derive(Clone, Copy, Debug)]
 pub struct Passage<'a> {
     /// Protocol number of TCP or UDP.
@@ -45,11 +47,11 @@ pub struct Passage<'a> {
     pub packets: Tuple,
     /// Whether this is the reply direction of the connection.
     pub is_reply: bool,
-    /// What the host does with them.
+    /// What the host does with the packets.
     pub role: Role,
-    /// The link on which they arrive.
+    /// The link on which the packets arrive.
     pub from: &'a Interface,
-    /// The link on which they leave.
+    /// The link on which the packets leave.
     pub to: &'a Interface,
     /// The bridge.
     pub bridge: &'a Interface,
@@ -58,36 +60,38 @@ pub struct Passage<'a> {
 /// What the host does with the packets of a passage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It forwards them as they are.
+    /// The host forwards the packets as they are.
     Forwarded,
-    /// It forwards them with NAT. Each chain sees the addresses and ports of one of its stages.
+    /// The host forwards the packets with NAT. Each chain sees the addresses and ports of one stage of the translation.
     Translated,
-    /// It sends and receives them without connection tracking, for the tunnel device `from`. Only their address family and their destination
-    /// port are known, and the uplink is not.
+    /// The host sends and receives the packets without connection tracking, for the tunnel device `from`. Only their
+    /// address family and their destination port are known, and the uplink is not.
     Tunnel,
 }
 
 /// A link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
-    /// Its index.
+    /// The index of the link.
     pub index: u32,
-    /// Its name.
+    /// The name of the link.
     pub name: String,
-    /// Whether it is a port of the bridge.
+    /// Whether the link is a port of the bridge.
     pub is_port: bool,
 }
 
 /// A chain that the kernel calls for each packet. NAT chains see only the first one of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BaseChain {
+    /// The family of the table (`NFPROTO_…`).
     pub family: u8,
     pub table: String,
     pub name: String,
+    /// The number of the hook, whose meaning depends on the family.
     pub hook: u32,
-    /// Whether its policy is `drop`.
+    /// Whether the policy is `drop`.
     pub drops: bool,
-    /// For the hooks of links: their names, or the start of these.
+    /// For the hooks of links: the names of the links, or prefixes of the names.
     pub devices: Vec<String>,
 }
 
@@ -95,6 +99,7 @@ pub(crate) struct BaseChain {
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     passage: &'a Passage<'a>,
+    /// The input and the output interface at the hook of the chain; `None` if the hook has none.
     input: Option<&'a Interface>,
     output: Option<&'a Interface>,
 }
@@ -102,122 +107,174 @@ pub(super) struct View<'a> {
 impl<'a> Passage<'a> {
     /// One view for each time that the packets can pass the chain. Between two ports, they can be bridged or routed.
     pub(super) fn views(&'a self, chain: &BaseChain) -> Vec<View<'a>> {
-        let (from, to, bridge) = (self.from, self.to, self.bridge);
-        let routed = |link: &'a Interface| if link.is_port { bridge } else { link };
-        let is_hooked =
-            |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
-        let is_ip = [INET, self.family()].contains(&chain.family);
-        let links = match (chain.family, chain.hook) {
-            (_, FORWARD) | (BRIDGE, _) if self.role == Role::Tunnel => Vec::new(),
-            (family, _) if self.role == Role::Tunnel && (is_ip || family == NETDEV) => {
-                vec![(None, None)]
-            }
-            (_, PREROUTING) if is_ip => vec![(Some(routed(from)), None)],
-            (_, FORWARD | POSTROUTING) if is_ip => vec![(Some(routed(from)), Some(routed(to)))],
-            (INET, INET_INGRESS) | (NETDEV, INGRESS) => {
-                let links = [from, routed(from)].into_iter().filter(is_hooked);
-                links.map(|link| (Some(link), None)).collect()
-            }
-            // The kernel skips this hook for a redirected packet.
-            (NETDEV, EGRESS) => {
-                let links = [to, routed(to)].into_iter().filter(is_hooked);
-                links.map(|link| (None, Some(link))).collect()
-            }
-            (BRIDGE, PREROUTING | INPUT) if from.is_port => vec![(Some(from), None)],
-            (BRIDGE, FORWARD) if from.is_port && to.is_port => vec![(Some(from), Some(to))],
-            (BRIDGE, OUTPUT | POSTROUTING) if to.is_port => vec![(None, Some(to))],
-            _ => Vec::new(),
-        };
-        let view = |(input, output)| View {
+        let view = |input: Option<&'a Interface>, output: Option<&'a Interface>| View {
             passage: self,
             input,
             output,
         };
-        links.into_iter().map(view).collect()
+        let is_ip_chain = chain.family == INET || chain.family == self.family();
+        if self.role == Role::Tunnel {
+            // The host sends or receives these packets itself, on an unknown link.
+            let is_passed = (is_ip_chain || chain.family == NETDEV) && chain.hook != FORWARD;
+            return if is_passed {
+                vec![view(None, None)]
+            } else {
+                Vec::new()
+            };
+        }
+        let Self { from, to, .. } = *self;
+        let routed_from = self.routed_link(from);
+        let routed_to = self.routed_link(to);
+        let is_hooked =
+            |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
+        match (chain.family, chain.hook) {
+            (_, PREROUTING) if is_ip_chain => vec![view(Some(routed_from), None)],
+            (_, FORWARD | POSTROUTING) if is_ip_chain => {
+                vec![view(Some(routed_from), Some(routed_to))]
+            }
+            (INET, INET_INGRESS) | (NETDEV, INGRESS) => {
+                let links = [from, routed_from].into_iter().filter(is_hooked);
+                links.map(|link| view(Some(link), None)).collect()
+            }
+            // The kernel skips this hook for a redirected packet.
+            (NETDEV, EGRESS) => {
+                let links = [to, routed_to].into_iter().filter(is_hooked);
+                links.map(|link| view(None, Some(link))).collect()
+            }
+            (BRIDGE, PREROUTING | INPUT) if from.is_port => vec![view(Some(from), None)],
+            (BRIDGE, FORWARD) if from.is_port && to.is_port => vec![view(Some(from), Some(to))],
+            (BRIDGE, OUTPUT | POSTROUTING) if to.is_port => vec![view(None, Some(to))],
+            _ => Vec::new(),
+        }
     }
 
+    /// The link that routing sees in place of `link`: the bridge for one of its ports.
+    fn routed_link(&self, link: &'a Interface) -> &'a Interface {
+        if link.is_port { self.bridge } else { link }
+    }
+
+    /// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
     fn family(&self) -> u8 {
         family_of(self.packets.source)
     }
 
     fn ether_type(&self) -> Vec<Byte> {
-        known(if self.family() == IPV4 {
-            &[0x08, 0x00]
-        } else {
-            &[0x86, 0xdd]
-        })
+        const ETH_P_IP: u16 = 0x0800;
+        const ETH_P_IPV6: u16 = 0x86dd;
+        let ether_type = IpFamily::of(self.packets.source).choose(ETH_P_IP, ETH_P_IPV6);
+        known(&ether_type.to_be_bytes())
     }
 
-    /// RFC 791, section 3.1; RFC 8200, section 3; RFC 9293, section 3.1. What follows these bytes varies.
+    /// What is known about the start of a header. All that follows these bytes varies.
     fn header(&self, header: Header) -> Vec<Byte> {
-        let Tuple {
-            source,
-            destination,
-            source_port,
-            destination_port,
-        } = self.packets;
-        let unless_tunnel = |bytes: &[u8]| match self.role {
-            Role::Tunnel => vec![Byte::CONSTANT; bytes.len()],
-            Role::Forwarded | Role::Translated => known(bytes),
-        };
-        let address = |address: IpAddr| match address {
-            IpAddr::V4(address) => unless_tunnel(&address.octets()),
-            IpAddr::V6(address) => unless_tunnel(&address.octets()),
-        };
-        let varying = |length: usize| vec![Byte::VARYING; length];
         match header {
-            Header::Link => [vec![Byte::CONSTANT; 12], self.ether_type()].concat(),
-            Header::Network if source.is_ipv4() => [
-                vec![Byte::partly(0x45, 0, 0), Byte::partly(0, 0xfc, 0x03)],
-                varying(4),
-                vec![Byte::partly(0, 0, 0xc0), Byte::default(), Byte::CONSTANT],
-                known(&[self.protocol]),
-                varying(2),
-                address(source),
-                address(destination),
-            ]
-            .concat(),
-            Header::Network => [
-                vec![Byte::partly(0x60, 0x0f, 0), Byte::partly(0, 0xc0, 0x3f)],
-                varying(4),
-                known(&[self.protocol]),
-                vec![Byte::CONSTANT],
-                address(source),
-                address(destination),
-            ]
-            .concat(),
-            Header::Transport => {
-                let mut bytes = if self.role == Role::Tunnel {
-                    varying(2)
-                } else {
-                    known(&source_port.to_be_bytes())
+            Header::Link => {
+                let both_macs = vec![Byte::CONSTANT; 12];
+                [both_macs, self.ether_type()].concat()
+            }
+            Header::Network => {
+                let mut bytes = match IpFamily::of(self.packets.source) {
+                    IpFamily::Ipv4 => self.ipv4_before_addresses(),
+                    IpFamily::Ipv6 => self.ipv6_before_addresses(),
                 };
-                bytes.extend(known(&destination_port.to_be_bytes()));
-                if self.protocol == TCP {
-                    bytes.extend(varying(9));
-                    // ACK is set; CWR, ECE and PSH vary.
-                    bytes.push(Byte::partly(0x10, 0, 0xc8));
-                }
+                bytes.extend(self.address_bytes(self.packets.source));
+                bytes.extend(self.address_bytes(self.packets.destination));
                 bytes
             }
+            Header::Transport => self.transport_header(),
         }
+    }
+
+    /// The IPv4 header up to the addresses (RFC 791, section 3.1).
+    fn ipv4_before_addresses(&self) -> Vec<Byte> {
+        vec![
+            // Version 4, and a length of five words.
+            Byte::known(0x45),
+            // DSCP is constant, and ECN varies.
+            Byte::known(0).with_constant(0xfc).with_varying(0x03),
+            // Total length and identification.
+            Byte::VARYING,
+            Byte::VARYING,
+            Byte::VARYING,
+            Byte::VARYING,
+            // The reserved flag and "don't fragment" vary. "More fragments" and the fragment offset are 0.
+            Byte::known(0).with_varying(0xc0),
+            Byte::known(0),
+            // Time to live.
+            Byte::CONSTANT,
+            Byte::known(self.protocol),
+            // Checksum.
+            Byte::VARYING,
+            Byte::VARYING,
+        ]
+    }
+
+    /// The IPv6 header up to the addresses (RFC 8200, section 3).
+    fn ipv6_before_addresses(&self) -> Vec<Byte> {
+        vec![
+            // Version 6. DSCP, in the next six bits, is constant. ECN and the start of the flow label vary.
+            Byte::known(0x60).with_constant(0x0f),
+            Byte::known(0).with_constant(0xc0).with_varying(0x3f),
+            // The rest of the flow label, and the payload length.
+            Byte::VARYING,
+            Byte::VARYING,
+            Byte::VARYING,
+            Byte::VARYING,
+            Byte::known(self.protocol),
+            // Hop limit.
+            Byte::CONSTANT,
+        ]
+    }
+
+    /// The bytes of an address of the packets; unknown for a tunnel.
+    fn address_bytes(&self, address: IpAddr) -> Vec<Byte> {
+        let bytes = match address {
+            IpAddr::V4(address) => known(&address.octets()),
+            IpAddr::V6(address) => known(&address.octets()),
+        };
+        match self.role {
+            Role::Tunnel => vec![Byte::CONSTANT; bytes.len()],
+            Role::Forwarded | Role::Translated => bytes,
+        }
+    }
+
+    /// The ports, and for TCP the header up to the flags (RFC 9293, section 3.1).
+    fn transport_header(&self) -> Vec<Byte> {
+        const ACK: u8 = 0x10;
+        const CWR_ECE_PSH: u8 = 0xc8;
+        let mut bytes = match self.role {
+            // A tunnel derives its source port from each inner packet.
+            Role::Tunnel => vec![Byte::VARYING; 2],
+            Role::Forwarded | Role::Translated => known(&self.packets.source_port.to_be_bytes()),
+        };
+        bytes.extend(known(&self.packets.destination_port.to_be_bytes()));
+        if self.protocol == TCP {
+            // The sequence number, the acknowledgement number and the data offset.
+            bytes.extend([Byte::VARYING; 9]);
+            bytes.push(Byte::known(ACK).with_varying(CWR_ECE_PSH));
+        }
+        bytes
+    }
+
+    /// What is known about `ct status` of an established connection.
+    fn status(&self) -> Vec<Byte> {
+        /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`.
+        const ALWAYS_SET: u32 = 0x0a;
+        /// `IPS_SEQ_ADJUST`.
+        const NEVER_SET: u32 = 0x40;
+        const IPS_NAT_MASK: u32 = 0x30;
+        let mut known_bits = ALWAYS_SET | NEVER_SET;
+        if self.role != Role::Translated {
+            known_bits |= IPS_NAT_MASK;
+        }
+        partly_known(ALWAYS_SET, !known_bits)
     }
 }
 
 impl Packets for View<'_> {
     fn load(&self, field: &Field) -> Vec<Byte> {
-        /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`; `IPS_NAT_MASK`; `IPS_SEQ_ADJUST`.
-        const STATUS_SET: u32 = 0x0a;
-        const STATUS_NAT: u32 = 0x30;
-        const STATUS_CLEAR: u32 = 0x40;
         let role = self.passage.role;
-        let if_translated = |bits: u32| if role == Role::Translated { bits } else { 0 };
-        let bits = |set: u32, unknown: u32| {
-            let bytes = set.to_ne_bytes().into_iter().zip(unknown.to_ne_bytes());
-            bytes
-                .map(|(value, unknown)| Byte::partly(value, unknown, 0))
-                .collect()
-        };
+        // The kernel reports a missing interface as the index 0 and an empty name.
         let index =
             |link: Option<&Interface>| known(&link.map_or(0, |link| link.index).to_ne_bytes());
         let name = |link: Option<&Interface>| interface_name(link.map_or("", |link| &link.name));
@@ -233,6 +290,7 @@ impl Packets for View<'_> {
             Field::EtherType => self.passage.ether_type(),
             Field::Family => known(&[self.passage.family()]),
             Field::Protocol => known(&[self.passage.protocol]),
+            // The packets of a tunnel have unknown links, and no conntrack entry.
             Field::InputIndex
             | Field::OutputIndex
             | Field::InputName
@@ -243,19 +301,21 @@ impl Packets for View<'_> {
             {
                 self.load(&Field::Constant)
             }
-            Field::State if role == Role::Tunnel => bits(UNTRACKED, 0),
-            Field::IptablesState if role == Role::Tunnel => bits(IPTABLES_UNTRACKED, 0),
             Field::InputIndex => index(self.input),
             Field::OutputIndex => index(self.output),
             Field::InputName => name(self.input),
             Field::OutputName => name(self.output),
-            Field::State => bits(ESTABLISHED, 0),
-            Field::IptablesState => bits(ESTABLISHED, if_translated(IPTABLES_NAT)),
+            Field::State => match role {
+                Role::Tunnel => known(&UNTRACKED.to_ne_bytes()),
+                Role::Forwarded | Role::Translated => known(&ESTABLISHED.to_ne_bytes()),
+            },
+            Field::IptablesState => match role {
+                Role::Tunnel => known(&IPTABLES_UNTRACKED.to_ne_bytes()),
+                Role::Forwarded => known(&ESTABLISHED.to_ne_bytes()),
+                Role::Translated => partly_known(ESTABLISHED, IPTABLES_NAT),
+            },
             Field::Direction => known(&[self.passage.is_reply.into()]),
-            Field::Status => bits(
-                STATUS_SET,
-                !(STATUS_SET | STATUS_NAT | STATUS_CLEAR) | if_translated(STATUS_NAT),
-            ),
+            Field::Status => self.passage.status(),
             Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {
                 vec![Byte::CONSTANT; NAME_LENGTH]
             }
@@ -264,13 +324,25 @@ impl Packets for View<'_> {
     }
 }
 
-/// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
-pub(super) fn family_of(address: IpAddr) -> u8 {
-    if address.is_ipv4() { IPV4 } else { IPV6 }
+/// A number in host byte order that equals `value`, except for `unknown_bits`, which are equal for all packets.
+fn partly_known(value: u32, unknown_bits: u32) -> Vec<Byte> {
+    let bytes = value
+        .to_ne_bytes()
+        .into_iter()
+        .zip(unknown_bits.to_ne_bytes());
+    bytes
+        .map(|(value, unknown_bits)| Byte::known(value).with_constant(unknown_bits))
+        .collect()
 }
 
+/// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
+pub(super) fn family_of(address: IpAddr) -> u8 {
+    IpFamily::of(address).choose(IPV4, IPV6)
+}
+
+/// A name as a register has it: padded with zeros.
 pub(super) fn interface_name(name: &str) -> Vec<Byte> {
     let mut bytes = known(name.as_bytes());
-    bytes.resize(NAME_LENGTH, Byte::default());
+    bytes.resize(NAME_LENGTH, Byte::known(0));
     bytes
 }

@@ -1,144 +1,175 @@
-//! Finds a rule that must see each packet of an established connection, on all paths that the packets can take through a chain.
+//! Finds a rule that must see each packet of an established connection, on all paths that the packets can take through
+//! a chain.
 //!
-//! Most rules treat all packets of a connection alike, and only accept, drop or mark them: one packet shows what happens to the others.
-//! This module looks for the rest: rate limits, quotas, logs, counters, changes of the packet, and conditions that differ between
-//! packets. An unknown expression counts as such a rule.
+//! Most rules treat all packets of a connection alike, and only accept, drop or mark them: one packet shows what
+//! happens to the others. This module looks for the rest: rate limits, quotas, logs, counters, changes of the packet,
+//! and conditions that differ between packets. An unknown expression counts as such a rule.
 
 use std::collections::HashMap;
 
 use netlink::Result;
 
 use super::bits::Truth;
-use super::evaluate::{Evaluator, MAX_DEPTH, Reader};
+use super::evaluate::{ChainReader, Evaluator, MAX_DEPTH};
 use super::passage::{BaseChain, Passage, View};
-use super::steps::{Field, Header, Rule, SetId, Step, Verdict};
+use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
-/// The chains of the CNI plugins `firewall`. They have rules for each address, whose counters nobody has asked for.
+/// The chains of the CNI plugins `firewall`. Both have rules for each address, whose counters nobody has asked for.
 const CNI_CHAINS: [&str; 2] = ["CNI-FORWARD", "HEDDLE-FORWARD"];
 
-pub(super) struct Evaluation<'a> {
-    view: View<'a>,
-    read: Reader<'a>,
-    /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
-    visited: HashMap<String, Outcome>,
-    depth: usize,
-    lookups: &'a mut Vec<Lookup>,
+/// The result of [`evaluate`].
+pub(super) struct Findings {
+    /// The lookups of sets that the packets can reach, in order, up to `rule`.
+    pub lookups: Vec<SetLookup>,
+    /// The first rule that must see each packet, whatever the sets contain.
+    pub rule: Option<PacketRule>,
 }
 
 /// A rule that must see each packet if the elements of its set have statements.
-pub(super) struct Lookup {
+pub(super) struct SetLookup {
     pub chain: String,
     pub position: usize,
     pub set: SetId,
 }
 
+/// Follows the packets of a passage through the chain `base` and all chains that they can reach from it.
+pub(super) fn evaluate(
+    base: &BaseChain,
+    passage: &Passage<'_>,
+    read: ChainReader<'_>,
+) -> Result<Findings> {
+    let mut lookups = Vec::new();
+    let mut rule = None;
+    for view in passage.views(base) {
+        let mut evaluation = Evaluation {
+            view,
+            read,
+            visited: HashMap::new(),
+            depth: 0,
+            lookups: &mut lookups,
+        };
+        if let ChainOutcome::Found(found) = evaluation.visit_chain(&base.name)? {
+            rule = Some(found);
+            break;
+        }
+    }
+    Ok(Findings { lookups, rule })
+}
+
+/// One pass of the packets through a base chain.
+struct Evaluation<'a> {
+    view: View<'a>,
+    read: ChainReader<'a>,
+    /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
+    visited: HashMap<String, ChainOutcome>,
+    /// The number of chains that are being evaluated.
+    depth: usize,
+    lookups: &'a mut Vec<SetLookup>,
+}
+
+/// What a chain does with the packets.
 #[derive(Clone, Debug)]
-enum Outcome {
+enum ChainOutcome {
     /// No packet gets further.
     Ends,
     /// Packets may return to the calling chain.
     Returns,
+    /// The packets can reach this rule, which must see each of them.
     Found(PacketRule),
 }
 
 impl Evaluation<'_> {
-    pub fn run(
-        base: &BaseChain,
-        passage: &Passage<'_>,
-        read: Reader<'_>,
-        lookups: &mut Vec<Lookup>,
-    ) -> Result<Option<PacketRule>> {
-        for view in passage.views(base) {
-            let mut evaluation = Evaluation {
-                view,
-                read,
-                visited: HashMap::new(),
-                depth: 0,
-                lookups,
-            };
-            if let Outcome::Found(rule) = evaluation.chain(&base.name)? {
-                return Ok(Some(rule));
-            }
-        }
-        Ok(None)
-    }
-
-    fn chain(&mut self, name: &str) -> Result<Outcome> {
+    /// The outcome of a chain. Evaluates the chain unless that was done before.
+    fn visit_chain(&mut self, name: &str) -> Result<ChainOutcome> {
         if let Some(outcome) = self.visited.get(name) {
             return Ok(outcome.clone());
         }
         self.depth += 1;
-        let outcome = self.rules(name)?;
+        let outcome = self.evaluate_rules(name)?;
         self.depth -= 1;
         self.visited.insert(name.to_owned(), outcome.clone());
         Ok(outcome)
     }
 
-    fn rules(&mut self, chain: &str) -> Result<Outcome> {
+    /// Evaluates the rules of a chain in order, until one must see each packet or has a verdict for all of them.
+    fn evaluate_rules(&mut self, chain: &str) -> Result<ChainOutcome> {
+        let view = self.view;
+        let rules = (self.read)(chain)?;
+        // Whether an earlier rule lets some packets return to the calling chain.
         let mut may_return = false;
-        let (view, rules) = (self.view, (self.read)(chain)?);
         for (position, rule) in (1..).zip(rules.iter()) {
-            let mut looked_up = |set: &SetId| {
-                self.lookups.push(Lookup {
+            let found = |need| {
+                ChainOutcome::Found(PacketRule {
+                    chain: chain.to_owned(),
+                    position,
+                    need,
+                })
+            };
+            let mut record_lookup = |set: &SetId| {
+                self.lookups.push(SetLookup {
                     chain: chain.to_owned(),
                     position,
                     set: set.clone(),
-                })
+                });
             };
-            let verdicts = match verdicts(&view, rule, chain, &mut looked_up) {
-                Ok(_) if self.depth > MAX_DEPTH => Err(Need::Effect("jump".into())),
-                verdicts => verdicts,
-            };
-            let verdicts = match verdicts {
+            let verdicts = match evaluate_rule(&view, rule, chain, &mut record_lookup) {
                 Ok(verdicts) => verdicts,
-                Err(need) => {
-                    let chain = chain.to_owned();
-                    return Ok(Outcome::Found(PacketRule {
-                        chain,
-                        position,
-                        need,
-                    }));
-                }
+                Err(need) => return Ok(found(need)),
             };
+            // Deeper chains are not followed, so they might need each packet.
+            if self.depth > MAX_DEPTH {
+                return Ok(found(Need::Effect("jump".into())));
+            }
             for (truth, verdict) in verdicts {
-                let outcome = match verdict {
-                    Verdict::Continue => continue,
-                    Verdict::Accept | Verdict::Refuse => Outcome::Ends,
-                    Verdict::Return => Outcome::Returns,
-                    Verdict::Goto(target) => self.chain(target)?,
-                    Verdict::Jump(target) => match self.chain(target)? {
-                        Outcome::Returns => continue,
-                        outcome => outcome,
-                    },
+                let Some(outcome) = self.follow(verdict)? else {
+                    continue;
                 };
                 match outcome {
-                    Outcome::Found(_) => return Ok(outcome),
-                    Outcome::Returns => may_return = true,
-                    Outcome::Ends => {}
+                    ChainOutcome::Found(_) => return Ok(outcome),
+                    ChainOutcome::Returns => may_return = true,
+                    ChainOutcome::Ends => {}
                 }
+                // No packet reaches the later rules.
                 if truth == Truth::Always {
                     return Ok(if may_return {
-                        Outcome::Returns
+                        ChainOutcome::Returns
                     } else {
-                        Outcome::Ends
+                        ChainOutcome::Ends
                     });
                 }
             }
         }
-        Ok(Outcome::Returns)
+        Ok(ChainOutcome::Returns)
+    }
+
+    /// The outcome of the current chain for the packets that get this verdict; `None` if they may go on to the next rule.
+    fn follow(&mut self, verdict: &Verdict) -> Result<Option<ChainOutcome>> {
+        Ok(match verdict {
+            Verdict::Continue => None,
+            Verdict::Accept | Verdict::Refuse => Some(ChainOutcome::Ends),
+            Verdict::Return => Some(ChainOutcome::Returns),
+            Verdict::Goto(target) => Some(self.visit_chain(target)?),
+            Verdict::Jump(target) => match self.visit_chain(target)? {
+                ChainOutcome::Returns => None,
+                outcome => Some(outcome),
+            },
+        })
     }
 }
 
-/// The verdicts that a rule can have, or why it must see each packet.
-fn verdicts<'a>(
+/// The verdicts that a rule of `chain` can have, each with whether it applies; or, as the error, why the rule must see
+/// each packet. Calls `record_lookup` for each set that the packets reach.
+fn evaluate_rule<'a>(
     view: &'a View<'_>,
-    rule: &'a Rule,
+    rule: &'a DecodedRule,
     chain: &str,
-    looked_up: &mut dyn FnMut(&SetId),
+    record_lookup: &mut dyn FnMut(&SetId),
 ) -> std::result::Result<Vec<(Truth, &'a Verdict)>, Need> {
     let mut evaluator = Evaluator::new(view);
-    let (mut has_statement, mut has_counter) = (false, false);
+    // Whether the rule has a verdict or sets a mark.
+    let mut has_statement = false;
+    let mut has_counter = false;
     for (position, step) in rule.iter().enumerate() {
         match step {
             Step::Assign(register) => {
@@ -157,8 +188,9 @@ fn verdicts<'a>(
             Step::Verdict(_) | Step::Dispatch(..) => has_statement = true,
             _ => {}
         }
+        // `Step::Set` follows its lookup, which may end the rule, so the set is recorded before the lookup.
         if let Some(Step::Set(set)) = rule.get(position + 1) {
-            looked_up(set);
+            record_lookup(set);
         }
         evaluator.execute(step);
         if evaluator.truth == Truth::Never {
@@ -174,33 +206,35 @@ fn verdicts<'a>(
     if verdicts.iter().any(|(truth, _)| *truth == Truth::Varying) {
         return Err(Need::Condition);
     }
-    // Each rule of iptables has a counter. The counter is taken for the rule's purpose if there is no other, or if the rule is for one address.
-    let ends_here = matches!(verdicts[..], [(_, Verdict::Accept | Verdict::Return)]);
-    if !has_statement
-        || (has_counter && ends_here && !CNI_CHAINS.contains(&chain) && selects_one_address(rule))
-    {
+    // Each rule of iptables has a counter. Counting is taken for the rule's purpose if it has no other statement, or if
+    // it lets the packets of one address pass.
+    let lets_pass = matches!(verdicts[..], [(_, Verdict::Accept | Verdict::Return)]);
+    let counts_one_address =
+        has_counter && lets_pass && !CNI_CHAINS.contains(&chain) && selects_one_address(rule);
+    if !has_statement || counts_one_address {
         return Err(Need::Counter);
     }
     Ok(verdicts)
 }
 
-fn selects_one_address(rule: &Rule) -> bool {
-    let changes_nothing = |step: &&Step| matches!(step, Step::Mask { mask, .. } if mask.iter().all(|byte| *byte == 0xff));
+/// Whether a rule requires a value of the whole source or destination address, instead of a prefix.
+fn selects_one_address(rule: &DecodedRule) -> bool {
+    let changes_nothing = |step: &Step| match step {
+        Step::Mask { mask, .. } => mask.iter().all(|byte| *byte == 0xff),
+        _ => false,
+    };
     let steps: Vec<&Step> = rule.iter().filter(|step| !changes_nothing(step)).collect();
-    steps.windows(2).any(|pair| {
-        matches!(
-            pair,
-            [
-                Step::Load(
-                    _,
-                    Field::Header(Header::Network, 12 | 16, 4)
-                        | Field::Header(Header::Network, 8 | 24, 16)
-                ),
-                Step::Compare {
-                    is_inverted: false,
-                    ..
-                }
-            ]
-        )
+    steps.windows(2).any(|pair| match pair {
+        [Step::Load(_, field), Step::Compare { is_inverted, .. }] => {
+            !is_inverted && is_whole_address(field)
+        }
+        _ => false,
     })
+}
+
+/// Whether a field is the source or destination address of either family.
+fn is_whole_address(field: &Field) -> bool {
+    [IpHeader::IPV4, IpHeader::IPV6]
+        .iter()
+        .any(|header| *field == header.source_field() || *field == header.destination_field())
 }

@@ -6,7 +6,7 @@ use netlink::Result;
 use netlink::nft::{Family, Handle, IpFamily};
 
 use super::bits::Truth;
-use super::evaluate::{MAX_DEPTH, Reader};
+use super::evaluate::{ChainReader, MAX_DEPTH};
 use super::first_packet::FirstPacket;
 use super::nftables;
 use super::passage::{BaseChain, FORWARD, INPUT, PREROUTING};
@@ -37,7 +37,7 @@ pub struct Refusal {
 /// Where a rule is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RulePosition {
-    /// Name of its chain.
+    /// The name of the rule's chain.
     pub chain: String,
     /// The position in the chain, from 1.
     pub number: usize,
@@ -82,23 +82,26 @@ pub fn refusing_chains(
     for family in [own_family, Family::Inet] {
         for base in chains.iter().filter(|base| base.family == family.number()) {
             let mut read = |chain: &str| Ok(nftables::rules(socket, base, chain)?.into());
-            let refusal = Refusal::find(base, packet, &mut read)?;
-            found.extend(refusal.map(|refusal| RefusingChain {
-                family,
-                table: base.table.clone(),
-                name: base.name.clone(),
-                refusal,
-            }));
+            if let Some(refusal) = Refusal::find(base, packet, &mut read)? {
+                found.push(RefusingChain {
+                    family,
+                    table: base.table.clone(),
+                    name: base.name.clone(),
+                    refusal,
+                });
+            }
         }
     }
     Ok(found)
 }
 
 impl Refusal {
+    /// Follows the packet through the chain `base`; `None` unless a rule that certainly matches, or the policy, refuses
+    /// it.
     pub(super) fn find(
         base: &BaseChain,
         packet: &FirstPacket,
-        read: Reader<'_>,
+        read: ChainReader<'_>,
     ) -> Result<Option<Self>> {
         let mut walk = Walk {
             packet,
@@ -106,7 +109,7 @@ impl Refusal {
             visited: HashMap::new(),
             depth: 0,
         };
-        let Outcome { end, may_accept } = walk.chain(&base.name)?;
+        let WalkOutcome { end, may_accept } = walk.visit_chain(&base.name)?;
         let rule = match end {
             End::Refused(rule) => Some(rule),
             End::Continues if base.drops => None,
@@ -119,16 +122,19 @@ impl Refusal {
     }
 }
 
+/// One pass of a packet through a base chain and the chains that it calls.
 struct Walk<'a> {
     packet: &'a FirstPacket,
-    read: Reader<'a>,
+    read: ChainReader<'a>,
     /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
-    visited: HashMap<String, Outcome>,
+    visited: HashMap<String, WalkOutcome>,
+    /// The number of chains that are being evaluated.
     depth: usize,
 }
 
+/// What a chain does with the packet.
 #[derive(Clone, Debug)]
-struct Outcome {
+struct WalkOutcome {
     end: End,
     /// Whether a rule with an unknown result may accept the packet before that end.
     may_accept: bool,
@@ -138,13 +144,13 @@ struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
     Accepted,
-    /// By this rule.
+    /// This rule drops or rejects the packet.
     Refused(RulePosition),
     /// The calling chain continues, or the policy applies.
     Continues,
 }
 
-impl From<End> for Outcome {
+impl From<End> for WalkOutcome {
     fn from(end: End) -> Self {
         Self {
             end,
@@ -154,55 +160,61 @@ impl From<End> for Outcome {
 }
 
 impl Walk<'_> {
-    fn chain(&mut self, name: &str) -> Result<Outcome> {
+    /// The outcome of a chain. Evaluates the chain unless that was done before.
+    fn visit_chain(&mut self, name: &str) -> Result<WalkOutcome> {
         if let Some(outcome) = self.visited.get(name) {
             return Ok(outcome.clone());
         }
+        // Deeper chains are not followed, so they might accept the packet.
         if self.depth > MAX_DEPTH {
-            return Ok(Outcome {
+            return Ok(WalkOutcome {
                 end: End::Continues,
                 may_accept: true,
             });
         }
+        // This preliminary outcome ends a loop of jumps.
         self.visited.insert(name.to_owned(), End::Continues.into());
         self.depth += 1;
-        let outcome = self.rules(name)?;
+        let outcome = self.evaluate_rules(name)?;
         self.depth -= 1;
         self.visited.insert(name.to_owned(), outcome.clone());
         Ok(outcome)
     }
 
-    fn rules(&mut self, chain: &str) -> Result<Outcome> {
-        let (packet, rules) = (self.packet, (self.read)(chain)?);
-        let (mut may_accept, mut may_return) = (false, false);
-        let verdicts = (1..).zip(rules.iter()).flat_map(|(number, rule)| {
-            let verdicts = packet.verdicts(rule).into_iter();
-            verdicts.map(move |(truth, verdict)| (number, truth, verdict))
-        });
-        for (number, truth, verdict) in verdicts {
-            let outcome = match verdict {
-                Verdict::Continue => continue,
-                Verdict::Accept => End::Accepted.into(),
-                Verdict::Refuse => End::Refused(RulePosition {
-                    chain: chain.to_owned(),
-                    number,
-                })
-                .into(),
-                Verdict::Return => End::Continues.into(),
-                Verdict::Jump(target) | Verdict::Goto(target) => self.chain(target)?,
-            };
-            may_accept |= outcome.may_accept || outcome.end == End::Accepted;
-            let is_final = outcome.end != End::Continues;
-            let leaves = matches!(verdict, Verdict::Return | Verdict::Goto(_));
-            if truth == Truth::Always && (leaves || is_final) {
-                return Ok(Outcome {
-                    end: outcome.end,
-                    may_accept: may_accept || (may_return && is_final),
-                });
+    /// Evaluates the rules of a chain in order, until one certainly decides about the packet or leaves the chain.
+    fn evaluate_rules(&mut self, chain: &str) -> Result<WalkOutcome> {
+        let packet = self.packet;
+        let rules = (self.read)(chain)?;
+        // Whether an earlier rule may have accepted the packet, or may have left the chain.
+        let mut may_accept = false;
+        let mut may_have_left = false;
+        for (number, rule) in (1..).zip(rules.iter()) {
+            for (truth, verdict) in packet.verdicts(rule) {
+                let outcome = match verdict {
+                    Verdict::Continue => continue,
+                    Verdict::Accept => WalkOutcome::from(End::Accepted),
+                    Verdict::Refuse => WalkOutcome::from(End::Refused(RulePosition {
+                        chain: chain.to_owned(),
+                        number,
+                    })),
+                    Verdict::Return => WalkOutcome::from(End::Continues),
+                    Verdict::Jump(target) | Verdict::Goto(target) => self.visit_chain(target)?,
+                };
+                may_accept |= outcome.may_accept || outcome.end == End::Accepted;
+                let is_final = outcome.end != End::Continues;
+                let leaves_chain = matches!(verdict, Verdict::Return | Verdict::Goto(_));
+                if truth == Truth::Always && (leaves_chain || is_final) {
+                    // A packet that has left the chain earlier escapes this verdict, and may be accepted elsewhere.
+                    let may_escape = may_have_left && is_final;
+                    return Ok(WalkOutcome {
+                        end: outcome.end,
+                        may_accept: may_accept || may_escape,
+                    });
+                }
+                may_have_left |= leaves_chain;
             }
-            may_return |= leaves;
         }
-        Ok(Outcome {
+        Ok(WalkOutcome {
             end: End::Continues,
             may_accept,
         })

@@ -1,18 +1,27 @@
 //! Rules as programs for the registers of nftables, without the details that do not matter for the evaluation.
+//!
+//! The rules of iptables are translated to the same [`Step`]s, so that one evaluator serves both.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
+use netlink::nft::IpFamily;
+
 use super::bits::Truth;
 
 /// The steps of a rule. The first condition that is false ends it.
-pub(crate) type Rule = Vec<Step>;
+pub(crate) type DecodedRule = Vec<Step>;
 
 /// The offset of a register in bytes.
 pub(crate) type Register = usize;
 
+/// The register in which the translated conditions of iptables work.
+pub(super) const SCRATCH: Register = 0;
+
+/// One instruction of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
+    /// Copies a field to a register.
     Load(Register, Field),
     /// `to = (from & mask) ^ xor`.
     Mask {
@@ -21,7 +30,7 @@ pub(crate) enum Step {
         mask: Vec<u8>,
         xor: Vec<u8>,
     },
-    /// Any other function.
+    /// Writes any other function of `from` to `to`, such as a hash or the value in a map.
     Derive {
         from: Register,
         to: Register,
@@ -60,8 +69,10 @@ pub(crate) enum SetId {
     Ipset(u16),
 }
 
+/// What a step loads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Field {
+    /// A constant of the rule.
     Value(Vec<u8>),
     /// Offset and length in a header.
     Header(Header, usize, usize),
@@ -72,13 +83,18 @@ pub(crate) enum Field {
     OutputIndex,
     InputName,
     OutputName,
+    /// `ct state`.
     State,
     /// The state as the match `conntrack` of iptables numbers it, with the states for NAT.
     IptablesState,
+    /// `ct direction`.
     Direction,
+    /// `ct status`.
     Status,
+    /// `meta mark`.
     Mark,
-    /// A property of the source or of the input port, such as the type of the address. The same for all packets of a direction.
+    /// A property of the source or of the input port, such as the type of the address. It is equal for all packets of a
+    /// direction.
     Origin,
     /// One byte: 1 if the destination is an address of the host.
     IsLocal,
@@ -106,8 +122,50 @@ pub(crate) enum Verdict {
     Goto(String),
 }
 
+impl Field {
+    /// The ports in the header of TCP, UDP or SCTP.
+    pub(super) const SOURCE_PORT: Self = Self::Header(Header::Transport, 0, 2);
+    pub(super) const DESTINATION_PORT: Self = Self::Header(Header::Transport, 2, 2);
+}
+
+/// The offsets of fields in an IP header, in bytes (RFC 791, section 3.1; RFC 8200, section 3).
+#[derive(Clone, Copy)]
+pub(super) struct IpHeader {
+    pub protocol: usize,
+    pub source: usize,
+    pub destination: usize,
+    pub address_length: usize,
+}
+
+impl IpHeader {
+    pub const IPV4: Self = Self {
+        protocol: 9,
+        source: 12,
+        destination: 16,
+        address_length: 4,
+    };
+    pub const IPV6: Self = Self {
+        protocol: 6,
+        source: 8,
+        destination: 24,
+        address_length: 16,
+    };
+
+    pub fn of(family: IpFamily) -> Self {
+        family.choose(Self::IPV4, Self::IPV6)
+    }
+
+    pub fn source_field(self) -> Field {
+        Field::Header(Header::Network, self.source, self.address_length)
+    }
+
+    pub fn destination_field(self) -> Field {
+        Field::Header(Header::Network, self.destination, self.address_length)
+    }
+}
+
 impl Step {
-    /// The value of a comparison with a single value.
+    /// The value with which this step compares a register; `None` unless it is a comparison with a single value.
     pub(super) fn compared_value(&self) -> Option<&[u8]> {
         let Self::Compare { ranges, .. } = self else {
             return None;
@@ -131,11 +189,13 @@ pub(super) struct Equality<'a> {
 impl Equality<'_> {
     /// Whether all bits of the field are compared.
     pub fn is_exact(&self) -> bool {
-        self.mask.into_iter().flatten().all(|byte| *byte == 0xff)
+        self.mask
+            .is_none_or(|mask| mask.iter().all(|byte| *byte == 0xff))
     }
 }
 
-/// `nft` and iptables compare each field before they load the next one.
+/// The conditions of a rule that compare a field with one value: a load, optionally a mask, and a comparison. These steps
+/// are adjacent, because `nft` and iptables compare each field before they load the next one.
 pub(super) fn equalities(rule: &[Step]) -> impl Iterator<Item = Equality<'_>> {
     (0..rule.len()).filter_map(|position| {
         let (field, mask, comparison) = match &rule[position..] {
@@ -158,24 +218,35 @@ pub(super) fn equalities(rule: &[Step]) -> impl Iterator<Item = Equality<'_>> {
 }
 
 /// The steps that compare a field with a value in the bits of a mask.
-pub(super) fn masked(field: Field, mask: &[u8], value: &[u8], is_inverted: bool) -> [Step; 3] {
+pub(super) fn compare_masked(
+    field: Field,
+    mask: &[u8],
+    value: &[u8],
+    is_inverted: bool,
+) -> [Step; 3] {
     let value: Vec<u8> = value
         .iter()
         .zip(mask)
         .map(|(byte, mask)| byte & mask)
         .collect();
     [
-        Step::Load(0, field),
+        Step::Load(SCRATCH, field),
         Step::Mask {
-            from: 0,
-            to: 0,
+            from: SCRATCH,
+            to: SCRATCH,
             mask: mask.to_vec(),
             xor: vec![0; mask.len()],
         },
         Step::Compare {
-            register: 0,
+            register: SCRATCH,
             ranges: vec![value.clone()..=value],
             is_inverted,
         },
     ]
+}
+
+/// The steps that match if a field has any of these bits, or with `is_inverted` none of them.
+pub(super) fn has_any_bit(field: Field, bits: &[u8], is_inverted: bool) -> [Step; 3] {
+    // The masked field differs from zero.
+    compare_masked(field, bits, &vec![0; bits.len()], !is_inverted)
 }

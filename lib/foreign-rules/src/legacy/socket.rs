@@ -1,4 +1,5 @@
-//! The socket options by which the kernel returns a table of iptables-legacy. No crate passes an argument in the buffer of `getsockopt`.
+//! The socket options by which the kernel returns a table of iptables-legacy. No crate passes an argument in the buffer
+//! of `getsockopt`.
 
 #![allow(
     unsafe_code,
@@ -10,7 +11,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use nix::errno::Errno;
 use nix::libc;
 
-/// The kernel reads the request from the buffer, and writes the reply to it.
+/// Calls `getsockopt`. The kernel reads the request from the buffer, and writes the reply to it.
 pub(super) fn get_option(
     socket: BorrowedFd<'_>,
     level: i32,
