@@ -11,6 +11,7 @@ mod socket;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
@@ -162,7 +163,12 @@ type ChainStarts = BTreeMap<usize, String>;
 impl Layout {
     /// The wanted tables that exist. A request for any other table would load its module and create it.
     pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
-        let names = fs::read_to_string(self.names_file).unwrap_or_default();
+        let names = match fs::read_to_string(self.names_file) {
+            Ok(names) => names,
+            // The module is not loaded, so there are no tables.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) => return Err(Error::io(format!("read {}", self.names_file))(error)),
+        };
         names
             .lines()
             .filter(|name| is_wanted(name))
@@ -433,5 +439,22 @@ impl<'a> Extension<'a> {
             revision: u32::from(*revision),
             info,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tables_listed_in(names_file: &'static str) -> Result<Vec<LegacyTable>> {
+        let [ipv4, _] = LAYOUTS;
+        Layout { names_file, ..ipv4 }.tables(|_| true)
+    }
+
+    #[test]
+    fn only_a_missing_list_of_tables_means_no_tables() {
+        assert_eq!(tables_listed_in("/proc/no-such-file").unwrap(), []);
+        let error = tables_listed_in("/").unwrap_err();
+        assert_eq!(error.errno(), Some(Errno::EISDIR), "{error}");
     }
 }
