@@ -10,19 +10,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::forwarding::Interests;
-use super::message::{Interest, Message};
+use super::message::{GroupMessage, Interest};
 
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(32);
-/// The pods of a node keep listening while its daemon is stopped, so its groups are kept for much longer than a restart takes.
+/// How long the groups of a silent peer are kept. The pods of a node keep listening while its daemon is stopped, so its
+/// groups are kept for much longer than a restart takes.
 const LIFETIME: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
-    /// `None` until the bridge has been read.
+    /// The groups of this node; `None` until the bridge has been read.
     own: Option<Interest>,
-    /// By the first address of a pod CIDR, which their VXLAN device has.
-    peers: BTreeMap<IpAddr, Peer>,
+    /// The peers by their address in the overlay: the first one of a pod CIDR, which their VXLAN device has.
+    peers: BTreeMap<IpAddr, PeerSchedule>,
     interests: Interests,
     /// When each interest is forgotten.
     deadlines: BTreeMap<IpAddr, Instant>,
@@ -30,11 +31,15 @@ pub(super) struct Exchange {
     has_changed: bool,
 }
 
+/// When a peer gets the groups of this node.
 #[derive(Debug)]
-struct Peer {
+struct PeerSchedule {
+    /// The peer's underlay address.
     endpoint: IpAddr,
     has_answered: bool,
+    /// When the next datagram is due.
     next: Instant,
+    /// The time from the next datagram to the one after it.
     interval: Duration,
 }
 
@@ -43,6 +48,7 @@ impl Exchange {
         &self.interests
     }
 
+    /// Whether the interests of the peers have changed since the last call.
     pub fn take_change(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -55,21 +61,23 @@ impl Exchange {
         }
     }
 
+    /// Sets the groups of this node. After a change, a datagram to each peer is due.
     pub fn set_own(&mut self, interest: Interest, now: Instant) {
         if self.own.as_ref() != Some(&interest) {
             self.own = Some(interest);
             for peer in self.peers.values_mut() {
-                (peer.next, peer.interval) = (now, FIRST_INTERVAL);
+                peer.next = now;
+                peer.interval = FIRST_INTERVAL;
             }
         }
     }
 
-    /// `peers` has the underlay address of each peer, by its address in the overlay.
+    /// Sets the underlay address of each peer, by its address in the overlay. A datagram is due to each new or moved one.
     pub fn set_peers(&mut self, peers: &BTreeMap<IpAddr, IpAddr>, now: Instant) {
         self.peers
             .retain(|address, peer| peers.get(address) == Some(&peer.endpoint));
         for (address, endpoint) in peers {
-            self.peers.entry(*address).or_insert(Peer {
+            self.peers.entry(*address).or_insert(PeerSchedule {
                 endpoint: *endpoint,
                 has_answered: false,
                 next: now,
@@ -82,12 +90,16 @@ impl Exchange {
     pub fn expire(&mut self, members: Option<&BTreeSet<IpAddr>>, now: Instant) {
         self.deadlines.retain(|endpoint, deadline| {
             let is_kept = *deadline > now && members.is_none_or(|all| all.contains(endpoint));
-            self.has_changed |= !is_kept && self.interests.remove(endpoint).is_some();
+            if !is_kept {
+                let removed = self.interests.remove(endpoint);
+                self.has_changed |= removed.is_some();
+            }
             is_kept
         });
     }
 
-    pub fn receive(&mut self, from: IpAddr, message: Message, now: Instant) {
+    /// Records the message of the peer with the overlay address `from`. That of an unknown sender is ignored.
+    pub fn receive(&mut self, from: IpAddr, message: GroupMessage, now: Instant) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -102,24 +114,28 @@ impl Exchange {
         }
     }
 
-    /// The datagrams that are due, with their destinations.
-    pub fn datagrams(&mut self, now: Instant) -> Vec<(IpAddr, Vec<u8>)> {
+    /// Returns the datagrams that are due, with their destinations, and schedules their repetition.
+    pub fn take_due_datagrams(&mut self, now: Instant) -> Vec<(IpAddr, Vec<u8>)> {
         let Some(own) = &self.own else {
             return Vec::new();
         };
-        let due = self.peers.iter_mut().filter(|(_, peer)| peer.next <= now);
-        due.map(|(address, peer)| {
+        let mut datagrams = Vec::new();
+        for (address, peer) in &mut self.peers {
+            if peer.next > now {
+                continue;
+            }
             peer.next = now + peer.interval;
             peer.interval = MAX_INTERVAL.min(2 * peer.interval);
-            let message = Message {
+            let message = GroupMessage {
                 interest: own.clone(),
                 wants_reply: !peer.has_answered,
             };
-            (*address, message.encode())
-        })
-        .collect()
+            datagrams.push((*address, message.encode()));
+        }
+        datagrams
     }
 
+    /// When the next datagram is due; `None` without peers, and until the groups of this node are known.
     pub fn next_datagram(&self) -> Option<Instant> {
         self.own.as_ref()?;
         self.peers.values().map(|peer| peer.next).min()
@@ -152,9 +168,9 @@ mod tests {
 
     /// Returns the number of datagrams.
     fn deliver(from: (&mut Exchange, u8), to: &mut Exchange, now: Instant) -> usize {
-        let datagrams = from.0.datagrams(now);
+        let datagrams = from.0.take_due_datagrams(now);
         for (_, bytes) in &datagrams {
-            to.receive(address(from.1), Message::decode(bytes).unwrap(), now);
+            to.receive(address(from.1), GroupMessage::decode(bytes).unwrap(), now);
         }
         datagrams.len()
     }
@@ -163,7 +179,7 @@ mod tests {
     fn lost_datagram_is_repeated_and_a_restarted_node_gets_one_reply() {
         let start = Instant::now();
         let (mut a, mut b) = (node(1, 2, start), node(2, 1, start));
-        assert_eq!(a.datagrams(start).len(), 1);
+        assert_eq!(a.take_due_datagrams(start).len(), 1);
         let now = a.next_datagram().unwrap();
         deliver((&mut a, 1), &mut b, now);
         assert_eq!(b.interests()[&endpoint(1)], group(1));

@@ -1,7 +1,7 @@
 //! The table `bridge heddle_multicast`: only multicast of applications passes the port, in both directions. The bridges of all nodes stay
 //! separate links for unicast, broadcast, neighbour discovery and snooping.
 
-use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
+use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction};
 use node_api::names::MULTICAST_DEVICE;
 
 const FRAMES: &str = "frames";
@@ -11,38 +11,38 @@ const FILTER_PRIORITY: i32 = -200;
 /// The ICMPv6 types of MLD (RFC 2710, RFC 3810), neighbour discovery (RFC 4861) and multicast router discovery (RFC 4286).
 const LINK_CONTROL: [u8; 12] = [130, 131, 132, 133, 134, 135, 136, 137, 143, 151, 152, 153];
 
+/// Adds the chains and rules of the table.
 pub(super) fn fill(transaction: &mut Transaction) {
-    let mut add_chain = |name, hook, rules: Vec<Expr>| {
-        transaction.add_chain(&Chain { name, hook });
-        for rule in rules {
-            transaction.add_rule(name, rule, None);
-        }
-    };
-    let mut packets = vec![
-        Expr::udp().then(Expr::accept()),
-        Expr::igmp().then(Expr::drop_packet()),
-    ];
-    packets
-        .extend(LINK_CONTROL.map(|message| Expr::icmpv6_type(message).then(Expr::drop_packet())));
-    add_chain(PACKETS, None, packets);
+    // IP packets to a group pass, unless they control the link.
+    transaction.add_regular_chain(PACKETS);
+    transaction.add_rule(PACKETS, Expr::udp().then(Expr::accept()), None);
+    transaction.add_rule(PACKETS, Expr::igmp().then(Expr::drop_packet()), None);
+    for message in LINK_CONTROL {
+        let rule = Expr::icmpv6_type(message).then(Expr::drop_packet());
+        transaction.add_rule(PACKETS, rule, None);
+    }
 
-    let to_group = |family| Expr::frame_is_for_group(family).then(Expr::goto(PACKETS));
-    let mut frames = Vec::from(IpFamily::ALL.map(to_group));
-    frames.push(Expr::drop_packet());
-    add_chain(FRAMES, None, frames);
+    // All other frames are dropped.
+    transaction.add_regular_chain(FRAMES);
+    for family in IpFamily::ALL {
+        let rule = Expr::frame_is_for_group(family).then(Expr::goto(PACKETS));
+        transaction.add_rule(FRAMES, rule, None);
+    }
+    transaction.add_rule(FRAMES, Expr::drop_packet(), None);
 
-    let received = Expr::input_interface(MULTICAST_DEVICE, Op::Equal);
-    let sent = Expr::output_interface(MULTICAST_DEVICE, Op::Equal);
-    for (name, hook, frames) in [
-        ("received", Hook::BRIDGE_PREROUTING, received),
+    let from_port = Expr::input_interface(MULTICAST_DEVICE, Op::Equal);
+    let to_port = Expr::output_interface(MULTICAST_DEVICE, Op::Equal);
+    for (name, hook, condition) in [
+        ("received", Hook::BRIDGE_PREROUTING, from_port),
         (
             "forwarded",
             Hook::FORWARD.shifted(FILTER_PRIORITY),
-            sent.clone(),
+            to_port.clone(),
         ),
         // The queries of the bridge do not pass the hook `postrouting`.
-        ("sent", Hook::OUTPUT.shifted(FILTER_PRIORITY), sent),
+        ("sent", Hook::OUTPUT.shifted(FILTER_PRIORITY), to_port),
     ] {
-        add_chain(name, Some(hook), vec![frames.then(Expr::goto(FRAMES))]);
+        transaction.add_base_chain(name, hook);
+        transaction.add_rule(name, condition.then(Expr::goto(FRAMES)), None);
     }
 }

@@ -6,18 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use itertools::iproduct;
 use netlink::link::MdbEntry;
 use netlink::{FdbEntry, Handle, Mac};
 
 use super::message::Interest;
-use super::port::Port;
+use super::port::MulticastPort;
 
+/// The unspecified groups of IPv4 and IPv6, whose entries apply to all groups without entries of their own.
 const OTHER_GROUPS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
-/// With more entries, all groups are sent to all peers.
+/// With more MDB entries than this, all groups are sent to all peers.
 const MAX_ENTRIES: usize = 65_536;
 
 /// What each peer wants, by its underlay address.
@@ -26,11 +28,12 @@ pub(super) type Interests = BTreeMap<IpAddr, Interest>;
 /// Which peers get a group that is not link-local.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Delivery {
+    /// Only the peers with a listener.
     #[default]
     Listeners,
-    /// All, because the kernel has no MDB for VXLAN.
+    /// All peers, because the kernel has no MDB for VXLAN.
     AllWithoutMdb,
-    /// All, because of [`MAX_ENTRIES`].
+    /// All peers, because of [`MAX_ENTRIES`].
     AllAboveLimit,
 }
 
@@ -44,11 +47,11 @@ pub(super) struct Forwarding {
 }
 
 impl Forwarding {
-    /// The entries that have the peers' UDP port.
+    /// Reads the FDB of the device `dev`, and selects its part of `mdb`. Only entries with the peers' UDP port count.
     pub fn read(
         handle: &mut Handle,
         dev: u32,
-        port: Port,
+        port: MulticastPort,
         mdb: &[MdbEntry],
     ) -> netlink::Result<Self> {
         let fdb = handle.fdb(dev)?.into_iter();
@@ -72,19 +75,23 @@ impl Forwarding {
         for (group, peer) in &self.groups {
             match interests.get_mut(peer) {
                 Some(interest) if group.is_unspecified() => *interest = Interest::All,
-                Some(Interest::Groups(groups)) => drop(groups.insert(*group)),
+                Some(Interest::Groups(groups)) => {
+                    groups.insert(*group);
+                }
+                // The peer wants all groups already, or the destination is no peer.
                 _ => {}
             }
         }
         interests
     }
 
-    /// Replaces these entries of a device. New entries come first, so that no listener loses a packet.
+    /// Changes the device `dev`, which has the entries of `self`, so that it serves `interests`.
+    /// New entries come first, so that no listener loses a packet.
     pub fn update(
         &self,
         handle: &mut Handle,
         dev: u32,
-        port: Port,
+        port: MulticastPort,
         interests: &Interests,
     ) -> netlink::Result<Delivery> {
         let fdb = |&dst: &IpAddr| FdbEntry {
@@ -99,9 +106,11 @@ impl Forwarding {
             dst: Some(dst),
             port: port.peer_port,
         };
-        let nowhere = OTHER_GROUPS[usize::from(port.local.is_ipv6())];
+        let [unspecified_v4, unspecified_v6] = OTHER_GROUPS;
+        let nowhere = IpFamily::of(port.local).choose(unspecified_v4, unspecified_v6);
         let (mut wanted, mut delivery) = Self::plan(interests, nowhere);
         if self.groups.is_empty() {
+            // One entry that each plan has shows whether the kernel has an MDB for VXLAN.
             match handle.execute(vec![mdb(&(nowhere, nowhere)).replace()]) {
                 Err(error) if error.is_unsupported() => {
                     wanted.groups.clear();
@@ -123,9 +132,11 @@ impl Forwarding {
         Ok(delivery)
     }
 
-    /// The kernel drops what is sent to `nowhere`. Without that entry, it would send groups without a listener to all peers.
+    /// The entries for these interests. `nowhere` is the unspecified address, and the kernel drops what is sent to it.
+    /// Without that entry, it would send groups without a listener to all peers.
     fn plan(interests: &Interests, nowhere: IpAddr) -> (Self, Delivery) {
-        let (mut groups, mut want_all) = (BTreeSet::new(), Vec::new());
+        let mut groups = BTreeSet::new();
+        let mut want_all = Vec::new();
         for (peer, interest) in interests {
             match interest {
                 Interest::Groups(wanted) => {
@@ -136,7 +147,9 @@ impl Forwarding {
         }
         let peers: BTreeSet<_> = interests.keys().copied().collect();
         let known: BTreeSet<_> = groups.iter().map(|(group, _)| *group).collect();
-        let delivery = if groups.len() + known.len() * want_all.len() > MAX_ENTRIES {
+        // A group with entries does not use those of the unspecified group, so it needs one for each peer that wants all.
+        let entry_count = groups.len() + known.len() * want_all.len();
+        let delivery = if entry_count > MAX_ENTRIES {
             groups = iproduct!(OTHER_GROUPS, peers.iter().copied()).collect();
             Delivery::AllAboveLimit
         } else {

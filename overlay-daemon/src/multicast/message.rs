@@ -1,4 +1,4 @@
-//! The datagram with which a node tells a peer the groups of its pods. Each one has the complete list.
+//! The datagram with which a node tells a peer the groups of its pods. Each datagram has the complete list.
 //!
 //! ```text
 //! "hdl*" | flags (1) | zeros (3) | number of IPv4 groups (2) | number of IPv6 groups (2) | IPv4 groups | IPv6 groups
@@ -13,6 +13,9 @@ const HEADER: usize = 12;
 /// The bytes that all groups of a node may have together.
 const MAX_GROUP_BYTES: usize = 1200;
 const _: () = assert!(HEADER + MAX_GROUP_BYTES <= MAX_MESSAGE);
+const IPV4_BYTES: usize = 4;
+const IPV6_BYTES: usize = 16;
+// The bits of the flags.
 const WANTS_REPLY: u8 = 1;
 const ALL_GROUPS: u8 = 2;
 /// The scope of IPv6 groups that is limited to one link (RFC 4291, section 2.7).
@@ -22,13 +25,20 @@ const LINK_LOCAL_SCOPE: u8 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Interest {
     Groups(BTreeSet<IpAddr>),
-    /// It has more groups than fit into a datagram.
+    /// The node has more groups than fit into a datagram.
     All,
 }
 
 impl Interest {
+    /// The interest of a node with listeners for these groups.
     pub fn of(groups: BTreeSet<IpAddr>) -> Self {
-        let length = |group: &IpAddr| if group.is_ipv4() { 4 } else { 16 };
+        let length = |group: &IpAddr| {
+            if group.is_ipv4() {
+                IPV4_BYTES
+            } else {
+                IPV6_BYTES
+            }
+        };
         if groups.iter().map(length).sum::<usize>() > MAX_GROUP_BYTES {
             Self::All
         } else {
@@ -40,31 +50,41 @@ impl Interest {
 /// Whether this is a group that is sent only to nodes with a listener. Link-local groups are sent to all: bridges do not snoop those of
 /// IPv4 (RFC 4541, section 2.1.2), and each pod has some of IPv6.
 pub(super) fn is_published(group: IpAddr) -> bool {
-    group.is_multicast()
-        && match group {
-            IpAddr::V4(v4) => !v4.octets().starts_with(&[224, 0, 0]),
-            IpAddr::V6(v6) => v6.octets()[1] & 0x0f > LINK_LOCAL_SCOPE,
+    let is_link_local = match group {
+        IpAddr::V4(v4) => v4.octets().starts_with(&[224, 0, 0]),
+        IpAddr::V6(v6) => {
+            let scope = v6.octets()[1] & 0x0f;
+            scope <= LINK_LOCAL_SCOPE
         }
+    };
+    group.is_multicast() && !is_link_local
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Message {
+pub(super) struct GroupMessage {
     pub interest: Interest,
     /// Whether the sender has had no message from the receiver since its start.
     pub wants_reply: bool,
 }
 
-impl Message {
+impl GroupMessage {
+    /// The datagram, in the wire format at the top of this file.
     pub fn encode(&self) -> Vec<u8> {
         let mut flags = if self.wants_reply { WANTS_REPLY } else { 0 };
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
         match &self.interest {
             Interest::All => flags |= ALL_GROUPS,
-            Interest::Groups(groups) => groups.iter().for_each(|group| match group {
-                IpAddr::V4(group) => v4.push(group.octets()),
-                IpAddr::V6(group) => v6.push(group.octets()),
-            }),
+            Interest::Groups(groups) => {
+                for group in groups {
+                    match group {
+                        IpAddr::V4(group) => v4.push(group.octets()),
+                        IpAddr::V6(group) => v6.push(group.octets()),
+                    }
+                }
+            }
         }
+        // `Interest::of` keeps the counts far below the maximum.
         let count = |count| u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes();
         let parts: [&[u8]; 6] = [
             Kind::Groups.magic(),
@@ -77,36 +97,46 @@ impl Message {
         parts.concat()
     }
 
+    /// `None` if the datagram is malformed or too long, or names an address that is no [published](is_published) group.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[flags, _, _, _, a, b, c, d], groups) = bytes
-            .strip_prefix(Kind::Groups.magic())?
-            .split_first_chunk::<8>()?;
-        let count = |bytes| usize::from(u16::from_be_bytes(bytes));
-        let (v4, v6) = groups.split_at_checked(4 * count([a, b]))?;
-        if groups.len() > MAX_GROUP_BYTES || v6.len() != 16 * count([c, d]) {
+        let rest = bytes.strip_prefix(Kind::Groups.magic())?;
+        let (&[flags, _, _, _], rest) = rest.split_first_chunk::<4>()?;
+        let (v4_count, rest) = rest.split_first_chunk::<2>()?;
+        let (v6_count, group_bytes) = rest.split_first_chunk::<2>()?;
+        let v4_length = IPV4_BYTES * usize::from(u16::from_be_bytes(*v4_count));
+        let v6_length = IPV6_BYTES * usize::from(u16::from_be_bytes(*v6_count));
+        let (v4, v6) = group_bytes.split_at_checked(v4_length)?;
+        if group_bytes.len() > MAX_GROUP_BYTES || v6.len() != v6_length {
             return None;
         }
-        let v4 = v4.as_chunks::<4>().0.iter().copied().map(IpAddr::from);
-        let v6 = v6.as_chunks::<16>().0.iter().copied().map(IpAddr::from);
-        let groups: BTreeSet<_> = v4.chain(v6).collect();
-        groups.iter().copied().all(is_published).then_some(Self {
-            interest: if flags & ALL_GROUPS == 0 {
-                Interest::Groups(groups)
-            } else {
-                Interest::All
-            },
+        let (v4, _) = v4.as_chunks::<IPV4_BYTES>();
+        let (v6, _) = v6.as_chunks::<IPV6_BYTES>();
+        let mut groups = BTreeSet::new();
+        groups.extend(v4.iter().copied().map(IpAddr::from));
+        groups.extend(v6.iter().copied().map(IpAddr::from));
+        if !groups.iter().copied().all(is_published) {
+            return None;
+        }
+        let interest = if flags & ALL_GROUPS == 0 {
+            Interest::Groups(groups)
+        } else {
+            Interest::All
+        };
+        Some(Self {
+            interest,
             wants_reply: flags & WANTS_REPLY != 0,
         })
     }
 }
 
-/// The groups of a peer: an accepted datagram is within the limit, and is encoded without a change of its meaning.
+/// The fuzz target for the datagram of a peer. It asserts that an accepted one is within the limit, and is encoded
+/// without a change of its meaning.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn fuzz(bytes: &[u8]) {
-    if let Some(message) = Message::decode(bytes) {
+    if let Some(message) = GroupMessage::decode(bytes) {
         let encoded = message.encode();
         assert!(encoded.len() <= MAX_MESSAGE);
-        assert_eq!(Message::decode(&encoded), Some(message));
+        assert_eq!(GroupMessage::decode(&encoded), Some(message));
     }
 }
 
@@ -116,11 +146,11 @@ mod tests {
     use super::*;
 
     fn decoded(groups: impl IntoIterator<Item = IpAddr>) -> Option<Interest> {
-        let message = Message {
+        let message = GroupMessage {
             interest: Interest::Groups(groups.into_iter().collect()),
             wants_reply: true,
         };
-        Message::decode(&message.encode()).map(|message| message.interest)
+        GroupMessage::decode(&message.encode()).map(|message| message.interest)
     }
 
     #[test]

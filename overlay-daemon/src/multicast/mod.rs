@@ -44,7 +44,7 @@ const MULTICAST_TABLE: Table = Table {
 
 produces!(Multicast: MulticastReport);
 
-/// Peers repeat the datagrams that do not fit.
+/// The length of the queue of received datagrams. Peers repeat those that do not fit.
 const MAX_QUEUED_DATAGRAMS: usize = 1024;
 
 /// The entry point.
@@ -55,6 +55,7 @@ impl Feature for Multicast {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         if !context.config.multicast {
             match remove() {
+                // A port that stays would carry unencrypted frames.
                 Err(error) if context.config.encryption == Encryption::Required => {
                     return Err(Error::Host(error.into()));
                 }
@@ -63,7 +64,8 @@ impl Feature for Multicast {
             }
             return Ok(());
         }
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let datagrams = state
             .shared::<Channel>()
             .register(&[Kind::Groups], MAX_QUEUED_DATAGRAMS);
@@ -107,5 +109,6 @@ impl Feature for Multicast {
 /// The kernel's error.
 pub fn remove() -> netlink::Result<bool> {
     let had_port = port::delete(&mut Handle::new()?)?;
-    Ok(delete_table(MULTICAST_TABLE)? || had_port)
+    let had_table = delete_table(MULTICAST_TABLE)?;
+    Ok(had_port || had_table)
 }

@@ -12,15 +12,15 @@ use crate::overlay::plan::Peers;
 /// The peers that the overlay reaches.
 #[derive(Debug, Default)]
 pub(super) struct Reachable {
-    /// The underlay address of each one, by its address in the overlay.
+    /// The underlay address of each peer, by its address in the overlay.
     pub endpoints: BTreeMap<IpAddr, IpAddr>,
-    /// The names of those without an underlay address of the device's family.
+    /// The names of the peers without an underlay address of the device's family.
     pub other_family: Vec<String>,
 }
 
 impl Reachable {
-    /// For a node with these pod CIDRs, whose device has the underlay address `local`. Both nodes select the first common family of their
-    /// pod CIDRs.
+    /// Sorts the peers of a node with these pod CIDRs, whose device has the underlay address `local`. For the addresses
+    /// in the overlay, both nodes select the first common family of their pod CIDRs; a peer without one is left out.
     pub fn new(peers: &Peers, own_cidrs: &[IpNetwork], local: IpAddr) -> Self {
         let mut reachable = Self::default();
         for (name, peer) in peers {
@@ -42,8 +42,11 @@ impl Reachable {
 
 /// The underlay addresses of the nodes that may get unencrypted multicast. `None` until all nodes are known.
 pub(super) fn members(membership: &Membership) -> Option<BTreeSet<IpAddr>> {
+    if !membership.is_settled {
+        return None;
+    }
     let nodes = membership.nodes.iter();
     let unencrypted = nodes.filter(|node| node.tunnel_keys.is_none());
     let endpoints = unencrypted.flat_map(|node| node.endpoints.iter().copied());
-    membership.is_settled.then(|| endpoints.collect())
+    Some(endpoints.collect())
 }

@@ -4,15 +4,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use netlink::link::{self, QueryIntervals, Vxlan, VxlanInfo};
-use netlink::{Handle, Link, Mac, Request};
+use netlink::{Handle, Link, Mac};
 use node_api::config::Config;
 use node_api::names::{DEVICE, MULTICAST_DEVICE, MULTICAST_VNI_BIT, vtep_mac};
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::core::sysctls;
 
-/// Shorter than the kernel's. A new pod gets a query at once, and no neighbour solicitation until it has answered. The second query matters
-/// when snooping starts: the bridge floods the first answers, which suppresses those of other listeners (RFC 2236, section 3).
+/// The intervals of the bridge's querier, which are shorter than the kernel's. A new pod gets a query at once, and no
+/// neighbour solicitation until it has answered. The second query matters when snooping starts: the bridge floods the
+/// first answers, which suppresses those of other listeners (RFC 2236, section 3).
 ///
 /// The queries have the kernel's default versions, IGMPv2 and MLDv1. The source check drops MLDv2 reports of pods that were added without
 /// snooping.
@@ -23,7 +24,7 @@ const INTERVALS: QueryIntervals = QueryIntervals {
 
 /// The desired device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Port {
+pub(super) struct MulticastPort {
     /// The first underlay address. A device has one address family, and a second port would need a spanning tree.
     pub local: IpAddr,
     udp_port: u16,
@@ -32,16 +33,17 @@ pub(super) struct Port {
     mtu: u32,
 }
 
-/// The interface indices.
+/// The interface indexes of the device and of the bridge.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Links {
+pub(super) struct LinkIndexes {
     pub device: u32,
     /// `None` until the plugin has added the first pod.
     pub bridge: Option<u32>,
 }
 
-impl Port {
-    /// The same as the first device of the overlay, whose UDP port differs from the configured one while another process holds that.
+impl MulticastPort {
+    /// The desired device, which has the address, UDP port and MTU of the overlay's first device; `None` without that
+    /// one. The UDP port differs from the configured one while another process holds that.
     pub fn read(handle: &mut Handle, config: &Config) -> netlink::Result<Option<Self>> {
         Ok(handle.link(DEVICE)?.and_then(|link| {
             let info = link.vxlan?;
@@ -54,9 +56,14 @@ impl Port {
         }))
     }
 
-    /// Creates or corrects the device. It is up only as a port of the bridge, because the filter sees no other frames.
-    pub fn apply(self, handle: &mut Handle, config: &Config) -> netlink::Result<Option<Links>> {
-        let Some(device) = self.device(handle, config)? else {
+    /// Creates or corrects the device, and starts the snooping of the bridge. The device is up only as a port of the
+    /// bridge, because the filter sees no other frames. `None` if another program has deleted the new device.
+    pub fn apply(
+        self,
+        handle: &mut Handle,
+        config: &Config,
+    ) -> netlink::Result<Option<LinkIndexes>> {
+        let Some(device) = self.ensure_device(handle, config)? else {
             return Ok(None);
         };
         let index = device.index;
@@ -69,11 +76,13 @@ impl Port {
             None if device.up => handle.execute(vec![link::set_down(index)])?,
             None => {}
             Some((bridge, settings)) => {
-                let is_ready = device.port.is_some_and(|port| port.multicast_only);
-                if !(is_ready && device.up && device.master == Some(bridge)) {
+                let is_multicast_only = device.port.is_some_and(|port| port.multicast_only);
+                let is_attached = is_multicast_only && device.up && device.master == Some(bridge);
+                if !is_attached {
                     attach(handle, config, index, bridge)?;
                 }
-                if !(settings.multicast_snooping && settings.multicast_querier) {
+                let is_snooping = settings.multicast_snooping && settings.multicast_querier;
+                if !is_snooping {
                     handle.execute(vec![
                         INTERVALS.request(bridge),
                         link::set_multicast_snooping(bridge, true),
@@ -82,14 +91,15 @@ impl Port {
                 }
             }
         }
-        Ok(Some(Links {
+        Ok(Some(LinkIndexes {
             device: index,
             bridge: bridge.map(|(index, _)| index),
         }))
     }
 
-    /// `None` if another program has deleted the new device.
-    fn device(self, handle: &mut Handle, config: &Config) -> netlink::Result<Option<Link>> {
+    /// Returns the device, after creating it or replacing one with other VXLAN settings; `None` if another program has
+    /// deleted the new device.
+    fn ensure_device(self, handle: &mut Handle, config: &Config) -> netlink::Result<Option<Link>> {
         let info = VxlanInfo {
             vni: vni(config),
             local: Some(self.local),
@@ -112,14 +122,18 @@ impl Port {
     }
 }
 
+/// The VNI of the device, which differs from the overlay's in one bit.
 fn vni(config: &Config) -> u32 {
     config.vni ^ MULTICAST_VNI_BIT
 }
 
+/// Makes the device a port of the bridge that gets only multicast, and sets it up.
 fn attach(handle: &mut Handle, config: &Config, device: u32, bridge: u32) -> netlink::Result<()> {
     // The device itself would send MLD reports past the filter. The filters of the peers drop them, so a failure does no harm.
     let key = format!("net/ipv6/conf/{MULTICAST_DEVICE}/disable_ipv6");
-    let _ = sysctls::ensure(config, &key, "1");
+    if let Err(problem) = sysctls::ensure(config, &key, "1") {
+        debug!(%problem, "cannot disable IPv6 on the port for multicast");
+    }
     handle.execute(vec![
         link::set_master(device, Some(bridge)),
         link::set_multicast_only(MULTICAST_DEVICE),
@@ -149,16 +163,17 @@ pub(super) fn delete(handle: &mut Handle) -> netlink::Result<bool> {
     let Some(device) = handle.link(MULTICAST_DEVICE)? else {
         return Ok(false);
     };
-    let restore = |bridge| -> [Request; 3] {
-        [
-            link::set_multicast_querier(bridge, false),
-            link::set_multicast_snooping(bridge, false),
-            QueryIntervals::DEFAULT.request(bridge),
-        ]
-    };
-    let requests = device.master.into_iter().flat_map(restore);
-    match handle.execute(requests.chain([link::delete(device.index)]).collect()) {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(true),
+    let mut requests = Vec::new();
+    if let Some(bridge) = device.master {
+        requests.push(link::set_multicast_querier(bridge, false));
+        requests.push(link::set_multicast_snooping(bridge, false));
+        requests.push(QueryIntervals::DEFAULT.request(bridge));
+    }
+    requests.push(link::delete(device.index));
+    match handle.execute(requests) {
+        Ok(()) => Ok(true),
+        // Another program has deleted the bridge or the device meanwhile.
+        Err(error) if error.is_not_found() => Ok(true),
+        Err(error) => Err(error),
     }
 }

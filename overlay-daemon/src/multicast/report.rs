@@ -15,7 +15,7 @@ const LISTED_PEERS: usize = 5;
 pub(super) struct MulticastReport {
     /// The number of groups with a listener on this node, without link-local ones.
     pub groups: usize,
-    /// Whether they are too many to be published.
+    /// Whether those groups are too many to be published.
     pub wants_all: bool,
     /// The number of peers that take part.
     pub peers: usize,
@@ -26,37 +26,45 @@ pub(super) struct MulticastReport {
 }
 
 impl MulticastReport {
-    pub fn notes(&self) -> impl Iterator<Item = String> {
+    /// The notes for the status: where multicast goes to nodes without a listener.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
         let flooding = match self.delivery {
             Delivery::Listeners => None,
             Delivery::AllWithoutMdb => Some("the kernel has no MDB for VXLAN (Linux 6.4)"),
             Delivery::AllAboveLimit => Some("they have too many groups together"),
         };
-        let sent = flooding.map(|reason| {
-            format!("multicast is sent to all peers, also to those without a listener: {reason}")
-        });
-        let received = self.wants_all.then(|| {
+        if let Some(reason) = flooding {
+            notes.push(format!(
+                "multicast is sent to all peers, also to those without a listener: {reason}"
+            ));
+        }
+        if self.wants_all {
             let groups = self.groups;
-            format!("this node receives all multicast: its {groups} groups are too many to publish")
-        });
-        sent.into_iter().chain(received)
+            notes.push(format!(
+                "this node receives all multicast: its {groups} groups are too many to publish"
+            ));
+        }
+        notes
     }
 
-    pub fn warnings(&self) -> impl Iterator<Item = Warning> {
-        let warning =
-            |text: String, remedy: String| Warning::new(ABOUT, Severity::Error, text, remedy);
-        let failed = self.problem.clone().map(|problem| {
+    /// The warnings about a failed pass, and about peers that multicast does not reach.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        if let Some(problem) = &self.problem {
             let text = format!("multicast between nodes may not work: {}", problem.cause);
-            let other = || "correct this, or set \"multicast\" to false".to_owned();
-            warning(text, problem.remedy.unwrap_or_else(other))
-        });
-        let unreachable = (!self.other_family.is_empty()).then(|| {
+            let general_remedy = "correct this, or set \"multicast\" to false";
+            let remedy = problem.remedy.as_deref().unwrap_or(general_remedy);
+            warnings.push(Warning::new(ABOUT, Severity::Error, text, remedy));
+        }
+        if !self.other_family.is_empty() {
             let names = self.other_family.iter().take(LISTED_PEERS).join(", ");
-            warning(
-                format!("multicast does not reach peers without an IPv4 address on the underlay: {names}"),
-                "give all nodes such an address, or none".to_owned(),
-            )
-        });
-        failed.into_iter().chain(unreachable)
+            let text = format!(
+                "multicast does not reach peers without an IPv4 address on the underlay: {names}"
+            );
+            let remedy = "give all nodes such an address, or none";
+            warnings.push(Warning::new(ABOUT, Severity::Error, text, remedy));
+        }
+        warnings
     }
 }

@@ -1,18 +1,18 @@
 //! Keeps the kernel's objects and the peers up to date. A pass reads all objects, and writes the differences.
+//!
+//! Each round of the loop handles an event, runs a pass if one is due, sends the due datagrams, and pauses.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_util::ticks;
+use netlink::link::MdbEntry;
 use netlink::{Event, Handle};
 use node_api::Problem;
 use node_api::config::Config;
-use tokio::net::UnixDatagram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -21,16 +21,18 @@ use super::MULTICAST_TABLE;
 use super::exchange::Exchange;
 use super::filter;
 use super::forwarding::Forwarding;
-use super::message::{Interest, Message, is_published};
+use super::message::{GroupMessage, Interest, is_published};
 use super::peers::{self, Reachable};
-use super::port::{self, Links, Port};
+use super::port::{self, LinkIndexes, MulticastPort};
 use super::report::MulticastReport;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 use crate::nft::{KernelTable, ManagedTable, Monitor};
 use crate::overlay::Report;
 use crate::peers::{Channel, Datagram, Sockets};
+use crate::system::readiness::Readiness;
 
+/// The time between two passes if nothing changes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Pods decide how often groups change, so each round is followed by a pause: a multiple of its duration, and some time for each datagram.
@@ -41,6 +43,7 @@ const PAUSE_PER_DATAGRAM: Duration = Duration::from_micros(200);
 /// The kernel joins this group on the bridge when forwarding is switched on there. No pod listens to it.
 const SITE_ROUTERS: IpAddr = IpAddr::V6(Ipv6Addr::new(0xff05, 0, 0, 0, 0, 0, 0, 2));
 
+/// The task of the thread. After a failure, it reports the problem and starts again.
 pub(super) async fn run(
     config: Config,
     state: State,
@@ -53,39 +56,20 @@ pub(super) async fn run(
     }
 }
 
-/// Fails only if a socket does.
+/// Opens the sockets and runs the loop. Fails only if a socket does.
 async fn follow(
     config: &Config,
     state: &State,
     datagrams: &mut mpsc::Receiver<Datagram>,
 ) -> Result<Infallible, Problem> {
-    let failed = |error| Problem::new("kernel", format!("cannot wait for events: {error}"));
     let mut monitor = netlink::Monitor::multicast()?;
-    // Only for its readiness: `AsyncFd` has no safe constructor.
-    let events = monitor.as_fd().try_clone_to_owned().map_err(failed)?;
-    let events = UnixDatagram::from_std(events.into()).map_err(failed)?;
+    let readiness = Readiness::of(&monitor)
+        .map_err(|error| Problem::new("kernel", format!("cannot wait for events: {error}")))?;
     let drift = Arc::new(Notify::new());
-    let notify = Arc::clone(&drift);
-    let tables = state.shared::<Monitor>();
-    let mut worker = Worker {
-        config,
-        handle: Handle::new()?,
-        table: tables.manage(MULTICAST_TABLE, move || notify.notify_one())?,
-        output: state.output(),
-        exchange: Exchange::default(),
-        port: None,
-        channel: state.shared(),
-        sockets: Sockets::for_bursts()
-            .map_err(|error| Problem::new("kernel", format!("cannot open a socket: {error}")))?,
-        other_family: Vec::new(),
-        members: None,
-        links: None,
-        has_adopted: false,
-        next_pass: Instant::now(),
-    };
-    let (mut overlay, mut membership) = (state.watch::<Report>(), state.watch::<Membership>());
-    overlay.mark_changed();
-    membership.mark_changed();
+    let mut worker = MulticastWorker::new(config, state, Arc::clone(&drift))?;
+    // The current values of both count as changes.
+    let mut overlay = state.watch::<Report>();
+    let mut membership = state.watch::<Membership>();
     loop {
         let next_datagram = worker.exchange.next_datagram();
         tokio::select! {
@@ -95,78 +79,103 @@ async fn follow(
             }
             Ok(()) = membership.changed() => worker.members = peers::members(&membership.borrow_and_update()),
             Some(datagram) = datagrams.recv() => worker.receive(&datagram),
-            _ = events.readable() => {
+            // A fault of the socket shows when it is read.
+            _ = readiness.wait() => {
                 let mut is_idle = true;
                 monitor.drain(|event| {
                     is_idle = false;
                     worker.handle_event(event);
                 })?;
                 if is_idle {
-                    // This clears the readiness.
-                    let _ = events.try_io(tokio::io::Interest::READABLE, || Err::<(), _>(ErrorKind::WouldBlock.into()));
+                    readiness.clear();
                 }
             }
             () = drift.notified() => worker.next_pass = Instant::now(),
             () = ticks::until(next_datagram) => {}
             () = ticks::until(Some(worker.next_pass)) => {}
         }
-        let start = Instant::now();
-        for _ in 0..datagrams.len() {
-            if let Ok(datagram) = datagrams.try_recv() {
-                worker.receive(&datagram);
-            }
-        }
-        worker.pass_if_due();
-        let sent = worker.send();
-        let pause = start.elapsed() * PAUSE_FACTOR + PAUSE_PER_DATAGRAM * sent;
-        sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE)).await;
+        let pause = worker.finish_round(datagrams);
+        sleep(pause).await;
     }
 }
 
-struct Worker<'a> {
+/// The state of the loop.
+struct MulticastWorker<'a> {
     config: &'a Config,
     handle: Handle,
     table: KernelTable,
     output: watch::Sender<MulticastReport>,
     exchange: Exchange,
-    /// `None` until the overlay has written its guards.
-    port: Option<Port>,
+    /// The desired device; `None` until the overlay has written its guards.
+    port: Option<MulticastPort>,
     channel: Channel,
     sockets: Sockets,
+    /// The names of the peers without an underlay address of the device's family.
     other_family: Vec<String>,
+    /// The underlay addresses of the nodes that may get multicast; `None` until all nodes are known.
     members: Option<BTreeSet<IpAddr>>,
-    links: Option<Links>,
+    /// The links that the last pass has found; `None` before the first pass, and after a failed one.
+    links: Option<LinkIndexes>,
     /// Whether the entries of an earlier daemon have been read.
     has_adopted: bool,
     next_pass: Instant,
 }
 
-impl Worker<'_> {
+impl<'a> MulticastWorker<'a> {
+    /// Opens the sockets. `drift` is notified when another program has changed the table.
+    fn new(config: &'a Config, state: &State, drift: Arc<Notify>) -> Result<Self, Problem> {
+        let tables = state.shared::<Monitor>();
+        Ok(Self {
+            config,
+            handle: Handle::new()?,
+            table: tables.manage(MULTICAST_TABLE, move || drift.notify_one())?,
+            output: state.output(),
+            exchange: Exchange::default(),
+            port: None,
+            channel: state.shared(),
+            sockets: Sockets::for_bursts().map_err(|error| {
+                Problem::new("kernel", format!("cannot open a socket: {error}"))
+            })?,
+            other_family: Vec::new(),
+            members: None,
+            links: None,
+            has_adopted: false,
+            next_pass: Instant::now(),
+        })
+    }
+
+    /// Takes the peers and the desired device from the overlay, as soon as it has a device and guards.
     fn set_overlay(&mut self, report: &Report) -> netlink::Result<()> {
-        let port = Port::read(&mut self.handle, self.config)?;
-        let (Some(port), Some(own_cidrs)) = (port, &report.programmed_cidrs) else {
+        let Some(port) = MulticastPort::read(&mut self.handle, self.config)? else {
+            return Ok(());
+        };
+        let Some(own_cidrs) = &report.programmed_cidrs else {
             return Ok(());
         };
         let reachable = Reachable::new(&report.peers, own_cidrs, port.local);
         self.exchange
             .set_peers(&reachable.endpoints, Instant::now());
         if self.port != Some(port) || self.other_family != reachable.other_family {
-            (self.port, self.other_family) = (Some(port), reachable.other_family);
+            self.port = Some(port);
+            self.other_family = reachable.other_family;
             self.next_pass = Instant::now();
         }
         Ok(())
     }
 
+    /// Passes a peer's datagram to the exchange. A malformed one is ignored.
     fn receive(&mut self, datagram: &Datagram) {
-        if let Some(message) = Message::decode(&datagram.bytes) {
+        if let Some(message) = GroupMessage::decode(&datagram.bytes) {
             self.exchange
                 .receive(datagram.from.ip(), message, Instant::now());
         }
     }
 
+    /// Makes a pass due if an event of the kernel may concern the device or the bridge.
     fn handle_event(&mut self, event: Event) {
         let is_relevant = match (event, self.links) {
             (Event::Neighbour(index), links) => links.is_some_and(|links| links.device == index),
+            // While the bridge is missing, any link may be the new bridge.
             (Event::Link(index) | Event::Group(index), Some(links)) => {
                 links.device == index || links.bridge.is_none_or(|bridge| bridge == index)
             }
@@ -177,76 +186,111 @@ impl Worker<'_> {
         }
     }
 
-    fn pass_if_due(&mut self) {
+    /// Takes the waiting datagrams, runs a pass if one is due, and sends. Returns the pause until the next round.
+    fn finish_round(&mut self, datagrams: &mut mpsc::Receiver<Datagram>) -> Duration {
+        let start = Instant::now();
+        // Datagrams that arrive meanwhile wait for the next round.
+        for _ in 0..datagrams.len() {
+            // An error means that the queue is empty.
+            if let Ok(datagram) = datagrams.try_recv() {
+                self.receive(&datagram);
+            }
+        }
+        self.run_pass_if_due();
+        let sent = self.send();
+        let pause = start.elapsed() * PAUSE_FACTOR + PAUSE_PER_DATAGRAM * sent;
+        pause.clamp(MIN_PAUSE, MAX_PAUSE)
+    }
+
+    /// Runs a pass if its time has come or a peer's groups have changed, and publishes the result.
+    fn run_pass_if_due(&mut self) {
         self.exchange.expire(self.members.as_ref(), Instant::now());
-        if !self.exchange.take_change() && self.next_pass > Instant::now() {
+        let have_groups_changed = self.exchange.take_change();
+        if !have_groups_changed && self.next_pass > Instant::now() {
             return;
         }
-        let result = self.pass();
-        let delay = if result.is_ok() {
-            RESYNC_INTERVAL
-        } else {
-            RETRY_DELAY
-        };
-        self.next_pass = Instant::now() + delay;
-        match result {
-            Ok(report) => publish(&self.output, report),
-            // A link was deleted or a dump interrupted. The event of that change starts the next pass.
-            Err(error) if self.links.take().is_some() && error.is_concurrent_change() => {}
-            Err(error) => report_problem(&self.output, error.into()),
+        match self.run_pass() {
+            Ok(report) => {
+                self.next_pass = Instant::now() + RESYNC_INTERVAL;
+                publish(&self.output, report);
+            }
+            Err(error) => {
+                self.next_pass = Instant::now() + RETRY_DELAY;
+                // If a known link was deleted or a dump interrupted, the event of that change starts the next pass.
+                let is_transient = self.links.is_some() && error.is_concurrent_change();
+                self.links = None;
+                if !is_transient {
+                    report_problem(&self.output, error.into());
+                }
+            }
         }
     }
 
-    fn pass(&mut self) -> netlink::Result<MulticastReport> {
+    /// Corrects the filter and the device, reads the groups of this node's pods, and writes those of the peers.
+    fn run_pass(&mut self) -> netlink::Result<MulticastReport> {
         let Some(port) = self.port else {
             port::delete_if_renumbered(&mut self.handle, self.config)?;
             return Ok(MulticastReport::default());
         };
-        if !self.table.is_intact() && !self.table.verify(filter::fill)? {
-            self.table.replace(filter::fill)?;
+        if !self.table.is_intact() {
+            self.table.verify_or_replace(filter::fill)?;
         }
         self.links = port.apply(&mut self.handle, self.config)?;
-        let Some(Links { device, bridge }) = self.links else {
+        let Some(LinkIndexes { device, bridge }) = self.links else {
             return Ok(MulticastReport::default());
         };
         let mdb = self.handle.mdb()?;
-        let snooped = mdb.iter().filter(|entry| Some(entry.dev) == bridge);
-        let groups = snooped.map(|entry| entry.group);
-        let groups = groups.filter(|group| is_published(*group) && *group != SITE_ROUTERS);
-        let groups: BTreeSet<_> = groups.collect();
-        let count = groups.len();
+        let groups = own_groups(&mdb, bridge);
+        let group_count = groups.len();
         let own = Interest::of(groups);
         let wants_all = own == Interest::All;
         self.exchange.set_own(own, Instant::now());
 
         let observed = Forwarding::read(&mut self.handle, device, port, &mdb)?;
-        if !std::mem::replace(&mut self.has_adopted, true) {
+        if !self.has_adopted {
+            self.has_adopted = true;
             self.exchange.adopt(observed.interests(), Instant::now());
             self.exchange.expire(self.members.as_ref(), Instant::now());
         }
         let interests = self.exchange.interests();
+        let delivery = observed.update(&mut self.handle, device, port, interests)?;
         Ok(MulticastReport {
-            groups: count,
+            groups: group_count,
             wants_all,
             peers: interests.len(),
-            delivery: observed.update(&mut self.handle, device, port, interests)?,
+            delivery,
             other_family: self.other_family.clone(),
             problem: None,
         })
     }
 
-    /// Returns the number of datagrams. An error has the same result as a lost one.
+    /// Sends the due datagrams, and returns how many have left. One that fails counts as lost, and is repeated.
     fn send(&mut self) -> u32 {
-        let (mut count, port) = (0, self.config.probe_port);
-        for (to, bytes) in self.exchange.datagrams(Instant::now()) {
-            if let source @ Some(_) = self.channel.overlay_address(to) {
-                count += u32::from(self.sockets.try_send(source, (to, port).into(), &bytes));
+        let mut count = 0;
+        for (peer, bytes) in self.exchange.take_due_datagrams(Instant::now()) {
+            let Some(source) = self.channel.overlay_address(peer) else {
+                continue;
+            };
+            let destination = (peer, self.config.probe_port).into();
+            let is_sent = self.sockets.try_send(Some(source), destination, &bytes);
+            if is_sent {
+                count += 1;
             }
         }
         count
     }
 }
 
+/// The groups with a listener on the bridge of which the peers have to know.
+fn own_groups(mdb: &[MdbEntry], bridge: Option<u32>) -> BTreeSet<IpAddr> {
+    mdb.iter()
+        .filter(|entry| Some(entry.dev) == bridge)
+        .map(|entry| entry.group)
+        .filter(|group| is_published(*group) && *group != SITE_ROUTERS)
+        .collect()
+}
+
+/// Publishes a problem, and logs it unless it is the current one.
 fn report_problem(output: &watch::Sender<MulticastReport>, problem: Problem) {
     output.send_if_modified(|report| {
         let is_new = report.problem.as_ref() != Some(&problem);

@@ -17,8 +17,9 @@ const OPEN_CALLS: &[libc::c_long] = &[
 
 /// A loader without the description of all kernel types, which our programs do not use.
 ///
-/// The constructor of aya 0.14 reads that description into 37 MB, which the allocator does not return to the kernel. It reads nothing if it
-/// cannot open the file, so it runs on a thread that cannot open any. aya 0.15 reads on demand, but requires Rust 1.98.
+/// The constructor of aya 0.14 reads that description into 37 MB, which the allocator does not return to the kernel.
+/// The constructor reads nothing if it cannot open the file, so it runs on a thread that cannot open any. aya 0.15
+/// reads on demand, but requires Rust 1.98.
 pub fn loader() -> EbpfLoader<'static> {
     without_files(EbpfLoader::new)
 }
@@ -39,11 +40,14 @@ fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
         }
         create()
     };
-    // Without the thread, `create` runs here and only lacks the restriction.
-    let thread = base::spawn_thread("ebpf-loader", restricted).ok();
-    thread
-        .and_then(|thread| thread.join().ok())
-        .unwrap_or_else(create)
+    match base::spawn_thread("ebpf-loader", restricted) {
+        // If `create` has panicked on the thread, the second call shows whether the restriction was the cause.
+        Ok(thread) => thread.join().unwrap_or_else(|_| create()),
+        Err(error) => {
+            debug!(%error, "cannot keep the loader from reading the kernel's types");
+            create()
+        }
+    }
 }
 
 /// `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`, include/uapi/linux/bpf.h.
@@ -101,18 +105,20 @@ fn query_tcx(link: u32, hook: TcxHook) -> nix::Result<u32> {
     Ok(attributes[COUNT])
 }
 
-/// Both settings apply only to the calling thread (seccomp(2)).
+/// Makes each later attempt of the calling thread to open a file fail with EACCES. Neither the seccomp filter nor
+/// `no_new_privs`, which it requires, affects other threads (seccomp(2)).
 #[allow(unsafe_code, reason = "nix has no wrapper for seccomp filters")]
 fn forbid_opening_files() -> nix::Result<()> {
-    let instruction = |code: u32, skip_if_false, k| sock_filter {
+    let instruction = |code: u32, skip_if_false, operand| sock_filter {
         code: code as u16,
         jt: 0,
         jf: skip_if_false,
-        k,
+        k: operand,
     };
     // The number of the call is the first field of `seccomp_data`.
     let mut filter = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, 0)];
     for call in OPEN_CALLS {
+        // If the number is that of this call, fail; else skip that instruction.
         filter.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, *call as u32));
         filter.push(instruction(
             BPF_RET | BPF_K,

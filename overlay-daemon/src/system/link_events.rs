@@ -15,11 +15,13 @@ const DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct LinkEvents {
-    /// With a duplicate of its descriptor, only for its readiness: `AsyncFd` has no safe constructor. `None` if it cannot be opened.
+    /// The monitor, and a duplicate of its descriptor that tells when it is readable (`AsyncFd` has no safe
+    /// constructor). `None` if they cannot be opened.
     monitor: Option<(Monitor, UnixDatagram)>,
 }
 
 impl LinkEvents {
+    /// Starts to collect changes. After a failure, which is logged, each wait lasts until its limit.
     pub fn subscribe() -> Self {
         let monitor = open().inspect_err(|error| debug!(%error, "cannot follow the links"));
         Self {
@@ -32,6 +34,7 @@ impl LinkEvents {
         let Some((monitor, descriptor)) = &mut self.monitor else {
             return sleep(limit).await;
         };
+        // `WouldBlock` makes `async_io` wait for the next message.
         let read = || {
             let mut has_changed = false;
             monitor
@@ -43,11 +46,16 @@ impl LinkEvents {
                 Err(ErrorKind::WouldBlock.into())
             }
         };
-        let event = timeout(limit, descriptor.async_io(Interest::READABLE, read)).await;
-        // An error may hide a change.
-        if event.is_ok() {
-            sleep(DELAY).await;
+        let Ok(outcome) = timeout(limit, descriptor.async_io(Interest::READABLE, read)).await
+        else {
+            // The limit has passed without a change.
+            return;
+        };
+        if let Err(error) = outcome {
+            // The error may hide a change, so it counts as one.
+            debug!(%error, "cannot read the changes of links");
         }
+        sleep(DELAY).await;
     }
 }
 

@@ -10,4 +10,5 @@ pub mod poll;
 pub mod port_holder;
 pub(crate) mod random;
 pub(crate) mod raw_keys;
+pub(crate) mod readiness;
 pub mod sockets;

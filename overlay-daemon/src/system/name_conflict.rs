@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use node_api::Problem;
 
-/// The node has a copy of the state of the one at `original`.
+/// The problem of a host that has a copy of the state of the node at `original`.
 pub fn clone_of(name: &str, original: impl Display) -> Problem {
     let cause = format!(
         "this host is a clone of the node at {original}, which has the same name and still runs"
@@ -14,7 +14,7 @@ pub fn clone_of(name: &str, original: impl Display) -> Problem {
     )
 }
 
-/// The node at `other` has the name, and nothing else is known about it.
+/// The problem of a host whose name the node at `other` has too, if nothing else is known about that node.
 pub fn duplicate(name: &str, other: impl Display) -> Problem {
     Problem::new(name, format!("another node at {other} has the same name")).with_remedy(
         "give this host its own \"node_name\" and restart the daemon; on a clone: `systemctl stop heddle; heddle cleanup`, change the name, `systemctl start heddle`",

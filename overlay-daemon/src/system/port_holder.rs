@@ -46,10 +46,13 @@ pub fn bind_error(protocol: Protocol, port: u16, error: &io::Error) -> String {
     format!("cannot open {protocol} port {port}: {cause}")
 }
 
-/// Whether no socket uses this port.
+/// Whether no socket uses this port, which is tested by binding it for a moment.
 pub fn is_udp_port_free(port: u16) -> bool {
-    let in_use = |error: &io::Error| error.kind() == ErrorKind::AddrInUse;
-    !bind_udp(port).is_err_and(|error| in_use(&error))
+    match bind_udp(port) {
+        Ok(_) => true,
+        // Any other error, such as a missing privilege for a low port, shows no holder.
+        Err(error) => error.kind() != ErrorKind::AddrInUse,
+    }
 }
 
 /// A port that no socket uses.
@@ -60,7 +63,7 @@ pub fn free_udp_port() -> io::Result<u16> {
     Ok(bind_udp(0)?.local_addr()?.port())
 }
 
-/// For both address families, or only IPv4 if the kernel has no IPv6.
+/// Binds a port for both address families, or only for IPv4 if the kernel has no IPv6.
 fn bind_udp(port: u16) -> io::Result<UdpSocket> {
     match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)) {
         Err(error) if error.kind() != ErrorKind::AddrInUse => {

@@ -4,6 +4,8 @@ use node_api::Problem;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
+/// `N` bytes that are suitable for keys.
+///
 /// # Errors
 /// If the kernel provides none.
 pub fn random<const N: usize>() -> Result<[u8; N], Problem> {

@@ -17,9 +17,9 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-/// Precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 10.3).
+/// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 10.3).
 const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// Precedes those of a public key in a `SubjectPublicKeyInfo` (RFC 8410, section 10.1).
+/// What precedes the 32 bytes of a public key in a `SubjectPublicKeyInfo` (RFC 8410, section 10.1).
 const SPKI_HEADER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 /// The error of a handshake with a key that is not accepted.
 const OTHER_KEY: Error =
@@ -38,7 +38,7 @@ pub(crate) fn is_key(info: &[u8], key: &[u8; 32]) -> bool {
     info.strip_prefix(SPKI_HEADER) == Some(key)
 }
 
-/// Without session resumption, so each connection is verified.
+/// The configuration of a server with this key. It has no session resumption, so each connection is verified.
 pub(crate) fn server_config(
     key: Arc<CertifiedKey>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -51,6 +51,7 @@ pub(crate) fn server_config(
     Ok(config)
 }
 
+/// The configuration of a client that accepts the keys of `server`. The caller adds its own key, if any.
 pub(crate) fn client_config(
     server: Arc<KeyVerifier>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
@@ -69,7 +70,7 @@ pub(crate) fn is_other_key(error: &std::io::Error) -> bool {
     tls_error(error) == Some(&OTHER_KEY)
 }
 
-/// Decides about a `SubjectPublicKeyInfo`.
+/// Decides whether the key in a `SubjectPublicKeyInfo` is accepted.
 type KeyTest = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// Accepts the servers or clients that own certain keys.
@@ -88,7 +89,11 @@ impl KeyVerifier {
     }
 
     fn verify_key(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
-        (self.is_accepted)(key).then_some(()).ok_or(OTHER_KEY)
+        if (self.is_accepted)(key) {
+            Ok(())
+        } else {
+            Err(OTHER_KEY)
+        }
     }
 }
 
@@ -101,6 +106,7 @@ impl fmt::Debug for KeyVerifier {
 /// The methods that the traits for both sides have in common.
 macro_rules! signature_methods {
     () => {
+        /// Rejects each signature: only TLS 1.3 is offered.
         fn verify_tls12_signature(
             &self,
             _message: &[u8],
