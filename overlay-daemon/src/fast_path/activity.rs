@@ -2,48 +2,74 @@
 
 use std::time::{Duration, Instant};
 
+use super::maps::Observation;
+
 /// The time over which packets are counted.
 const WINDOW: Duration = Duration::from_secs(1);
 /// The packets of both directions in a [`WINDOW`] that pay for one check.
 const BUSY: u64 = 16;
 
-/// The packets of both directions.
+/// The packets of both directions of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Packets {
     pub fast: u64,
-    /// It wraps around.
+    /// The counter wraps around.
     pub slow: u32,
 }
 
+impl Packets {
+    pub fn of([original, reply]: &[Observation; 2]) -> Self {
+        Self {
+            fast: original.fast_packets + reply.fast_packets,
+            slow: original.slow_packets.wrapping_add(reply.slow_packets),
+        }
+    }
+
+    /// The number of packets on both paths since the counters had the values `earlier`.
+    fn since(self, earlier: Self) -> u64 {
+        let fast = self.fast.saturating_sub(earlier.fast);
+        let slow = self.slow.wrapping_sub(earlier.slow);
+        fast + u64::from(slow)
+    }
+}
+
+/// Counts the packets of a connection in windows of at least [`WINDOW`].
 #[derive(Debug)]
 pub struct Activity {
-    /// At the last check.
-    pub packets: Packets,
-    window: (Instant, Packets),
+    /// The counters at the last check.
+    packets: Packets,
+    window_start: Instant,
+    packets_at_start: Packets,
 }
 
 impl Activity {
     pub fn new(now: Instant) -> Self {
         Self {
             packets: Packets::default(),
-            window: (now, Packets::default()),
+            window_start: now,
+            packets_at_start: Packets::default(),
         }
     }
 
-    pub fn admit(&mut self, now: Instant) {
-        self.window = (now, self.packets);
+    /// Stores the current counters, and returns those of the previous check.
+    pub fn replace_packets(&mut self, packets: Packets) -> Packets {
+        std::mem::replace(&mut self.packets, packets)
     }
 
-    /// For an admitted connection, after an update of `packets`.
-    pub fn stays_busy(&mut self, now: Instant) -> bool {
-        let (start, before) = self.window;
-        if now < start + WINDOW {
+    pub fn start_window(&mut self, now: Instant) {
+        self.window_start = now;
+        self.packets_at_start = self.packets;
+    }
+
+    /// Returns whether the connection counts as busy, which it always does during a window. A window that is over is
+    /// judged by the stored counters, and the next one starts.
+    pub fn evaluate_window(&mut self, now: Instant) -> bool {
+        if now < self.window_start + WINDOW {
             return true;
         }
-        self.window = (now, self.packets);
-        self.packets.fast.saturating_sub(before.fast)
-            + u64::from(self.packets.slow.wrapping_sub(before.slow))
-            >= BUSY
+        let count = self.packets.since(self.packets_at_start);
+        self.start_window(now);
+        count >= BUSY
     }
 }
 
@@ -56,9 +82,24 @@ mod tests {
         let mut now = Instant::now();
         let mut activity = Activity::new(now);
         for (packets, is_busy) in [(100, true), (16, true), (15, false)] {
-            assert!(activity.stays_busy(now + WINDOW / 2));
-            (now, activity.packets.fast) = (now + WINDOW, activity.packets.fast + packets);
-            assert_eq!(activity.stays_busy(now), is_busy);
+            assert!(activity.evaluate_window(now + WINDOW / 2));
+            now += WINDOW;
+            activity.packets.fast += packets;
+            assert_eq!(activity.evaluate_window(now), is_busy);
         }
+    }
+
+    #[test]
+    fn both_directions_and_paths_count_across_a_wrap_around() {
+        let packets = |fast_packets, slow_packets| {
+            let direction = Observation {
+                fast_packets,
+                slow_packets,
+                ..Observation::default()
+            };
+            Packets::of(&[direction; 2])
+        };
+        assert_eq!(packets(5, 3), Packets { fast: 10, slow: 6 });
+        assert_eq!(packets(5, 3).since(packets(1, u32::MAX)), 16);
     }
 }

@@ -7,447 +7,577 @@
 //!                                               busy, no obstacle
 //! ```
 //!
-//! A connection is checked each second while it is fast. One of TCP is followed until its conntrack entry is closed, because a reset or a
-//! silent peer needs a correction for good; the programs report these. One of UDP is followed only while it is fast.
+//! The thread works in rounds: it reads the reports of the eBPF programs, admits the busy connections, runs the checks
+//! that are due, and publishes the figures. All access to the kernel and the clock goes through [`ConnectionKernel`].
+//!
+//! A connection is checked each second while it is fast. A TCP connection is followed until its conntrack entry is
+//! closed: once the entry has missed packets, a reset or a silent peer always needs a correction, and the programs
+//! report both. A UDP connection is followed only while it is fast.
 
 use std::collections::{BTreeSet, HashMap};
-use std::os::fd::AsFd;
-use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use aya::maps::{MapData, RingBuf};
+use aya::maps::MapError;
 use ipnetwork::IpNetwork;
-use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, TcpState, Tracked};
-use netlink::sysctl::Tree;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use node_api::config::Config;
+use netlink::conntrack::{BE_LIBERAL, Connection, TcpChange, TcpState, Tracked};
 use tracing::debug;
 
 use super::Publisher;
 use super::activity::{Activity, Packets};
-use super::correction::{Course, correct};
-use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, RecordedPaths, Report};
-use super::obstacles::{Clearance, Obstacle, Obstacles};
-use super::permit::PermitMap;
+use super::correction::{Conntrack, Course, correct};
+use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, Observation, ProgramReport};
+use super::obstacles::{Clearance, Obstacle};
+use super::permit::Permit;
+use super::shortcut::ShortcutObstacle;
 
 /// The time until the check that follows an admission or a report.
 const FIRST_CHECK: Duration = Duration::from_millis(50);
+/// The time between two checks of a fast connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// For dormant connections, whose entries may have expired or been deleted.
+/// The time between two checks of a dormant connection, whose conntrack entry may have expired or been deleted.
 const DORMANT_INTERVAL: Duration = Duration::from_secs(120);
-/// Reports and checks are handled in rounds. The pause between them lets work accumulate.
+/// The pause between two rounds, which lets work accumulate.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
+/// The programs may write reports as fast as they are read, so a round reads at most this number.
+const MAX_REPORTS: usize = MAX_CONNECTIONS;
 /// The number of busy flows that are examined in each [`CHECK_INTERVAL`]. The others are reported again after a second.
 const MAX_CANDIDATES: usize = 2000;
-/// How long the status shows an obstacle after it has kept a connection on the slow path, and how many.
+/// How long the status shows an obstacle after it has kept a connection on the slow path.
 const OBSTACLE_LIFETIME: Duration = Duration::from_secs(60);
+/// The number of obstacles that the status shows.
 const MAX_OBSTACLES: usize = 8;
+
+/// What the loop needs of the kernel, besides single conntrack entries. In the methods for the map `ways`, `flows` are
+/// the two directions of a connection, as [`Flow::of`] returns them.
+pub trait ConnectionKernel: Conntrack {
+    fn now(&self) -> Instant;
+
+    /// Blocks until the programs have written a report, or until the deadline.
+    fn wait_for_report(&mut self, deadline: Option<Instant>);
+
+    fn sleep(&mut self, duration: Duration);
+
+    /// Takes the oldest report of the programs, without blocking.
+    fn take_report(&mut self) -> Option<ProgramReport>;
+
+    /// The conntrack entries with the flag [`BE_LIBERAL`].
+    fn liberal_entries(&mut self) -> netlink::Result<Vec<Tracked>>;
+
+    /// Adds a connection to the map `ways`, in the mode [`Mode::Slow`].
+    fn add_ways(&mut self, flows: &[Flow; 2]) -> Result<(), MapError>;
+
+    /// What the programs have seen of both directions.
+    fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError>;
+
+    /// Sets the mode, lets the recorded ways expire, and clears [`Observation::has_stray_reset`].
+    fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError>;
+
+    fn remove_ways(&mut self, flows: &[Flow; 2]);
+
+    /// Reads the host's rules and links again. Returns false if the known rules stay outdated for now.
+    fn refresh_rules(&mut self) -> bool;
+
+    /// Looks for something that must see each packet of a connection. A valid `earlier` result saves most of the work.
+    fn examine_connection(
+        &mut self,
+        connection: &Connection,
+        entry: &Tracked,
+        ends: [Ends; 2],
+        earlier: Option<Clearance>,
+    ) -> Result<Clearance, Obstacle>;
+
+    /// Looks for something that forbids the shortcut; `None` if it is too early for another examination.
+    fn examine_shortcut(&mut self) -> Option<Result<Permit, ShortcutObstacle>>;
+
+    fn write_permit(&mut self, permit: &Permit) -> Result<(), MapError>;
+}
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
     Netlink(#[from] netlink::Error),
     #[error(transparent)]
-    Map(#[from] aya::maps::MapError),
+    Map(#[from] MapError),
+}
+
+/// The state of the loop.
+pub struct Connections<K> {
+    kernel: K,
+    cluster_cidrs: Vec<IpNetwork>,
+    /// The connections in the map `ways`, by the flow of their original direction.
+    followed: HashMap<Flow, Followed>,
+    /// The keys of `followed`, by the flow of the replies.
+    originals: HashMap<Flow, Flow>,
+    /// The time of the next check of each followed connection, with its key.
+    checks: BTreeSet<(Instant, Flow)>,
+    /// The obstacles that the status shows, the latest one first.
+    recent_obstacles: Vec<RecentObstacle>,
+    allowance: Allowance,
+    /// The number of followed connections in the mode [`Mode::Fast`].
+    fast_connections: usize,
+    /// The packets that the programs have forwarded, as far as the checks have counted them.
+    fast_packets: u64,
+    publisher: Publisher,
 }
 
 /// A connection in the map `ways`.
 struct Followed {
     connection: Connection,
     mode: Mode,
+    /// The result of the last examination. It is used only while the connection is fast.
     clearance: Option<Clearance>,
     next_check: Instant,
     activity: Activity,
 }
 
-pub struct Connections {
-    reports: RingBuf<MapData>,
-    permit: PermitMap,
-    paths: RecordedPaths,
-    conntrack: conntrack::Handle,
-    obstacles: Obstacles,
-    sysctls: Tree<PathBuf>,
-    cluster_cidrs: Vec<IpNetwork>,
-    /// By the flow of the original direction.
-    followed: HashMap<Flow, Followed>,
-    /// Those flows, by the flow of the replies.
-    originals: HashMap<Flow, Flow>,
-    checks: BTreeSet<(Instant, Flow)>,
-    /// With the time when they were last met, the latest one first.
-    recent_obstacles: Vec<(Obstacle, Instant)>,
-    /// The end of the current interval, and how many more busy flows may be examined in it.
-    allowance: (Instant, usize),
-    fast_connections: usize,
-    fast_packets: u64,
-    state: Publisher,
+struct RecentObstacle {
+    obstacle: Obstacle,
+    shown_until: Instant,
 }
 
-impl Connections {
-    pub fn new(
-        config: &Config,
-        obstacles: Obstacles,
-        reports: RingBuf<MapData>,
-        permit: PermitMap,
-        paths: RecordedPaths,
-        state: Publisher,
-    ) -> netlink::Result<Self> {
-        Ok(Self {
-            reports,
-            permit,
-            paths,
-            conntrack: conntrack::Handle::new()?,
-            obstacles,
-            sysctls: Tree::new(config.sysctl_dir.clone()),
-            cluster_cidrs: config.cluster_cidrs.clone(),
+/// What is left of [`MAX_CANDIDATES`] in the current interval.
+struct Allowance {
+    interval_end: Instant,
+    candidates: usize,
+}
+
+/// What the reports of one round ask for.
+#[derive(Default)]
+struct Demands {
+    /// The busy flows, with their links.
+    candidates: Vec<(Flow, Ends)>,
+    is_node_busy: bool,
+}
+
+impl<K: ConnectionKernel> Connections<K> {
+    pub fn new(kernel: K, cluster_cidrs: Vec<IpNetwork>, publisher: Publisher) -> Self {
+        let allowance = Allowance {
+            interval_end: kernel.now(),
+            candidates: 0,
+        };
+        Self {
+            kernel,
+            cluster_cidrs,
             followed: HashMap::new(),
             originals: HashMap::new(),
             checks: BTreeSet::new(),
             recent_obstacles: Vec::new(),
-            allowance: (Instant::now(), 0),
+            allowance,
             fast_connections: 0,
             fast_packets: 0,
-            state,
-        })
+            publisher,
+        }
     }
 
+    /// The body of the thread. It never returns.
     pub fn run(mut self) {
         if let Err(error) = self.adopt() {
             debug!(%error, "cannot find the connections that used the fast path before the start");
         }
         loop {
-            self.wait();
-            let (candidates, is_node_busy) = self.read_reports();
-            let has_current_rules = self.obstacles.refresh();
-            if (is_node_busy || self.fast_connections > 0) && has_current_rules {
+            self.run_round();
+        }
+    }
+
+    /// Follows the pods' connections that the previous daemon has admitted. [`Self::admit`] has left a flag in their
+    /// conntrack entries.
+    fn adopt(&mut self) -> Result<(), Error> {
+        for entry in self.kernel.liberal_entries()? {
+            let connection = entry.connection;
+            let is_pod = |address| self.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
+            if is_pod(connection.original.source) || is_pod(connection.reply.source) {
+                self.follow(&connection)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for work, and does it.
+    fn run_round(&mut self) {
+        let deadline = self.next_deadline();
+        self.kernel.wait_for_report(deadline);
+        let demands = self.read_reports();
+        let has_current_rules = self.kernel.refresh_rules();
+        // Outdated rules permit and admit nothing. The programs repeat their reports after a second.
+        if has_current_rules {
+            if demands.is_node_busy || self.fast_connections > 0 {
                 self.renew_permit();
             }
-            for (flow, ends) in candidates.into_iter().filter(|_| has_current_rules) {
+            for (flow, ends) in demands.candidates {
                 if let Err(error) = self.admit(&flow, ends) {
                     debug!(%error, packets = ?flow.packets(), "cannot admit a connection to the fast path");
                 }
             }
-            let now = Instant::now();
-            while let Some((_, flow)) = self
-                .checks
-                .first()
-                .copied()
-                .filter(|(time, _)| *time <= now)
-            {
-                if let Err(error) = self.check(&flow) {
-                    debug!(%error, packets = ?flow.packets(), "cannot check a connection of the fast path");
-                    self.forget(&flow);
-                }
-            }
-            self.publish(now);
-            thread::sleep(ROUND_PAUSE);
         }
+        let now = self.kernel.now();
+        self.run_due_checks(now);
+        self.recent_obstacles
+            .retain(|recent| now < recent.shown_until);
+        self.publish();
+        self.kernel.sleep(ROUND_PAUSE);
+    }
+
+    /// When the next check is due, or an obstacle has to leave the status.
+    fn next_deadline(&self) -> Option<Instant> {
+        let next_check = self.checks.first().map(|(time, _)| *time);
+        let expiries = self
+            .recent_obstacles
+            .iter()
+            .map(|recent| recent.shown_until);
+        expiries.chain(next_check).min()
+    }
+
+    /// Takes the reports of the programs. A connection that has changed gets an early check; the rest is returned.
+    fn read_reports(&mut self) -> Demands {
+        let now = self.kernel.now();
+        if self.allowance.interval_end <= now {
+            self.allowance = Allowance {
+                interval_end: now + CHECK_INTERVAL,
+                candidates: MAX_CANDIDATES,
+            };
+        }
+        let mut demands = Demands::default();
+        for _ in 0..MAX_REPORTS {
+            let Some(report) = self.kernel.take_report() else {
+                break;
+            };
+            match report {
+                ProgramReport::Busy(flow, ends) => {
+                    if self.allowance.candidates > 0 {
+                        self.allowance.candidates -= 1;
+                        demands.candidates.push((flow, ends));
+                    }
+                }
+                ProgramReport::NodeIsBusy => demands.is_node_busy = true,
+                ProgramReport::Changed(flow) => self.check_soon(&self.key_of(&flow)),
+            }
+        }
+        demands
+    }
+
+    /// The key in `followed` for a flow of either direction. An unknown flow is returned as it is.
+    fn key_of(&self, flow: &Flow) -> Flow {
+        *self.originals.get(flow).unwrap_or(flow)
     }
 
     /// Permits or forbids the shortcut past the VXLAN devices, and publishes what is in its way.
     fn renew_permit(&mut self) {
-        let Some(outcome) = self.obstacles.examine_shortcut() else {
+        let Some(outcome) = self.kernel.examine_shortcut() else {
             return;
         };
-        let obstacle = outcome.as_ref().err().map(ToString::to_string);
-        // With an obstacle, the default withdraws the last permit.
-        if let Err(error) = self.permit.write(&outcome.unwrap_or_default()) {
+        let (permit, obstacle) = match outcome {
+            Ok(permit) => (permit, None),
+            // The default permit withdraws the previous one.
+            Err(obstacle) => (Permit::default(), Some(obstacle.to_string())),
+        };
+        if let Err(error) = self.kernel.write_permit(&permit) {
             debug!(%error, "cannot permit the shortcut of the fast path");
         }
-        self.state
+        self.publisher
             .update(|state| state.shortcut_obstacle = obstacle);
     }
 
-    /// Follows the connections of the previous daemon, which have the flag that [`Self::admit`] sets.
-    fn adopt(&mut self) -> Result<(), Error> {
-        for entry in self.conntrack.tracked_with(BE_LIBERAL)? {
-            let Connection {
-                original, reply, ..
-            } = entry.connection;
-            let is_in_cluster =
-                |address| self.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
-            if is_in_cluster(original.source) || is_in_cluster(reply.source) {
-                self.follow(&entry.connection)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits for a report, the next check, or the end of an obstacle.
-    fn wait(&self) {
-        let check = self.checks.first().map(|(time, _)| *time);
-        let ends = self
-            .recent_obstacles
-            .iter()
-            .map(|(_, time)| *time + OBSTACLE_LIFETIME);
-        let timeout = ends.chain(check).min().map_or(PollTimeout::NONE, |time| {
-            PollTimeout::try_from(time.saturating_duration_since(Instant::now()))
-                .unwrap_or(PollTimeout::MAX)
-        });
-        // The only expected error is EINTR.
-        let _ = poll(
-            &mut [PollFd::new(self.reports.as_fd(), PollFlags::POLLIN)],
-            timeout,
-        );
-    }
-
-    /// Schedules checks for the connections that have changed, and returns the busy flows, and whether the node is busy.
-    fn read_reports(&mut self) -> (Vec<(Flow, Ends)>, bool) {
-        let (mut candidates, mut is_node_busy) = (Vec::new(), false);
-        if self.allowance.0 <= Instant::now() {
-            self.allowance = (Instant::now() + CHECK_INTERVAL, MAX_CANDIDATES);
-        }
-        // The programs may write reports as fast as they are read.
-        for _ in 0..MAX_CONNECTIONS {
-            let Some(report) = self.reports.next().map(|bytes| Report::parse(&bytes)) else {
-                break;
-            };
-            match report {
-                Report::Busy(flow, ends) if candidates.len() < self.allowance.1 => {
-                    candidates.push((flow, ends))
-                }
-                Report::Busy(..) => {}
-                Report::NodeIsBusy => is_node_busy = true,
-                Report::Changed(flow) => self.check_soon(&self.original(&flow)),
-            }
-        }
-        self.allowance.1 -= candidates.len();
-        (candidates, is_node_busy)
-    }
-
-    /// The flow of the original direction, if `flow` is that of the replies of a followed connection.
-    fn original(&self, flow: &Flow) -> Flow {
-        *self.originals.get(flow).unwrap_or(flow)
-    }
-
+    /// Moves the connection of a busy flow to the fast path, if it is established and has no obstacle. The flow can be
+    /// that of either direction, and `ends` are its links.
     fn admit(&mut self, flow: &Flow, ends: Ends) -> Result<(), Error> {
-        let followed = self.followed.get(&self.original(flow));
-        if followed.is_some_and(|followed| followed.mode.is_fast()) {
+        let known = self.followed.get(&self.key_of(flow));
+        if known.is_some_and(|followed| followed.mode.is_fast()) {
             return Ok(());
         }
-        let entry = self.conntrack.tracked(flow.protocol(), &flow.packets())?;
+        let entry = self.kernel.entry(flow.protocol(), &flow.packets())?;
         let Some(entry) = entry.filter(is_established) else {
             return Ok(());
         };
-        let original = Flow::new(flow.protocol(), &entry.connection.original);
-        let ends = if original == *flow {
-            ends
+        let key = Flow::new(flow.protocol(), &entry.connection.original);
+        let both_ends = if key == *flow {
+            [ends, ends.reversed()]
         } else {
-            ends.reversed()
+            [ends.reversed(), ends]
         };
-        let Some(clearance) = self.clear(&entry.connection, &entry, [ends, ends.reversed()], None)
-        else {
+        let Some(clearance) = self.examine(&entry.connection, &entry, both_ends, None) else {
             return Ok(());
         };
         if entry.tcp_state.is_some() {
-            // Otherwise the next packet that connection tracking sees is invalid.
+            // Without this flag, the first packet that connection tracking sees after a gap would be invalid.
             let change = TcpChange {
                 set_flags: BE_LIBERAL,
                 ..TcpChange::default()
             };
-            self.conntrack.change_tcp(&flow.packets(), &change)?;
+            self.kernel.change_tcp(&flow.packets(), &change)?;
         }
         self.follow(&entry.connection)?;
-        if let Some(followed) = self.followed.get_mut(&original) {
-            followed.clearance = Some(clearance);
-            followed.activity.admit(Instant::now());
-        }
-        self.set_mode(&original, Mode::Fast(clearance.transmissions))?;
-        self.check_soon(&original);
+        let Some(followed) = self.followed.get_mut(&key) else {
+            // The map is full.
+            return Ok(());
+        };
+        followed.clearance = Some(clearance);
+        followed.activity.start_window(self.kernel.now());
+        self.set_mode(&key, Mode::Fast(clearance.transmissions))?;
+        self.check_soon(&key);
         Ok(())
     }
 
-    /// Adds a connection in the mode `Slow`, unless it is known or there is no room.
-    fn follow(&mut self, connection: &Connection) -> Result<(), Error> {
-        let flows = Flow::of(connection);
-        let [flow, replies] = &flows;
-        if self
-            .followed
-            .get(flow)
-            .is_some_and(|followed| followed.connection == *connection)
-        {
-            return Ok(());
-        }
-        // An earlier entry can have had one of the flows: in the other direction, or with another translation.
-        for flow in &flows {
-            self.forget(&self.original(flow));
-        }
-        if self.followed.len() >= MAX_CONNECTIONS {
-            match self.checks.last().copied() {
-                Some((time, dormant)) if time > Instant::now() + CHECK_INTERVAL => {
-                    self.forget(&dormant)
-                }
-                _ => return Ok(()),
-            }
-        }
-        let next_check = Instant::now() + FIRST_CHECK;
-        let followed = Followed {
-            connection: *connection,
-            mode: Mode::Slow,
-            clearance: None,
-            next_check,
-            activity: Activity::new(Instant::now()),
-        };
-        self.followed.insert(*flow, followed);
-        self.originals.insert(*replies, *flow);
-        self.checks.insert((next_check, *flow));
-        if let Some(ways) = self.paths.lock().as_mut() {
-            ways.add(&flows)?;
-        }
-        Ok(())
-    }
-
-    /// Corrects the conntrack entry, chooses the mode, and schedules the next check.
-    fn check(&mut self, flow: &Flow) -> Result<(), Error> {
-        let flows = self
-            .followed
-            .get(flow)
-            .map(|followed| Flow::of(&followed.connection));
-        let ways = self
-            .paths
-            .lock()
-            .as_ref()
-            .zip(flows)
-            .map(|(ways, flows)| ways.get(&flows))
-            .transpose()?;
-        let (Some(ways), Some(followed)) = (ways, self.followed.get_mut(flow)) else {
-            self.forget(flow);
-            return Ok(());
-        };
-        let packets = Packets {
-            fast: ways[0].fast_packets() + ways[1].fast_packets(),
-            slow: ways[0].slow_packets().wrapping_add(ways[1].slow_packets()),
-        };
-        let before = std::mem::replace(&mut followed.activity.packets, packets);
-        self.fast_packets += packets.fast.saturating_sub(before.fast);
-        let is_busy = followed.mode.is_fast() && followed.activity.stays_busy(Instant::now());
-        let (connection, mode, earlier) = (followed.connection, followed.mode, followed.clearance);
-        let course = match Course::of(&ways) {
-            // Its timeout has been set, and runs.
-            Course::Stalled if packets == before => Course::Open,
-            course => course,
-        };
-        if !mode.is_fast() {
-            // Before the correction, so that a later reset or repetition causes another one.
-            self.set_mode(flow, Mode::Dormant)?;
-        }
-        let Some(entry) = correct(&mut self.conntrack, &self.sysctls, &connection, course)? else {
-            self.forget(flow);
-            return Ok(());
-        };
-        let mut clearance = None;
-        if let Some(earlier) = earlier.filter(|_| is_busy && is_established(&entry)) {
-            let ends =
-                [0, 1].map(|direction| ways[direction].ends().unwrap_or(earlier.ends[direction]));
-            clearance = self.clear(&connection, &entry, ends, Some(earlier));
-        }
-        let is_closed = matches!(
-            entry.tcp_state,
-            None | Some(TcpState::Opening | TcpState::TimeWait | TcpState::Close)
-        );
-        if course == Course::Replaced || (clearance.is_none() && is_closed) {
-            self.forget(flow);
-            return Ok(());
-        }
-        let new_mode =
-            clearance.map_or(Mode::Slow, |clearance| Mode::Fast(clearance.transmissions));
-        if mode.is_fast() && (new_mode != mode || course == Course::StrayReset) {
-            self.set_mode(flow, new_mode)?;
-        }
-        if let Some(followed) = self.followed.get_mut(flow) {
-            followed.clearance = clearance;
-        }
-        self.schedule(
-            flow,
-            if mode.is_fast() {
-                CHECK_INTERVAL
-            } else {
-                DORMANT_INTERVAL
-            },
-        );
-        Ok(())
-    }
-
-    fn clear(
+    /// The clearance of a connection, or `None` if it has an obstacle, which is noted for the status.
+    fn examine(
         &mut self,
         connection: &Connection,
         entry: &Tracked,
         ends: [Ends; 2],
         earlier: Option<Clearance>,
     ) -> Option<Clearance> {
-        let obstacle = match self.obstacles.clear(connection, entry, ends, earlier) {
-            Ok(clearance) => return Some(clearance),
-            Err(obstacle) => obstacle,
-        };
-        self.recent_obstacles
-            .retain(|(known, _)| *known != obstacle);
-        self.recent_obstacles.insert(0, (obstacle, Instant::now()));
-        self.recent_obstacles.truncate(MAX_OBSTACLES);
-        None
+        let outcome = self
+            .kernel
+            .examine_connection(connection, entry, ends, earlier);
+        match outcome {
+            Ok(clearance) => Some(clearance),
+            Err(obstacle) => {
+                self.note_obstacle(obstacle);
+                None
+            }
+        }
     }
 
-    fn set_mode(&mut self, flow: &Flow, mode: Mode) -> Result<(), Error> {
-        let Some(followed) = self.followed.get_mut(flow) else {
+    /// Makes an obstacle the first one in the status.
+    fn note_obstacle(&mut self, obstacle: Obstacle) {
+        self.recent_obstacles
+            .retain(|recent| recent.obstacle != obstacle);
+        let latest = RecentObstacle {
+            obstacle,
+            shown_until: self.kernel.now() + OBSTACLE_LIFETIME,
+        };
+        self.recent_obstacles.insert(0, latest);
+        self.recent_obstacles.truncate(MAX_OBSTACLES);
+    }
+
+    /// Adds a connection in the mode `Slow`, unless it is known or there is no room.
+    fn follow(&mut self, connection: &Connection) -> Result<(), Error> {
+        let flows = Flow::of(connection);
+        let [key, replies] = flows;
+        let known = self.followed.get(&key);
+        if known.is_some_and(|followed| followed.connection == *connection) {
+            return Ok(());
+        }
+        // A former connection can have had one of the flows: in the other direction, or with another translation.
+        for flow in &flows {
+            self.forget(&self.key_of(flow));
+        }
+        if self.is_full() {
+            self.forget_one_dormant();
+        }
+        if self.is_full() {
+            return Ok(());
+        }
+        let now = self.kernel.now();
+        let next_check = now + FIRST_CHECK;
+        let followed = Followed {
+            connection: *connection,
+            mode: Mode::Slow,
+            clearance: None,
+            next_check,
+            activity: Activity::new(now),
+        };
+        self.followed.insert(key, followed);
+        self.originals.insert(replies, key);
+        self.checks.insert((next_check, key));
+        self.kernel.add_ways(&flows)?;
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.followed.len() >= MAX_CONNECTIONS
+    }
+
+    /// Forgets the connection whose check is furthest away, if it is dormant. Only a dormant one waits for longer than
+    /// [`CHECK_INTERVAL`].
+    fn forget_one_dormant(&mut self) {
+        let Some(&(time, key)) = self.checks.last() else {
+            return;
+        };
+        if time > self.kernel.now() + CHECK_INTERVAL {
+            self.forget(&key);
+        }
+    }
+
+    /// Checks the connections that are due. Each check schedules the next one, or forgets its connection.
+    fn run_due_checks(&mut self, now: Instant) {
+        while let Some(&(time, key)) = self.checks.first() {
+            if time > now {
+                break;
+            }
+            if let Err(error) = self.check(&key) {
+                debug!(%error, packets = ?key.packets(), "cannot check a connection of the fast path");
+                self.forget(&key);
+            }
+        }
+    }
+
+    /// Counts the packets of a connection, corrects its conntrack entry, and chooses its mode.
+    fn check(&mut self, key: &Flow) -> Result<(), Error> {
+        let Some(followed) = self.followed.get_mut(key) else {
             return Ok(());
         };
-        if let Some(ways) = self.paths.lock().as_mut() {
-            ways.set_mode(&Flow::of(&followed.connection), mode)?;
+        let connection = followed.connection;
+        let observations = self.kernel.observations(&Flow::of(&connection))?;
+        let packets = Packets::of(&observations);
+        let previous = followed.activity.replace_packets(packets);
+        self.fast_packets += packets.fast.saturating_sub(previous.fast);
+        let course = match Course::of(&observations) {
+            // The previous check has set the short timeout of a stalled connection, which must be left to run out.
+            Course::Stalled if packets == previous => Course::Open,
+            course => course,
+        };
+        if followed.mode.is_fast() {
+            self.check_fast(key, &observations, course)
+        } else {
+            self.check_slow(key, &connection, course)
         }
-        self.fast_connections += usize::from(mode.is_fast());
-        self.fast_connections -= usize::from(followed.mode.is_fast());
+    }
+
+    /// Keeps a connection on the fast path while it is busy, established and without an obstacle.
+    fn check_fast(
+        &mut self,
+        key: &Flow,
+        observations: &[Observation; 2],
+        course: Course,
+    ) -> Result<(), Error> {
+        let Some(followed) = self.followed.get_mut(key) else {
+            return Ok(());
+        };
+        let connection = followed.connection;
+        let mode = followed.mode;
+        let earlier = followed.clearance;
+        let is_busy = followed.activity.evaluate_window(self.kernel.now());
+        let Some(entry) = correct(&mut self.kernel, &connection, course)? else {
+            self.forget(key);
+            return Ok(());
+        };
+        let clearance = match earlier {
+            Some(earlier) if is_busy && is_established(&entry) => {
+                // A direction that has no recorded way yet keeps the links of the previous examination.
+                let ends = [
+                    observations[0].ends.unwrap_or(earlier.ends[0]),
+                    observations[1].ends.unwrap_or(earlier.ends[1]),
+                ];
+                self.examine(&connection, &entry, ends, Some(earlier))
+            }
+            _ => None,
+        };
+        let is_finished = clearance.is_none() && !needs_corrections(&entry);
+        if course == Course::Replaced || is_finished {
+            self.forget(key);
+            return Ok(());
+        }
+        let new_mode = match clearance {
+            Some(clearance) => Mode::Fast(clearance.transmissions),
+            None => Mode::Slow,
+        };
+        // Setting the mode also clears the mark of a stray reset.
+        if new_mode != mode || course == Course::StrayReset {
+            self.set_mode(key, new_mode)?;
+        }
+        if let Some(followed) = self.followed.get_mut(key) {
+            followed.clearance = clearance;
+        }
+        self.schedule_check(key, self.kernel.now() + CHECK_INTERVAL);
+        Ok(())
+    }
+
+    /// Makes a connection that is not fast dormant, or forgets it if it has ended.
+    fn check_slow(
+        &mut self,
+        key: &Flow,
+        connection: &Connection,
+        course: Course,
+    ) -> Result<(), Error> {
+        // The mode precedes the correction, so that a later reset or retransmission is reported and corrected too.
+        self.set_mode(key, Mode::Dormant)?;
+        let entry = correct(&mut self.kernel, connection, course)?;
+        if course != Course::Replaced && entry.as_ref().is_some_and(needs_corrections) {
+            self.schedule_check(key, self.kernel.now() + DORMANT_INTERVAL);
+        } else {
+            self.forget(key);
+        }
+        Ok(())
+    }
+
+    /// Sets the mode of a followed connection, also in the kernel.
+    fn set_mode(&mut self, key: &Flow, mode: Mode) -> Result<(), Error> {
+        let Some(followed) = self.followed.get_mut(key) else {
+            return Ok(());
+        };
+        self.kernel
+            .set_mode(&Flow::of(&followed.connection), mode)?;
+        if followed.mode.is_fast() {
+            self.fast_connections -= 1;
+        }
+        if mode.is_fast() {
+            self.fast_connections += 1;
+        }
         followed.mode = mode;
         Ok(())
     }
 
-    fn check_soon(&mut self, flow: &Flow) {
-        let soon = Instant::now() + FIRST_CHECK;
-        if self
-            .followed
-            .get(flow)
-            .is_some_and(|followed| followed.next_check > soon)
-        {
-            self.schedule(flow, FIRST_CHECK);
+    /// Has a followed connection checked within [`FIRST_CHECK`]. A check that is due sooner stays.
+    fn check_soon(&mut self, key: &Flow) {
+        if let Some(followed) = self.followed.get(key) {
+            let soon = self.kernel.now() + FIRST_CHECK;
+            let time = followed.next_check.min(soon);
+            self.schedule_check(key, time);
         }
     }
 
-    fn schedule(&mut self, flow: &Flow, delay: Duration) {
-        if let Some(followed) = self.followed.get_mut(flow) {
-            self.checks.remove(&(followed.next_check, *flow));
-            followed.next_check = Instant::now() + delay;
-            self.checks.insert((followed.next_check, *flow));
+    /// Moves the next check of a followed connection to `time`.
+    fn schedule_check(&mut self, key: &Flow, time: Instant) {
+        if let Some(followed) = self.followed.get_mut(key) {
+            self.checks.remove(&(followed.next_check, *key));
+            followed.next_check = time;
+            self.checks.insert((time, *key));
         }
     }
 
-    fn forget(&mut self, flow: &Flow) {
-        let Some(followed) = self.followed.remove(flow) else {
+    /// Stops following a connection, and removes it from the map `ways`. An unknown key is ignored.
+    fn forget(&mut self, key: &Flow) {
+        let Some(followed) = self.followed.remove(key) else {
             return;
         };
-        self.checks.remove(&(followed.next_check, *flow));
-        self.fast_connections -= usize::from(followed.mode.is_fast());
-        let flows = Flow::of(&followed.connection);
-        self.originals.remove(&flows[1]);
-        if let Some(ways) = self.paths.lock().as_mut() {
-            ways.remove(&flows);
+        self.checks.remove(&(followed.next_check, *key));
+        if followed.mode.is_fast() {
+            self.fast_connections -= 1;
         }
+        let flows = Flow::of(&followed.connection);
+        let [_, replies] = flows;
+        self.originals.remove(&replies);
+        self.kernel.remove_ways(&flows);
     }
 
-    fn publish(&mut self, now: Instant) {
-        self.recent_obstacles
-            .retain(|(_, time)| now < *time + OBSTACLE_LIFETIME);
-        self.state.update(|state| {
+    /// Writes the counters and the recent obstacles to the status.
+    fn publish(&self) {
+        self.publisher.update(|state| {
             state.connections = self.fast_connections;
             state.packets = self.fast_packets;
             state.obstacles = self
                 .recent_obstacles
                 .iter()
-                .map(|(obstacle, _)| obstacle.to_string())
+                .map(|recent| recent.obstacle.to_string())
                 .collect();
         });
     }
 }
 
+/// Whether a connection is in a state in which its packets may bypass connection tracking.
 fn is_established(entry: &Tracked) -> bool {
     entry.has_reply
         && !entry.is_renumbered
         && matches!(entry.tcp_state, None | Some(TcpState::Established))
 }
+
+/// Whether an entry can need a correction later: it is that of a TCP connection which is open or still closing.
+fn needs_corrections(entry: &Tracked) -> bool {
+    !matches!(
+        entry.tcp_state,
+        None | Some(TcpState::Opening | TcpState::TimeWait | TcpState::Close)
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -6,53 +6,64 @@
 //! - With `DATA_UNACKNOWLEDGED`, an idle connection is forgotten after five minutes instead of five days.
 //! - With `MAXACK_SET`, a RST is compared with an old acknowledgement. It does not close the entry, and after 2 GB it is invalid.
 //!
-//! Both are therefore cleared. The programs observe what they stand for: retransmissions, and the sequence number of a RST.
-
-use std::path::PathBuf;
+//! Both flags are therefore cleared. The programs observe what they stand for: retransmissions, and the sequence number
+//! of a RST.
 
 use netlink::conntrack::{
-    Connection, DATA_UNACKNOWLEDGED, Handle, MAXACK_SET, TcpChange, TcpState, Tracked,
+    Connection, DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState, Tracked, Tuple,
 };
-use netlink::sysctl::Tree;
 
-use super::maps::Way;
+use super::maps::Observation;
 
-/// RFC 9293, section 3.1.
+// The flags in the TCP header (RFC 9293, section 3.1).
 const FIN: u8 = 0x01;
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
+pub const SYN: u8 = 0x02;
+pub const RST: u8 = 0x04;
 /// The default of `nf_conntrack_tcp_max_retrans`.
-const MAX_RETRANSMISSIONS: u8 = 3;
+pub const MAX_RETRANSMISSIONS: u8 = 3;
 
-/// What the programs have observed of a connection.
+/// Access to single conntrack entries.
+pub trait Conntrack {
+    /// The entry to which these packets belong, in either direction.
+    fn entry(&mut self, protocol: u8, packets: &Tuple) -> netlink::Result<Option<Tracked>>;
+
+    /// Changes the entry to which these TCP packets belong.
+    fn change_tcp(&mut self, packets: &Tuple, change: &TcpChange) -> netlink::Result<()>;
+
+    /// The seconds in the sysctl `nf_conntrack_tcp_timeout_NAME`; `None` if it cannot be read, which has been logged.
+    fn tcp_timeout(&self, name: &str) -> Option<u32>;
+}
+
+/// What has happened to a connection, according to the eBPF programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Course {
     Open,
     /// One side repeats its data, and the other one is silent.
     Stalled,
-    /// It is open, although a RST has passed.
+    /// The connection is open, although a RST has passed: the receiver has ignored it.
     StrayReset,
+    /// A FIN has passed.
     Closing,
+    /// A valid RST has passed.
     Reset,
-    /// A new connection has the same addresses and ports.
+    /// A SYN has passed, so a new connection has the same addresses and ports.
     Replaced,
 }
 
 impl Course {
-    pub fn of(ways: &[Way; 2]) -> Self {
-        let flags = ways[0].tcp_flags() | ways[1].tcp_flags();
-        if flags & SYN != 0 {
+    /// The course that the two directions show. If they show several, the most final one counts.
+    pub fn of(directions: &[Observation; 2]) -> Self {
+        let has_flag = |flag: u8| directions.iter().any(|seen| seen.tcp_flags & flag != 0);
+        let is_stalled = |seen: &Observation| seen.retransmissions >= MAX_RETRANSMISSIONS;
+        if has_flag(SYN) {
             Self::Replaced
-        } else if flags & RST != 0 {
+        } else if has_flag(RST) {
             Self::Reset
-        } else if flags & FIN != 0 {
+        } else if has_flag(FIN) {
             Self::Closing
-        } else if ways.iter().any(Way::has_stray_reset) {
+        } else if directions.iter().any(|seen| seen.has_stray_reset) {
             Self::StrayReset
-        } else if ways
-            .iter()
-            .any(|way| way.retransmissions() >= MAX_RETRANSMISSIONS)
-        {
+        } else if directions.iter().any(is_stalled) {
             Self::Stalled
         } else {
             Self::Open
@@ -60,51 +71,57 @@ impl Course {
     }
 }
 
-/// Returns the entry after its correction; `None` if there is none, or if NAT has chosen other addresses for a new one.
+/// Corrects the entry of a connection, and returns it as it is afterwards; `None` if it is gone. The entry of another
+/// protocol than TCP is only read.
 pub fn correct(
-    conntrack: &mut Handle,
-    sysctls: &Tree<PathBuf>,
+    conntrack: &mut impl Conntrack,
     connection: &Connection,
     course: Course,
 ) -> netlink::Result<Option<Tracked>> {
-    let timeout = |name: &str| {
-        let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
-        sysctls.get(&key).ok()?.parse().ok()
-    };
-    let read = |conntrack: &mut Handle| -> netlink::Result<Option<Tracked>> {
-        let entry = conntrack.tracked(connection.protocol, &connection.original)?;
-        // An entry that was created again in the middle of a connection can have the other direction.
-        Ok(entry.filter(|entry| {
-            [entry.connection.reply, entry.connection.original].contains(&connection.reply)
-        }))
-    };
-    let mut entry = read(conntrack)?;
+    let mut entry = read_entry(conntrack, connection)?;
     let mut assumed_flags = 0;
     while let Some(Tracked {
         tcp_state: Some(state),
         tcp_flags,
         ..
     }) = entry
-        && let Some(change) = correction(state, tcp_flags | assumed_flags, course, timeout)
     {
+        let flags = tcp_flags | assumed_flags;
+        let change = needed_change(state, flags, course, |name| conntrack.tcp_timeout(name));
+        let Some(change) = change else { break };
         conntrack.change_tcp(&connection.original, &change)?;
-        entry = read(conntrack)?;
+        entry = read_entry(conntrack, connection)?;
+        // `TcpState` is ordered as a connection passes through the states.
         let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
-        if change.state.is_some() || new_state <= Some(state) {
+        let has_packet_advanced_state = change.state.is_none() && new_state > Some(state);
+        if !has_packet_advanced_state {
             break;
         }
-        // A packet has advanced the state meanwhile, so the entry may have got the timeout of the previous one.
+        // The entry may have got the timeout of its previous state. This flag makes the next change set the timeout.
         assumed_flags = DATA_UNACKNOWLEDGED;
     }
     Ok(entry)
 }
 
-/// `None` if the entry is right. `timeout` returns the value of `nf_conntrack_tcp_timeout_NAME`.
-fn correction(
+/// The entry of a connection; `None` if there is none, or if NAT has chosen other addresses for a new one.
+fn read_entry(
+    conntrack: &mut impl Conntrack,
+    connection: &Connection,
+) -> netlink::Result<Option<Tracked>> {
+    let entry = conntrack.entry(connection.protocol, &connection.original)?;
+    // An entry that was created again in the middle of a connection can have the other direction.
+    Ok(entry.filter(|entry| {
+        entry.connection.reply == connection.reply || entry.connection.original == connection.reply
+    }))
+}
+
+/// The change for an entry with this state and these conntrack flags; `None` if the entry is right, or belongs to a
+/// new connection. `timeout_of` is [`Conntrack::tcp_timeout`].
+fn needed_change(
     state: TcpState,
     flags: u8,
     course: Course,
-    timeout: impl Fn(&str) -> Option<u32>,
+    timeout_of: impl Fn(&str) -> Option<u32>,
 ) -> Option<TcpChange> {
     let right_state = match (course, state) {
         (Course::Replaced, _) => return None,
@@ -112,7 +129,7 @@ fn correction(
         (Course::StrayReset, TcpState::Close) => TcpState::Established,
         _ => state,
     };
-    let name = match right_state {
+    let timeout_name = match right_state {
         TcpState::Opening => return None,
         TcpState::Established if course == Course::Stalled => "max_retrans",
         TcpState::Established => "established",
@@ -122,14 +139,23 @@ fn correction(
         TcpState::TimeWait => "time_wait",
         TcpState::Close => "close",
     };
-    let has_wrong_timeout = right_state != state
+    let mut change = TcpChange {
+        cleared_flags: flags & (DATA_UNACKNOWLEDGED | MAXACK_SET),
+        ..TcpChange::default()
+    };
+    let has_wrong_state = right_state != state;
+    if has_wrong_state {
+        change.state = Some(right_state);
+    }
+    let has_wrong_timeout = has_wrong_state
         || flags & DATA_UNACKNOWLEDGED != 0
         || matches!(course, Course::Stalled | Course::StrayReset);
-    let change = TcpChange {
-        state: Some(right_state).filter(|right| *right != state),
-        set_flags: 0,
-        cleared_flags: flags & (DATA_UNACKNOWLEDGED | MAXACK_SET),
-        timeout: has_wrong_timeout.then(|| timeout(name)).flatten(),
-    };
-    Some(change).filter(|change| *change != TcpChange::default())
+    if has_wrong_timeout {
+        change.timeout = timeout_of(timeout_name);
+    }
+    let is_empty = change == TcpChange::default();
+    if is_empty { None } else { Some(change) }
 }
+
+#[cfg(test)]
+mod tests;

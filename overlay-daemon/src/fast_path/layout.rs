@@ -1,4 +1,5 @@
 //! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`, which asserts each of them.
+//! Only the offsets of first fields, and of the second one of two ports, need no assertion.
 
 /// The size of `struct peer`.
 pub const PEER_SIZE: usize = 136;
@@ -13,14 +14,17 @@ pub mod permit {
 /// `struct flow`.
 pub mod flow {
     pub const SIZE: usize = 40;
+    pub const SOURCE: usize = 0;
     pub const DESTINATION: usize = 16;
-    pub const PORTS: usize = 32;
+    pub const SOURCE_PORT: usize = 32;
+    pub const DESTINATION_PORT: usize = SOURCE_PORT + size_of::<u16>();
     pub const PROTOCOL: usize = 36;
     pub const IS_IPV4: usize = 38;
 }
 
 /// `struct report`.
 pub mod report {
+    pub const FLOW: usize = 0;
     pub const FROM: usize = 40;
     pub const TO: usize = 44;
     pub const IS_FROM_POD: usize = 48;
@@ -61,7 +65,7 @@ mod tests {
             ("OFFSET(permit, first_port", permit::PORTS),
             ("SIZE(flow", flow::SIZE),
             ("OFFSET(flow, destination", flow::DESTINATION),
-            ("OFFSET(flow, ports", flow::PORTS),
+            ("OFFSET(flow, ports", flow::SOURCE_PORT),
             ("OFFSET(flow, protocol", flow::PROTOCOL),
             ("OFFSET(flow, is_ipv4", flow::IS_IPV4),
             ("OFFSET(report, from", report::FROM),

@@ -1,4 +1,7 @@
 //! Attaches the programs to the links of pods, to the VXLAN devices and to the uplink.
+//!
+//! A thread follows the kernel's events. Each link that needs the programs passes through the [`AttachStage`]s, one in
+//! each round of the loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
@@ -6,32 +9,33 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use netlink::{Event, Handle, Link, Monitor};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use node_api::config::Config;
-use node_api::names::DEVICES;
+use node_api::names::{DEVICE, DEVICES};
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, PluginChain, Publisher};
+use crate::system::poll::wait_readable;
 
-/// The time after which all plugins have probably been executed for a new pod. Those of other projects, for example the reference
-/// plugin `bandwidth`, can fail if a link already has filters.
+/// The time after which all plugins have probably been executed for a new pod. Plugins of other projects, for example
+/// the reference plugin `bandwidth`, can fail if a link already has filters.
 const PLUGINS_TIME: Duration = Duration::from_secs(5);
 /// The minimum time between two updates, so that a burst of events causes one update. An RCU grace period is usually shorter.
 const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
-/// After a failed read, all links are read: no further event may name those that have changed.
+/// The pause after a failed read of the links.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// The state of the thread.
 pub struct Links {
     bridge: String,
     chain: watch::Receiver<PluginChain>,
     route: Handle,
     events: Monitor,
     programs: Programs,
-    /// By interface index.
+    /// The links that need the programs, by interface index.
     links: BTreeMap<u32, KnownLink>,
-    state: Publisher,
+    publisher: Publisher,
 }
 
 /// A link that has the programs, or will have them.
@@ -39,19 +43,42 @@ struct KnownLink {
     name: String,
     kind: LinkKind,
     hook: Hook,
-    progress: Progress,
+    stage: AttachStage,
 }
 
-enum Progress {
-    /// The programs are attached at this time.
+/// How far a link is on its way to having the programs.
+enum AttachStage {
+    /// The link is prepared at this time.
     Waiting(Instant),
     /// Filters are enabled, or not needed.
     Prepared,
     Attached {
         _programs: AttachedPrograms,
     },
-    /// With the reason.
+    /// A step has failed for this reason.
     Failed(String),
+}
+
+/// The links that may have changed since they were read.
+enum ChangedLinks {
+    All,
+    /// The links with these indexes.
+    Only(BTreeSet<u32>),
+}
+
+impl ChangedLinks {
+    fn contains(&self, index: u32) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(indexes) => indexes.contains(&index),
+        }
+    }
+
+    fn insert(&mut self, index: u32) {
+        if let Self::Only(indexes) = self {
+            indexes.insert(index);
+        }
+    }
 }
 
 impl Links {
@@ -59,7 +86,7 @@ impl Links {
         config: &Config,
         chain: watch::Receiver<PluginChain>,
         programs: Programs,
-        state: Publisher,
+        publisher: Publisher,
     ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
@@ -68,184 +95,218 @@ impl Links {
             events: Monitor::links_and_qdiscs()?,
             programs,
             links: BTreeMap::new(),
-            state,
+            publisher,
         })
     }
 
+    /// The body of the thread. It never returns.
     pub fn run(mut self) {
-        // `None`: all links.
-        let mut changed = None;
+        let mut changed = ChangedLinks::All;
         loop {
-            while let Err(error) = self.find_links(changed.take()) {
+            if let Err(error) = self.update_links(changed) {
                 warn!(%error, "cannot read the links for the fast path");
                 thread::sleep(RETRY_DELAY);
+                // No further event may name the links that have changed.
+                changed = ChangedLinks::All;
+                continue;
             }
-            self.attach();
-            self.state.update(|state| self.describe(state));
-            changed = self.wait();
+            for link in self.links.values_mut() {
+                link.advance(&mut self.programs);
+            }
+            self.publisher.update(|state| self.describe(state));
+            changed = self.wait_for_changes();
         }
     }
 
-    /// Updates the list after changes of these links.
-    fn find_links(&mut self, mut changed: Option<BTreeSet<u32>>) -> netlink::Result<()> {
-        let uplink = self.uplink(changed.as_ref())?;
+    /// Reads the changed links, and updates the list of those that need the programs.
+    fn update_links(&mut self, mut changed: ChangedLinks) -> netlink::Result<()> {
+        let uplink = self.usable_uplink(&changed)?;
         self.links
             .retain(|index, link| link.kind != LinkKind::Uplink || Some(*index) == uplink);
-        if let Some(changed) = &mut changed {
-            changed.extend(uplink);
+        if let Some(uplink) = uplink {
+            changed.insert(uplink);
         }
         let bridge = self.route.link(&self.bridge)?.map(|bridge| bridge.index);
-        let links = match &changed {
-            None => self.route.links()?,
-            Some(indexes) => {
-                let links = indexes.iter().map(|index| self.route.link_by_index(*index));
-                links
-                    .filter_map(Result::transpose)
-                    .collect::<Result<_, _>>()?
+        let mut wanted = BTreeMap::new();
+        for link in self.read_links(&changed)? {
+            if let Some(kind) = kind_of(&link, uplink, bridge) {
+                wanted.insert(link.index, (link.name, kind));
             }
-        };
-        let kind = |link: &Link| match link.kind.as_deref() {
-            _ if DEVICES.contains(&&*link.name) => Some(LinkKind::Vxlan),
-            // The programs expect an Ethernet header.
-            _ if Some(link.index) == uplink => link.mac.map(|_| LinkKind::Uplink),
-            Some("veth")
-                if link.peer_netns_id.is_some()
-                    && link.master.is_some()
-                    && link.master == bridge =>
-            {
-                Some(LinkKind::Pod)
-            }
-            _ => None,
-        };
-        let links: BTreeMap<u32, (Link, LinkKind)> = links
-            .into_iter()
-            .filter_map(|link| Some((link.index, (kind(&link)?, link))))
-            .map(|(index, (kind, link))| (index, (link, kind)))
-            .collect();
-        let is_unchanged = |index: &u32| changed.as_ref().is_some_and(|some| !some.contains(index));
+        }
         self.links
-            .retain(|index, _| links.contains_key(index) || is_unchanged(index));
-        for (index, (link, kind)) in links {
-            let (hook, progress) = match kind {
-                LinkKind::Pod if *self.chain.borrow() == PluginChain::Own => {
-                    (Hook::Filter, Progress::Waiting(Instant::now()))
-                }
-                LinkKind::Pod => (
-                    Hook::Filter,
-                    Progress::Waiting(Instant::now() + PLUGINS_TIME),
-                ),
-                LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
-                    (Hook::Filter, Progress::Waiting(Instant::now()))
-                }
-                LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, Progress::Prepared),
-            };
-            // The plugin may have added the queueing discipline after the last attempt.
-            let is_repeated = |known: &KnownLink| {
-                kind == LinkKind::Pod && matches!(known.progress, Progress::Failed(_))
-            };
-            if self
-                .links
-                .get(&index)
-                .is_none_or(|known| known.hook != hook || is_repeated(known))
-            {
-                let name = link.name;
-                self.links.insert(
-                    index,
-                    KnownLink {
-                        name,
-                        kind,
-                        hook,
-                        progress,
-                    },
-                );
-            }
+            .retain(|index, _| wanted.contains_key(index) || !changed.contains(*index));
+        for (index, (name, kind)) in wanted {
+            self.add_link(index, name, kind)?;
         }
         Ok(())
     }
 
-    /// The index of the uplink, if it should have the programs. They would take packets past the ingress filters of others.
-    fn uplink(&mut self, changed: Option<&BTreeSet<u32>>) -> netlink::Result<Option<u32>> {
+    /// The index of the uplink, unless it has ingress filters of others, past which the programs would take packets.
+    fn usable_uplink(&mut self, changed: &ChangedLinks) -> netlink::Result<Option<u32>> {
         let Some(index) = find_uplink(&mut self.route)? else {
             return Ok(None);
         };
-        // The kernel lists the queueing disciplines of all links.
-        let is_known = self.links.contains_key(&index)
-            && changed.is_some_and(|changed| !changed.contains(&index));
-        Ok((is_known || !self.route.has_ingress_qdisc(index)?).then_some(index))
-    }
-
-    /// Takes the next step for each link that is due.
-    fn attach(&mut self) {
-        for link in self.links.values_mut() {
-            let next = match link.progress {
-                // The plugin `bridge` prepares the link of a pod before it is up. Later, that would drop packets.
-                Progress::Waiting(time) if time <= Instant::now() => match link.kind {
-                    LinkKind::Pod => Ok(Progress::Prepared),
-                    LinkKind::Vxlan | LinkKind::Uplink => {
-                        prepare(&link.name).map(|()| Progress::Prepared)
-                    }
-                },
-                Progress::Prepared => {
-                    match self.programs.attach(&link.name, link.kind, link.hook) {
-                        // The kernel has no tcx. The uplink is not ours, so it gets no queueing discipline.
-                        Err(_) if (link.kind, link.hook) == (LinkKind::Vxlan, Hook::Tcx) => {
-                            link.hook = Hook::Filter;
-                            prepare(&link.name).map(|()| Progress::Prepared)
-                        }
-                        attached => attached.map(|_programs| Progress::Attached { _programs }),
-                    }
-                }
-                _ => continue,
-            };
-            link.progress = next.unwrap_or_else(|problem| Progress::Failed(problem.cause));
+        // The query below makes the kernel list the queueing disciplines of all links, so it is avoided if possible.
+        if self.links.contains_key(&index) && !changed.contains(index) {
+            return Ok(Some(index));
         }
+        let has_filters = self.route.has_ingress_qdisc(index)?;
+        Ok(if has_filters { None } else { Some(index) })
     }
 
-    /// Only failures of VXLAN devices are problems: a pod may have been deleted, or lack the queueing discipline `clsact`.
+    /// The changed links that still exist.
+    fn read_links(&mut self, changed: &ChangedLinks) -> netlink::Result<Vec<Link>> {
+        let ChangedLinks::Only(indexes) = changed else {
+            return self.route.links();
+        };
+        let mut links = Vec::new();
+        for index in indexes {
+            if let Some(link) = self.route.link_by_index(*index)? {
+                links.push(link);
+            }
+        }
+        Ok(links)
+    }
+
+    /// Starts the stages for a link. A known link keeps its stage, unless it needs another hook or another attempt.
+    fn add_link(&mut self, index: u32, name: String, kind: LinkKind) -> netlink::Result<()> {
+        let (hook, stage) = self.first_stage(index, kind)?;
+        if let Some(known) = self.links.get(&index) {
+            // The plugin may have added the queueing discipline after the last attempt.
+            let is_retried = kind == LinkKind::Pod && matches!(known.stage, AttachStage::Failed(_));
+            if known.hook == hook && !is_retried {
+                return Ok(());
+            }
+        }
+        let link = KnownLink {
+            name,
+            kind,
+            hook,
+            stage,
+        };
+        self.links.insert(index, link);
+        Ok(())
+    }
+
+    /// The hook for a link, and the stage at which it begins.
+    fn first_stage(&mut self, index: u32, kind: LinkKind) -> netlink::Result<(Hook, AttachStage)> {
+        let now = Instant::now();
+        Ok(match kind {
+            LinkKind::Pod => {
+                let delay = match *self.chain.borrow() {
+                    PluginChain::Own => Duration::ZERO,
+                    PluginChain::Mixed => PLUGINS_TIME,
+                };
+                (Hook::Filter, AttachStage::Waiting(now + delay))
+            }
+            // The filters of others have to see the packets first, and tcx programs run before all filters.
+            LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
+                (Hook::Filter, AttachStage::Waiting(now))
+            }
+            LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, AttachStage::Prepared),
+        })
+    }
+
+    /// Writes the number of pods and the problem to the status. Only failures of VXLAN devices are problems: a pod may
+    /// have been deleted, or lack the queueing discipline `clsact`.
     fn describe(&self, state: &mut FastPathState) {
-        (state.links, state.problem) = (0, None);
+        state.links = 0;
+        state.problem = None;
         for link in self.links.values() {
-            match (link.kind, &link.progress) {
-                (LinkKind::Pod, Progress::Attached { .. }) => state.links += 1,
-                (LinkKind::Vxlan, Progress::Failed(cause)) => state.problem = Some(cause.clone()),
+            match (link.kind, &link.stage) {
+                (LinkKind::Pod, AttachStage::Attached { .. }) => state.links += 1,
+                (LinkKind::Vxlan, AttachStage::Failed(cause)) => {
+                    state.problem = Some(cause.clone())
+                }
                 _ => {}
             }
         }
     }
 
-    /// Waits for the next event or step. Returns the changed links, or `None` if events were lost.
-    fn wait(&mut self) -> Option<BTreeSet<u32>> {
-        let steps = self.links.values().filter_map(|link| match link.progress {
-            Progress::Waiting(time) => Some(time.saturating_duration_since(Instant::now())),
-            Progress::Prepared => Some(Duration::ZERO),
-            Progress::Attached { .. } | Progress::Failed(_) => None,
+    /// Waits for the next event, or until a link is due for its next stage.
+    fn wait_for_changes(&mut self) -> ChangedLinks {
+        let due_times = self.links.values().filter_map(|link| match link.stage {
+            AttachStage::Waiting(time) => Some(time),
+            AttachStage::Prepared => Some(Instant::now()),
+            AttachStage::Attached { .. } | AttachStage::Failed(_) => None,
         });
-        let timeout = steps.min().map(PollTimeout::try_from);
-        let timeout = timeout.map_or(PollTimeout::NONE, |time| time.unwrap_or(PollTimeout::MAX));
-        let mut descriptors = [PollFd::new(self.events.as_fd(), PollFlags::POLLIN)];
-        // The only expected error is EINTR, after which there are no changes.
-        let _ = poll(&mut descriptors, timeout);
+        wait_readable([self.events.as_fd()], due_times.min());
         thread::sleep(MIN_UPDATE_GAP);
-        let mut changed = Some(BTreeSet::new());
-        let drained = self.events.drain(|event| match (event, &mut changed) {
-            (Event::Link(index), Some(changed)) => drop(changed.insert(index)),
-            _ => changed = None,
+        let mut changed = ChangedLinks::Only(BTreeSet::new());
+        let drained = self.events.drain(|event| match event {
+            Event::Link(index) => changed.insert(index),
+            // Events were lost.
+            _ => changed = ChangedLinks::All,
         });
         match drained {
             Ok(()) => changed,
             Err(error) => {
                 warn!(%error, "cannot read kernel events");
-                None
+                ChangedLinks::All
             }
         }
     }
 }
 
-/// The index of the link with the address of the VXLAN device.
+impl KnownLink {
+    /// Takes the link to its next stage, if that is due.
+    fn advance(&mut self, programs: &mut Programs) {
+        match self.stage {
+            AttachStage::Waiting(time) if time <= Instant::now() => self.enable_filters(),
+            AttachStage::Prepared => self.attach(programs),
+            _ => {}
+        }
+    }
+
+    fn enable_filters(&mut self) {
+        // The plugin `bridge` prepares the link of a pod before it is up. Later, that would drop packets.
+        if self.kind == LinkKind::Pod {
+            self.stage = AttachStage::Prepared;
+            return;
+        }
+        self.stage = match prepare(&self.name) {
+            Ok(()) => AttachStage::Prepared,
+            Err(problem) => AttachStage::Failed(problem.cause),
+        };
+    }
+
+    fn attach(&mut self, programs: &mut Programs) {
+        let problem = match programs.attach(&self.name, self.kind, self.hook) {
+            Ok(_programs) => {
+                self.stage = AttachStage::Attached { _programs };
+                return;
+            }
+            Err(problem) => problem,
+        };
+        debug!(link = %self.name, hook = ?self.hook, %problem, "cannot attach the programs of the fast path");
+        // Without tcx in the kernel, a VXLAN device gets filters. The uplink is not ours, so it gets no queueing
+        // discipline.
+        if self.kind == LinkKind::Vxlan && self.hook == Hook::Tcx {
+            self.hook = Hook::Filter;
+            self.enable_filters();
+        } else {
+            self.stage = AttachStage::Failed(problem.cause);
+        }
+    }
+}
+
+/// Which programs a link needs, if any. `uplink` and `bridge` are interface indexes.
+fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<LinkKind> {
+    if DEVICES.contains(&&*link.name) {
+        return Some(LinkKind::Vxlan);
+    }
+    if Some(link.index) == uplink {
+        // The programs expect an Ethernet header.
+        return link.mac.is_some().then_some(LinkKind::Uplink);
+    }
+    let leads_to_pod = link.kind.as_deref() == Some("veth") && link.peer_netns_id.is_some();
+    let is_on_bridge = bridge.is_some() && link.master == bridge;
+    (leads_to_pod && is_on_bridge).then_some(LinkKind::Pod)
+}
+
+/// The index of the link that has the local address of the first VXLAN device.
 pub fn find_uplink(route: &mut Handle) -> netlink::Result<Option<u32>> {
-    let local = route
-        .link(DEVICES[0])?
-        .and_then(|device| device.vxlan?.local);
+    let local = route.link(DEVICE)?.and_then(|device| device.vxlan?.local);
     let mut addresses = route.addresses(None)?.into_iter();
     Ok(addresses
         .find(|address| Some(address.network.ip()) == local)

@@ -1,4 +1,7 @@
 //! The structures that the daemon shares with the programs in `bpf/fast_path/maps.h`.
+//!
+//! A *way* is the entry of the map `ways` for one direction of a connection: the daemon sets its mode, and the programs
+//! record in it what the slow path has done with a packet. The structures are kept as bytes, at the offsets of `layout`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -6,6 +9,7 @@ use std::sync::Arc;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use base::sync::{Mutex, MutexGuard};
 use netlink::conntrack::{Connection, Tuple};
+use tracing::debug;
 
 use super::layout::{flow, report, way};
 use crate::enforcement::Bypass;
@@ -13,26 +17,37 @@ use crate::enforcement::Bypass;
 /// Half of `max_entries` of the map `ways`.
 pub const MAX_CONNECTIONS: usize = 16_384;
 
+/// The position of an IPv4 address within the 16 bytes that a flow has for it.
+const IPV4_OFFSET: usize = 12;
+/// The flags of a lookup or an update of a map: `BPF_ANY`.
+pub const NO_FLAGS: u64 = 0;
+
 /// `struct flow`: the packets of one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow([u8; flow::SIZE]);
 
 impl Flow {
     pub fn new(protocol: u8, packets: &Tuple) -> Self {
-        let address = |address: IpAddr| match address {
+        let address_bytes = |address: IpAddr| match address {
             IpAddr::V4(address) => address.to_ipv6_compatible().octets(),
             IpAddr::V6(address) => address.octets(),
         };
         let mut bytes = [0; flow::SIZE];
-        bytes[..flow::DESTINATION].copy_from_slice(&address(packets.source));
-        bytes[flow::DESTINATION..flow::PORTS].copy_from_slice(&address(packets.destination));
-        let rest = [
-            packets.source_port.to_be_bytes(),
-            packets.destination_port.to_be_bytes(),
-            u16::from(protocol).to_ne_bytes(),
-            u16::from(packets.source.is_ipv4()).to_ne_bytes(),
-        ];
-        bytes[flow::PORTS..].copy_from_slice(rest.as_flattened());
+        let mut put = |offset: usize, value: &[u8]| {
+            bytes[offset..][..value.len()].copy_from_slice(value);
+        };
+        put(flow::SOURCE, &address_bytes(packets.source));
+        put(flow::DESTINATION, &address_bytes(packets.destination));
+        put(flow::SOURCE_PORT, &packets.source_port.to_be_bytes());
+        put(
+            flow::DESTINATION_PORT,
+            &packets.destination_port.to_be_bytes(),
+        );
+        put(flow::PROTOCOL, &u16::from(protocol).to_ne_bytes());
+        put(
+            flow::IS_IPV4,
+            &u16::from(packets.source.is_ipv4()).to_ne_bytes(),
+        );
         Self(bytes)
     }
 
@@ -40,29 +55,33 @@ impl Flow {
         u16::from_ne_bytes(field(&self.0, flow::PROTOCOL)) as u8
     }
 
+    /// The addresses and ports.
     pub fn packets(&self) -> Tuple {
-        let is_ipv4 = field(&self.0, flow::IS_IPV4) != [0; 2];
+        let is_ipv4 = flag16(&self.0, flow::IS_IPV4);
         let address = |offset: usize| -> IpAddr {
             if is_ipv4 {
-                Ipv4Addr::from(field::<4>(&self.0, offset + 12)).into()
+                Ipv4Addr::from(field::<4>(&self.0, offset + IPV4_OFFSET)).into()
             } else {
                 Ipv6Addr::from(field::<16>(&self.0, offset)).into()
             }
         };
         Tuple {
-            source: address(0),
-            source_port: u16::from_be_bytes(field(&self.0, flow::PORTS)),
+            source: address(flow::SOURCE),
+            source_port: u16::from_be_bytes(field(&self.0, flow::SOURCE_PORT)),
             destination: address(flow::DESTINATION),
-            destination_port: u16::from_be_bytes(field(&self.0, flow::PORTS + 2)),
+            destination_port: u16::from_be_bytes(field(&self.0, flow::DESTINATION_PORT)),
         }
     }
 
-    /// The flows with which the packets of a connection arrive: those of the original direction, and the replies.
+    /// The flows with which the packets of a connection arrive: that of the original direction, then that of the replies.
     pub fn of(connection: &Connection) -> [Self; 2] {
-        [connection.original, connection.reply]
-            .map(|packets| Self::new(connection.protocol, &packets))
+        [
+            Self::new(connection.protocol, &connection.original),
+            Self::new(connection.protocol, &connection.reply),
+        ]
     }
 
+    /// The flow with source and destination exchanged.
     fn opposite(&self) -> Self {
         Self::new(self.protocol(), &self.packets().reversed())
     }
@@ -72,6 +91,7 @@ impl Flow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
     pub index: u32,
+    /// Whether the link is the host end of a pod's veth pair.
     pub is_pod: bool,
 }
 
@@ -83,6 +103,7 @@ pub struct Ends {
 }
 
 impl Ends {
+    /// The links of the other direction.
     pub fn reversed(self) -> Self {
         Self {
             from: self.to,
@@ -91,9 +112,9 @@ impl Ends {
     }
 }
 
-/// `struct report`.
+/// `struct report`: a message of the programs to the daemon.
 #[derive(Clone, Copy, Debug)]
-pub enum Report {
+pub enum ProgramReport {
     /// Many packets of the flow take the slow path.
     Busy(Flow, Ends),
     /// A dormant connection has stalled or is closing, or a connection was reset.
@@ -102,23 +123,23 @@ pub enum Report {
     NodeIsBusy,
 }
 
-impl Report {
+impl ProgramReport {
     pub fn parse(bytes: &[u8]) -> Self {
-        let flow = Flow(field(bytes, 0));
-        let end = |index: usize, is_pod: usize| End {
-            index: u32::from_ne_bytes(field(bytes, index)),
-            is_pod: field(bytes, is_pod) != [0; 2],
+        // The values of `enum reason`. The third and last one is `NODE_IS_BUSY`.
+        const IS_BUSY: u32 = 0;
+        const HAS_CHANGED: u32 = 1;
+        let flow = Flow(field(bytes, report::FLOW));
+        let end = |index_offset: usize, is_pod_offset: usize| End {
+            index: u32::from_ne_bytes(field(bytes, index_offset)),
+            is_pod: flag16(bytes, is_pod_offset),
         };
         match u32::from_ne_bytes(field(bytes, report::REASON)) {
-            // The values of `enum reason`.
-            0 => Self::Busy(
-                flow,
-                Ends {
-                    from: end(report::FROM, report::IS_FROM_POD),
-                    to: end(report::TO, report::IS_TO_POD),
-                },
-            ),
-            1 => Self::Changed(flow),
+            IS_BUSY => {
+                let from = end(report::FROM, report::IS_FROM_POD);
+                let to = end(report::TO, report::IS_TO_POD);
+                Self::Busy(flow, Ends { from, to })
+            }
+            HAS_CHANGED => Self::Changed(flow),
             _ => Self::NodeIsBusy,
         }
     }
@@ -127,7 +148,7 @@ impl Report {
 /// How the programs pass on the packets of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transmission {
-    /// The packet itself. That of a pod stays in the send buffer of its socket until it has left the node.
+    /// The packet itself. A packet of a pod stays in the send buffer of its socket until it has left the node.
     Original,
     /// A clone, which frees the send buffer while it waits in the queue of a shaper.
     Clone,
@@ -136,11 +157,11 @@ pub enum Transmission {
 /// What the programs do with the packets of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// They record its ways, and forward its packets.
+    /// The programs record its ways and forward its packets: those of the original direction, and the replies.
     Fast([Transmission; 2]),
-    /// They observe its packets.
+    /// The programs only observe its packets.
     Slow,
-    /// They also report a packet after which its entry needs a correction.
+    /// The programs observe its packets, and report one after which its conntrack entry needs a correction.
     Dormant,
 }
 
@@ -150,9 +171,25 @@ impl Mode {
     }
 }
 
+/// What the programs have seen of one direction of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    pub fast_packets: u64,
+    /// The counter wraps around.
+    pub slow_packets: u32,
+    /// The links of the recorded way; `None` until there is one.
+    pub ends: Option<Ends>,
+    /// Which of the TCP flags FIN, SYN and RST have passed.
+    pub tcp_flags: u8,
+    /// How often the last data was sent again without a packet in the other direction.
+    pub retransmissions: u8,
+    /// Whether a RST has passed that the receiver will ignore.
+    pub has_stray_reset: bool,
+}
+
 /// `struct way`.
 #[derive(Clone, Copy, Debug)]
-pub struct Way([u8; way::SIZE]);
+struct Way([u8; way::SIZE]);
 
 impl Way {
     /// A way without a record, of packets that are answered by `replies`.
@@ -167,48 +204,36 @@ impl Way {
         Flow(field(&self.0, way::LEAVING))
     }
 
-    pub fn fast_packets(&self) -> u64 {
-        u64::from_ne_bytes(field(&self.0, way::FAST_PACKETS))
-    }
-
-    /// It wraps around.
-    pub fn slow_packets(&self) -> u32 {
-        u32::from_ne_bytes(field(&self.0, way::SLOW_PACKETS))
-    }
-
-    /// `None` until a way has been recorded.
-    pub fn ends(&self) -> Option<Ends> {
+    fn observation(&self) -> Observation {
+        let bytes = &self.0;
         let from = End {
-            index: u32::from_ne_bytes(field(&self.0, way::FROM)),
-            is_pod: field(&self.0, way::IS_FROM_POD) != [0; 2],
+            index: u32::from_ne_bytes(field(bytes, way::FROM)),
+            is_pod: flag16(bytes, way::IS_FROM_POD),
         };
         let to = End {
-            index: u32::from_ne_bytes(field(&self.0, way::TO)),
-            is_pod: self.0[way::IS_TO_POD] != 0,
+            index: u32::from_ne_bytes(field(bytes, way::TO)),
+            is_pod: bytes[way::IS_TO_POD] != 0,
         };
-        (to.index != 0).then_some(Ends { from, to })
+        let is_recorded = to.index != 0;
+        Observation {
+            fast_packets: u64::from_ne_bytes(field(bytes, way::FAST_PACKETS)),
+            slow_packets: u32::from_ne_bytes(field(bytes, way::SLOW_PACKETS)),
+            ends: is_recorded.then_some(Ends { from, to }),
+            tcp_flags: bytes[way::ENDS],
+            retransmissions: bytes[way::RETRANSMISSIONS],
+            has_stray_reset: bytes[way::HAS_STRAY_RESET] != 0,
+        }
     }
 
-    /// Those of the TCP flags FIN, SYN and RST that have passed.
-    pub fn tcp_flags(&self) -> u8 {
-        self.0[way::ENDS]
-    }
-
-    pub fn retransmissions(&self) -> u8 {
-        self.0[way::RETRANSMISSIONS]
-    }
-
-    pub fn has_stray_reset(&self) -> bool {
-        self.0[way::HAS_STRAY_RESET] != 0
-    }
-
-    /// The next packet takes the slow path.
+    /// This way with an expired record, so that the next packet takes the slow path.
     fn expired(mut self) -> Self {
-        // These bytes are `expires` and `learned`.
+        // The bytes before `first_learned` are the times `expires` and `learned`.
         self.0[..way::FIRST_LEARNED].fill(0);
         self
     }
 
+    /// This way in another mode, expired, and without the mark of a stray reset. `direction` is 0 for the original
+    /// direction, and 1 for the replies.
     fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
@@ -222,46 +247,69 @@ impl Way {
     }
 }
 
-/// The map `ways`.
+/// The map `ways`. Its methods take both flows of a connection, as [`Flow::of`] returns them.
 #[derive(Debug)]
 pub struct Ways(HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>);
 
 impl Ways {
     /// Adds both directions of a connection, in the mode [`Mode::Slow`].
     pub fn add(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
-        self.set(flows, [Way::new(&flows[1]), Way::new(&flows[0])])
+        let [original, replies] = flows;
+        self.set(flows, [Way::new(replies), Way::new(original)])
     }
 
-    pub fn get(&self, [flow, replies]: &[Flow; 2]) -> Result<[Way; 2], MapError> {
-        Ok([
-            Way(self.0.get(&flow.0, 0)?),
-            Way(self.0.get(&replies.0, 0)?),
-        ])
+    pub fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError> {
+        Ok(self.get(flows)?.map(|way| way.observation()))
     }
 
+    /// Sets the mode of both directions. Their next packets take the slow path.
     pub fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
-        let ways = self.get(flows)?;
-        self.set(
-            flows,
-            [0, 1].map(|direction| ways[direction].in_mode(mode, direction)),
-        )
-    }
-
-    /// What the programs have written since [`Ways::get`] is lost.
-    fn set(&mut self, flows: &[Flow; 2], ways: [Way; 2]) -> Result<(), MapError> {
-        let mut entries = flows.iter().zip(ways);
-        entries.try_for_each(|(flow, way)| self.0.insert(flow.0, way.0, 0))
+        let [original, replies] = self.get(flows)?;
+        self.set(flows, [original.in_mode(mode, 0), replies.in_mode(mode, 1)])
     }
 
     pub fn remove(&mut self, flows: &[Flow; 2]) {
         for flow in flows {
-            // It fails only if there is no entry.
+            // The removal fails only if there is no entry.
             let _ = self.0.remove(&flow.0);
         }
     }
+
+    /// Makes the next packet of both directions take the slow path.
+    fn expire(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
+        let ways = self.get(flows)?;
+        self.set(flows, ways.map(Way::expired))
+    }
+
+    /// The flow before and after NAT of each way. A way that cannot be read is logged and left out.
+    fn translations(&self) -> Vec<(Flow, Flow)> {
+        let mut translations = Vec::new();
+        for entry in self.0.iter() {
+            match entry {
+                Ok((flow, way)) => translations.push((Flow(flow), Way(way).leaving())),
+                Err(error) => debug!(%error, "cannot list a recorded path"),
+            }
+        }
+        translations
+    }
+
+    fn get(&self, [original, replies]: &[Flow; 2]) -> Result<[Way; 2], MapError> {
+        Ok([
+            Way(self.0.get(&original.0, NO_FLAGS)?),
+            Way(self.0.get(&replies.0, NO_FLAGS)?),
+        ])
+    }
+
+    /// Replaces both ways. What the programs have written to them since [`Ways::get`] is lost.
+    fn set(&mut self, flows: &[Flow; 2], ways: [Way; 2]) -> Result<(), MapError> {
+        for (flow, way) in flows.iter().zip(ways) {
+            self.0.insert(flow.0, way.0, NO_FLAGS)?;
+        }
+        Ok(())
+    }
 }
 
-/// The map of recorded paths. Clones share it. It is missing until the programs are loaded.
+/// The map `ways`, shared by all clones. It is missing until the programs are loaded.
 #[derive(Clone, Debug, Default)]
 pub struct RecordedPaths(Arc<Mutex<Option<Ways>>>);
 
@@ -280,22 +328,20 @@ impl RecordedPaths {
         self.remove(|_, _| true);
     }
 
-    /// Removes the paths of packets that `is_refused` selects by protocol number, and by the addresses and ports that the hook `forward`
-    /// sees. The next packet takes the slow path, where netfilter evaluates it.
+    /// Removes the paths of packets that `is_refused` selects by protocol number, and by the addresses and ports that
+    /// the hook `forward` sees. The next packet takes the slow path, where netfilter evaluates it. After a failure, a
+    /// path still expires within a second.
     pub fn remove(&self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
         let mut ways = self.lock();
         let Some(ways) = ways.as_mut() else { return };
-        let entries = ways.0.iter().filter_map(Result::ok);
-        let flows: Vec<(Flow, Flow)> = entries
-            .map(|(flow, way)| (Flow(flow), Way(way).leaving()))
-            .collect();
-        for (flow, leaving) in flows {
-            let flows = [flow, leaving.opposite()];
-            if is_refused(flow.protocol(), &flow.packets().routed(&leaving.packets()))
-                && let Ok(both) = ways.get(&flows)
-            {
-                // If there is no memory for the new entry, the old one expires within a second.
-                let _ = ways.set(&flows, both.map(Way::expired));
+        for (arriving, leaving) in ways.translations() {
+            let forwarded = arriving.packets().routed(&leaving.packets());
+            if !is_refused(arriving.protocol(), &forwarded) {
+                continue;
+            }
+            let replies = leaving.opposite();
+            if let Err(error) = ways.expire(&[arriving, replies]) {
+                debug!(%error, packets = ?forwarded, "cannot remove a recorded path");
             }
         }
     }
@@ -307,7 +353,13 @@ impl Bypass for RecordedPaths {
     }
 }
 
+/// The `N` bytes at an offset; zeros if `bytes` is too short, which `layout` rules out.
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
     field.copied().unwrap_or([0; N])
+}
+
+/// Reads a flag that has the type `__u16`.
+fn flag16(bytes: &[u8], offset: usize) -> bool {
+    u16::from_ne_bytes(field(bytes, offset)) != 0
 }

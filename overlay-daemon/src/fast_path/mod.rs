@@ -5,6 +5,7 @@
 //! - `links`: a thread that attaches them
 //! - `connections`: a thread that admits connections, unless `obstacles` finds something that must see their packets, and applies the
 //!   `correction` to their conntrack entries
+//! - `kernel`: connects that thread to the real kernel
 //! - `pace`: how often `obstacles` reads the rules and links
 //! - `activity`: when a connection has become calm
 //! - `shortcut`, `permit`: whether the packets of all connections may bypass the VXLAN devices
@@ -14,6 +15,7 @@ mod activity;
 mod connections;
 mod correction;
 mod dns_clients;
+mod kernel;
 mod layout;
 mod links;
 mod maps;
@@ -35,11 +37,12 @@ use tracing::{info, warn};
 
 use self::connections::Connections;
 pub use self::dns_clients::DnsClients;
+use self::kernel::FastPathKernel;
 use self::links::Links;
 pub use self::maps::RecordedPaths;
 use self::obstacles::Obstacles;
 use self::permit::{PermitMap, RecordedPeers};
-use self::programs::Programs;
+use self::programs::{Maps, Programs};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 use crate::overlay::{Report, RouteCache};
@@ -52,7 +55,8 @@ pub struct FastPathFeature;
 
 impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         // The programs do not encrypt.
         if config.fast_path == FastPath::Off || config.encryption != Encryption::Off {
             state.output().send_replace(Availability::Off);
@@ -61,10 +65,12 @@ impl Feature for FastPathFeature {
         context.spawn(async move {
             // The verifier needs more CPU time than the rest of the start, so the overlay goes first.
             let mut report = state.watch::<Report>();
+            // The state has the sender, so the wait does not fail.
             drop(report.wait_for(|report| report.passes > 0).await);
-            let availability = state.output();
+            let output = state.output();
             let started = spawn_blocking(move || start(&config, &state)).await;
-            availability.send_replace(started.map_err(|panic| Problem::new("fast path", panic))??);
+            let availability = started.map_err(|panic| Problem::new("fast path", panic))??;
+            output.send_replace(availability);
             Ok(())
         });
         Ok(())
@@ -92,66 +98,90 @@ pub enum Availability {
     /// The programs are being loaded.
     #[default]
     Unknown,
-    /// They are loaded.
+    /// The programs are loaded.
     On,
-    /// The configuration or the kernel does not allow them.
+    /// The configuration or the kernel does not allow the programs.
     Off,
 }
 
 /// The plugins that the runtime executes for a new pod. The writer of the conflist publishes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PluginChain {
-    /// Some of them may be of other projects.
+    /// Some plugins may be of other projects.
     #[default]
     Mixed,
-    /// All are Heddle's.
+    /// All plugins are Heddle's.
     Own,
 }
 
-/// Loads the programs and starts the threads.
+/// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the status gives the reason.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
-    let (paths, publisher) = (state.shared::<RecordedPaths>(), Publisher(state.output()));
-    let (programs, maps) = match Programs::load(config.vxlan_port, &paths) {
-        Ok(loaded) => loaded,
+    let paths = state.shared::<RecordedPaths>();
+    match Programs::load(config.vxlan_port, &paths) {
+        Ok((programs, maps)) => {
+            start_threads(config, state, programs, maps)?;
+            Ok(Availability::On)
+        }
         Err(problem) => {
             match config.fast_path {
                 FastPath::Auto => info!(problem = problem.cause, "the fast path is not available"),
                 _ => warn!(problem = problem.cause, "the fast path is not available"),
             }
+            let publisher = Publisher(state.output());
             publisher.update(|state| state.problem = Some(problem.cause));
-            return Ok(Availability::Off);
+            Ok(Availability::Off)
         }
-    };
-    let failed = |cause: &dyn std::fmt::Display| {
-        Problem::new("fast path", format!("cannot start: {cause}"))
-            .with_remedy("set \"fast_path\" to false")
-    };
-    let permit = PermitMap::new(maps.permit).map_err(|error| failed(&error))?;
-    let peers = RecordedPeers::new(maps.peers).map_err(|error| failed(&error))?;
-    let (recorded, peers) = (paths.clone(), Mutex::new(peers));
-    state.shared::<RouteCache>().register(move || {
-        recorded.clear();
-        peers.lock().clear();
-    });
-    publisher.0.send_replace(Some(FastPathState::default()));
-    let links = Links::new(config, state.watch(), programs, publisher.clone())
-        .map_err(|error| failed(&error))?;
-    let own_tables = state.tables().map(|table| table.name).collect();
-    let connections = Obstacles::new(config, own_tables, state.shared())
-        .and_then(|obstacles| {
-            Connections::new(config, obstacles, maps.reports, permit, paths, publisher)
-        })
-        .map_err(|error| failed(&error))?;
-    spawn_thread("fast-path", move || links.run()).map_err(|error| failed(&error))?;
-    spawn_thread("fast-path-conns", move || connections.run()).map_err(|error| failed(&error))?;
-    Ok(Availability::On)
+    }
 }
 
-/// Each thread updates its own fields of the state.
+/// Starts the thread for the links and that for the connections.
+fn start_threads(
+    config: &Config,
+    state: &State,
+    programs: Programs,
+    maps: Maps,
+) -> Result<(), Problem> {
+    let paths = state.shared::<RecordedPaths>();
+    let permit = PermitMap::new(maps.permit).map_err(start_problem)?;
+    let peers = RecordedPeers::new(maps.peers).map_err(start_problem)?;
+    clear_with_routes(state, paths.clone(), peers);
+
+    let publisher = Publisher(state.output());
+    publisher.0.send_replace(Some(FastPathState::default()));
+    let links =
+        Links::new(config, state.watch(), programs, publisher.clone()).map_err(start_problem)?;
+
+    let own_tables = state.tables().map(|table| table.name).collect();
+    let obstacles = Obstacles::new(config, own_tables, state.shared()).map_err(start_problem)?;
+    let kernel = FastPathKernel::new(config, obstacles, maps.reports, permit, paths)
+        .map_err(start_problem)?;
+    let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);
+
+    spawn_thread("fast-path", move || links.run()).map_err(start_problem)?;
+    spawn_thread("fast-path-conns", move || connections.run()).map_err(start_problem)?;
+    Ok(())
+}
+
+/// Has the records of the programs cleared before the overlay deletes what a route leads to.
+fn clear_with_routes(state: &State, paths: RecordedPaths, peers: RecordedPeers) {
+    let peers = Mutex::new(peers);
+    state.shared::<RouteCache>().register(move || {
+        paths.clear();
+        peers.lock().clear();
+    });
+}
+
+fn start_problem(cause: impl std::fmt::Display) -> Problem {
+    Problem::new("fast path", format!("cannot start: {cause}"))
+        .with_remedy("set \"fast_path\" to false")
+}
+
+/// The fast path's part of the status. Each thread updates its own fields.
 #[derive(Clone, Debug)]
 struct Publisher(watch::Sender<Option<FastPathState>>);
 
 impl Publisher {
+    /// Applies a change, and notifies the readers only if it has made a difference.
     fn update(&self, change: impl FnOnce(&mut FastPathState)) {
         self.0.send_if_modified(|state| {
             let before = state.clone();

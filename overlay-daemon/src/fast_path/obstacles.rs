@@ -1,4 +1,7 @@
 //! Decides whether something on this node must see each packet of a connection.
+//!
+//! [`Obstacles::refresh`] keeps a copy of the host's rules and queueing disciplines. nftables is read again when its
+//! generation has changed; the rest reports no changes, and is polled. The examinations work on that copy.
 
 use std::time::Duration;
 
@@ -21,7 +24,9 @@ use crate::system::ebpf::{TcxHook, tcx_programs};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do not occupy the CPU.
 const POLL_PAUSE: u32 = 200;
+/// As [`POLL_PAUSE`], for a read of nftables and for an examination of the shortcut.
 const NFTABLES_PAUSE: u32 = 20;
+/// The minimum time between two examinations of the shortcut.
 const MIN_PERMIT_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Why a connection stays on the slow path.
@@ -67,32 +72,41 @@ pub struct Obstacles {
     bridge: Interface,
     qdiscs: Qdiscs,
     vxlan_port: u16,
-    /// Unlike our other rules, those for these UDP ports depend on the content of a packet.
+    /// The UDP ports of the guard `overlay_ports`. Unlike our other rules, it depends on the content of a packet.
     guarded_ports: Vec<u16>,
     dns_clients: DnsClients,
     /// The generation of nftables when the rules were read.
     generation: Option<u32>,
-    reads: Pace,
-    polls: Pace,
-    permits: Pace,
-    /// Increases with each change of the rules.
+    nftables_pace: Pace,
+    poll_pace: Pace,
+    shortcut_pace: Pace,
+    /// A counter of the changes of `rules`.
     revision: u64,
-    /// Why the last read of nftables has failed. It keeps all connections on the slow path, as does `from_poll`.
-    from_read: Option<Obstacle>,
+    /// Why the last read of nftables has failed.
+    from_nftables: Option<Obstacle>,
+    /// What the last poll has found, or why it has failed.
     from_poll: Option<Obstacle>,
 }
 
 /// The rules and links with which a connection was found to have no obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clearance {
-    revision: u64,
-    /// Of the original direction and of the replies.
+    /// The revision of the rules.
+    pub revision: u64,
+    /// The links of the original direction, then those of the replies.
     pub ends: [Ends; 2],
+    /// How the programs have to pass on the packets, in the same order.
     pub transmissions: [Transmission; 2],
 }
 
+/// The links of one direction of a connection, as rules see them.
+struct Interfaces {
+    from: Interface,
+    to: Interface,
+}
+
 impl Obstacles {
-    /// `own_tables` are not evaluated.
+    /// Opens the sockets. The nftables tables with the names in `own_tables` are not evaluated.
     pub fn new(
         config: &Config,
         own_tables: Vec<&'static str>,
@@ -115,41 +129,53 @@ impl Obstacles {
                 .collect(),
             dns_clients,
             generation: None,
-            reads: Pace::new(Duration::ZERO, NFTABLES_PAUSE),
-            polls: Pace::new(MIN_POLL_INTERVAL, POLL_PAUSE),
-            permits: Pace::new(MIN_PERMIT_INTERVAL, NFTABLES_PAUSE),
+            nftables_pace: Pace::new(Duration::ZERO, NFTABLES_PAUSE),
+            poll_pace: Pace::new(MIN_POLL_INTERVAL, POLL_PAUSE),
+            shortcut_pace: Pace::new(MIN_PERMIT_INTERVAL, NFTABLES_PAUSE),
             revision: 0,
-            from_read: None,
+            from_nftables: None,
             from_poll: None,
         })
     }
 
     /// Reads what has changed. Returns false if nftables has changed, but must not be read again yet.
     pub fn refresh(&mut self) -> bool {
-        if let Some(start) = self.polls.start() {
+        if let Some(start) = self.poll_pace.start() {
             self.from_poll = self.poll().err();
-            self.polls.finish(start);
+            self.poll_pace.finish(start);
         }
+        // An unreadable generation counts as a change. If nftables fails as a whole, the read below reports that.
         let generation = self.nft.generation().ok();
         if generation.is_some() && generation == self.generation {
             return true;
         }
-        let Some(start) = self.reads.start() else {
+        let Some(start) = self.nftables_pace.start() else {
             return false;
         };
-        self.from_read = self.rules.read_nftables().err().map(Obstacle::from);
-        self.generation = generation.filter(|_| self.from_read.is_none());
+        match self.rules.read_nftables() {
+            Ok(()) => {
+                self.from_nftables = None;
+                self.generation = generation;
+            }
+            Err(error) => {
+                self.from_nftables = Some(error.into());
+                self.generation = None;
+            }
+        }
         self.revision += 1;
-        self.reads.finish(start);
+        self.nftables_pace.finish(start);
         true
     }
 
+    /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. Fails with an obstacle for all connections.
     fn poll(&mut self) -> Result<(), Obstacle> {
-        self.revision += u64::from(self.rules.read_legacy()?);
-        self.bridge.index = self
-            .route
-            .link(&self.bridge.name)?
-            .map_or(0, |bridge| bridge.index);
+        let has_changed = self.rules.read_legacy()?;
+        if has_changed {
+            self.revision += 1;
+        }
+        // The bridge is missing until the first pod is added. No link has the index 0.
+        let bridge = self.route.link(&self.bridge.name)?;
+        self.bridge.index = bridge.map_or(0, |bridge| bridge.index);
         // The programs would take packets past the check that they have arrived encrypted.
         if xfrm::has_policies()? {
             return Err(Obstacle::Ipsec);
@@ -178,10 +204,16 @@ impl Obstacles {
         Ok(())
     }
 
+    /// What keeps all connections of the node on the slow path, according to the last refresh.
+    fn node_obstacle(&self) -> Option<&Obstacle> {
+        self.from_nftables.as_ref().or(self.from_poll.as_ref())
+    }
+
     /// Examines the shortcut past the VXLAN devices; `None` if it is too early for another examination.
     pub fn examine_shortcut(&mut self) -> Option<Result<Permit, ShortcutObstacle>> {
-        let start = self.permits.start()?;
-        if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
+        let start = self.shortcut_pace.start()?;
+        if let Some(obstacle) = self.node_obstacle() {
+            // Nothing was read, so no pause follows.
             return Some(Err(ShortcutObstacle::OfNode(obstacle.to_string())));
         }
         let permit = shortcut::examine(
@@ -190,67 +222,27 @@ impl Obstacles {
             &self.qdiscs,
             self.vxlan_port,
         );
-        self.permits.finish(start);
+        self.shortcut_pace.finish(start);
         Some(permit)
     }
 
-    fn transmission(&self, from: &Interface) -> Transmission {
-        if from.is_port && self.qdiscs.has_shaper {
-            Transmission::Clone
-        } else {
-            Transmission::Original
-        }
-    }
-
-    fn of_entry(&self, entry: &Tracked) -> Option<Obstacle> {
-        let Connection {
-            protocol,
-            original,
-            reply,
-        } = entry.connection;
-        let ports = [original, reply]
-            .into_iter()
-            .flat_map(|packets| [packets.source_port, packets.destination_port]);
-        // IPVS changes the entry without NAT (`ip_vs_update_conntrack`, net/netfilter/ipvs/ip_vs_nfct.c).
-        let is_of_ipvs = original.destination != reply.source && !entry.has_destination_nat;
-        (entry.is_counted.then_some(Obstacle::Accounting))
-            .or_else(|| entry.helper.clone().map(Obstacle::Helper))
-            .or_else(|| is_of_ipvs.then_some(Obstacle::Ipvs))
-            .or_else(|| {
-                self.dns_clients
-                    .send(&original)
-                    .then_some(Obstacle::DomainNames)
-            })
-            .or_else(|| {
-                ports
-                    .filter(|_| protocol == UDP)
-                    .find(|port| self.guarded_ports.contains(port))
-                    .map(Obstacle::Guard)
-            })
-            .or_else(|| {
-                self.rules
-                    .timeout_policy()
-                    .map(|name| Obstacle::TimeoutPolicy(name.to_owned()))
-            })
-    }
-
-    /// Examines a connection. `entry` may be the reply tuple. Reuses `earlier` while it is valid.
-    pub fn clear(
+    /// Looks for something that must see each packet of a connection. `ends` are in the directions of `connection`,
+    /// which its conntrack entry may have the other way round. The rules are skipped if `earlier` is still valid.
+    pub fn examine_connection(
         &mut self,
         connection: &Connection,
         entry: &Tracked,
         ends: [Ends; 2],
         earlier: Option<Clearance>,
     ) -> Result<Clearance, Obstacle> {
-        if let Some(obstacle) = self.from_read.as_ref().or(self.from_poll.as_ref()) {
+        if let Some(obstacle) = self.node_obstacle() {
             return Err(obstacle.clone());
         }
-        if let Some(obstacle) = self.of_entry(entry) {
-            return Err(obstacle);
-        }
+        self.check_entry(entry)?;
         let links = [self.interfaces(ends[0])?, self.interfaces(ends[1])?];
-        // A program that follows ours would miss the packets. On the links of pods, ours is a filter, which runs after all of them.
-        for (from, _) in &links {
+        for Interfaces { from, .. } in &links {
+            // A tcx program that follows ours would miss the packets. On the link of a pod, ours is a filter, which
+            // runs after all tcx programs.
             if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
@@ -258,11 +250,61 @@ impl Obstacles {
         let clearance = Clearance {
             revision: self.revision,
             ends,
-            transmissions: links.each_ref().map(|(from, _)| self.transmission(from)),
+            transmissions: [
+                self.transmission(&links[0].from),
+                self.transmission(&links[1].from),
+            ],
         };
-        if earlier == Some(clearance) {
-            return Ok(clearance);
+        if earlier != Some(clearance) {
+            self.check_rules(connection, &links)?;
         }
+        Ok(clearance)
+    }
+
+    /// Fails if the conntrack entry shows that something needs all packets of its connection.
+    fn check_entry(&self, entry: &Tracked) -> Result<(), Obstacle> {
+        let Connection {
+            protocol,
+            original,
+            reply,
+        } = entry.connection;
+        if entry.is_counted {
+            return Err(Obstacle::Accounting);
+        }
+        if let Some(helper) = &entry.helper {
+            return Err(Obstacle::Helper(helper.clone()));
+        }
+        // IPVS changes the entry without NAT (`ip_vs_update_conntrack`, net/netfilter/ipvs/ip_vs_nfct.c).
+        if original.destination != reply.source && !entry.has_destination_nat {
+            return Err(Obstacle::Ipvs);
+        }
+        if self.dns_clients.are_queries(&original) {
+            return Err(Obstacle::DomainNames);
+        }
+        if protocol == UDP {
+            for port in [
+                original.source_port,
+                original.destination_port,
+                reply.source_port,
+                reply.destination_port,
+            ] {
+                if self.guarded_ports.contains(&port) {
+                    return Err(Obstacle::Guard(port));
+                }
+            }
+        }
+        if let Some(name) = self.rules.timeout_policy() {
+            return Err(Obstacle::TimeoutPolicy(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Fails if a rule of the host must see each packet of either direction, at any stage of NAT.
+    fn check_rules(
+        &mut self,
+        connection: &Connection,
+        links: &[Interfaces; 2],
+    ) -> Result<(), Obstacle> {
         let Connection {
             protocol,
             original,
@@ -273,15 +315,13 @@ impl Obstacles {
         } else {
             Role::Translated
         };
-        for ((arriving, answer), (from, to)) in [(original, reply), (reply, original)]
-            .into_iter()
-            .zip(&links)
+        for (arriving, answer, Interfaces { from, to }) in
+            [(original, reply, &links[0]), (reply, original, &links[1])]
         {
+            // The packets as they arrive, after destination NAT, and after source NAT.
             let leaving = answer.reversed();
-            for packets in [arriving, arriving.routed(&leaving), leaving]
-                .into_iter()
-                .dedup()
-            {
+            let stages = [arriving, arriving.routed(&leaving), leaving];
+            for packets in stages.into_iter().dedup() {
                 let passage = Passage {
                     protocol,
                     packets,
@@ -296,11 +336,24 @@ impl Obstacles {
                 }
             }
         }
-        Ok(clearance)
+        Ok(())
     }
 
-    fn interfaces(&mut self, ends: Ends) -> netlink::Result<(Interface, Interface)> {
-        Ok((self.interface(ends.from)?, self.interface(ends.to)?))
+    /// How the programs have to pass on the packets that arrive on a link. Those of a pod must not fill the send
+    /// buffer of their socket while they wait in a shaper.
+    fn transmission(&self, from: &Interface) -> Transmission {
+        if from.is_port && self.qdiscs.has_shaper {
+            Transmission::Clone
+        } else {
+            Transmission::Original
+        }
+    }
+
+    fn interfaces(&mut self, ends: Ends) -> netlink::Result<Interfaces> {
+        Ok(Interfaces {
+            from: self.interface(ends.from)?,
+            to: self.interface(ends.to)?,
+        })
     }
 
     /// The link at one end of a way, as rules see it. A link that has been deleted has an empty name.

@@ -4,20 +4,23 @@ use std::time::{Duration, Instant};
 
 use nix::time::ClockId;
 
-/// When a read may be repeated.
+/// When a read may be repeated. Each read is enclosed by [`Self::start`] and [`Self::finish`].
 #[derive(Debug)]
 pub struct Pace {
     min_pause: Duration,
     /// The pause as a multiple of a read's CPU time.
     factor: u32,
+    /// The CPU time of the previous read.
     last_cost: Duration,
+    /// The earliest start of the next read.
     next: Instant,
 }
 
-/// The start of a read.
+/// A reading of the two clocks by which a read is measured.
 #[derive(Clone, Copy, Debug)]
-pub struct Start {
+pub struct Clocks {
     time: Instant,
+    /// The CPU time that this thread has used.
     cpu_time: Duration,
 }
 
@@ -31,31 +34,41 @@ impl Pace {
         }
     }
 
-    /// `None` during the pause.
-    pub fn start(&self) -> Option<Start> {
-        let time = Instant::now();
-        (time >= self.next).then(|| Start {
+    /// The clocks at the start of a read, for [`Self::finish`]; `None` during the pause.
+    pub fn start(&self) -> Option<Clocks> {
+        self.start_at(Instant::now())
+    }
+
+    fn start_at(&self, time: Instant) -> Option<Clocks> {
+        if time < self.next {
+            return None;
+        }
+        Some(Clocks {
             time,
             cpu_time: cpu_time(),
         })
     }
 
-    pub fn finish(&mut self, start: Start) {
-        self.next = start.time + self.pause_after(cpu_time().saturating_sub(start.cpu_time));
+    /// Ends a read. The pause counts from its start.
+    pub fn finish(&mut self, start: Clocks) {
+        let cost = cpu_time().saturating_sub(start.cpu_time);
+        self.next = start.time + self.record_cost(cost);
     }
 
-    /// The cheaper one of the last two reads counts: a thread's CPU time can include interrupts and the stalls of a virtual machine.
-    fn pause_after(&mut self, cost: Duration) -> Duration {
-        let before = std::mem::replace(&mut self.last_cost, cost);
-        self.min_pause.max(cost.min(before) * self.factor)
+    /// Notes the CPU time of a read, and returns the pause. The cheaper one of the last two reads counts: a thread's
+    /// CPU time can include interrupts and the stalls of a virtual machine.
+    fn record_cost(&mut self, cost: Duration) -> Duration {
+        let cheaper = cost.min(self.last_cost);
+        self.last_cost = cost;
+        self.min_pause.max(cheaper * self.factor)
     }
 }
 
+/// The CPU time of the calling thread.
 fn cpu_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID
-        .now()
-        .map(Duration::from)
-        .unwrap_or_default()
+    // Linux always has this clock. Without it, each read would be followed by the minimum pause.
+    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    time.map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]
@@ -66,7 +79,19 @@ mod tests {
     fn only_a_repeated_cost_lengthens_the_pause() {
         let mut pace = Pace::new(Duration::from_millis(100), 200);
         let pauses = [1, 1, 150, 1, 9, 9, 0]
-            .map(|cost| pace.pause_after(Duration::from_millis(cost)).as_millis());
+            .map(|cost| pace.record_cost(Duration::from_millis(cost)).as_millis());
         assert_eq!(pauses, [100, 200, 200, 200, 200, 1800, 100]);
+    }
+
+    #[test]
+    fn next_read_starts_a_pause_after_the_previous_start() {
+        let pause = Duration::from_secs(100);
+        let mut pace = Pace::new(pause, 200);
+        let start = pace.start().unwrap();
+        assert!(!start.cpu_time.is_zero());
+        pace.finish(start);
+        for (elapsed, may_start) in [(pause / 2, false), (pause, true), (2 * pause, true)] {
+            assert_eq!(pace.start_at(start.time + elapsed).is_some(), may_start);
+        }
     }
 }

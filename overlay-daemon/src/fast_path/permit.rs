@@ -5,23 +5,25 @@ use std::time::Duration;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use nix::time::ClockId;
 use node_api::names::DEVICES;
+use tracing::debug;
 
 use super::layout::{PEER_SIZE, permit};
+use super::maps::NO_FLAGS;
 
-/// The programs of a busy node ask for a permit once a second.
+/// How long a permit is valid. The programs of a busy node ask for a permit once a second.
 const VALIDITY: Duration = Duration::from_millis(1500);
 
 /// The devices that packets may bypass. The default permits nothing.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Permit {
-    /// Their indexes, or 0.
+    /// The interface index of each VXLAN device; 0 if it does not exist.
     pub devices: [u32; DEVICES.len()],
     /// The range of the source ports of VXLAN packets.
     pub first_port: u16,
     pub last_port: u16,
 }
 
-/// The variable `permit`.
+/// The variable `permit` of the programs, which is the only element of an array.
 pub struct PermitMap(Array<MapData, [u8; permit::SIZE]>);
 
 impl PermitMap {
@@ -29,25 +31,38 @@ impl PermitMap {
         map.try_into().map(Self)
     }
 
+    /// Replaces the programs' `struct permit` by one that is valid for [`VALIDITY`].
     pub fn write(&mut self, permit: &Permit) -> Result<(), MapError> {
-        let mut bytes = [0; permit::SIZE];
-        // The time zero permits nothing, and spares the programs from reading VXLAN packets. This clock does not fail.
-        if *permit != Permit::default()
-            && let Ok(now) = ClockId::CLOCK_MONOTONIC.now()
-        {
-            let until = (Duration::from(now) + VALIDITY).as_nanos() as u64;
-            bytes[..permit::DEVICES].copy_from_slice(&until.to_ne_bytes());
-        }
+        // The time zero permits nothing, and spares the programs from reading VXLAN packets.
+        let until = if *permit == Permit::default() {
+            0
+        } else {
+            end_of_validity()
+        };
         let devices = permit.devices.map(u32::to_ne_bytes);
+        let ports_without_last = permit.last_port.saturating_sub(permit.first_port);
+        let ports = [
+            permit.first_port.to_ne_bytes(),
+            ports_without_last.to_ne_bytes(),
+        ];
+        let mut bytes = [0; permit::SIZE];
+        bytes[..permit::DEVICES].copy_from_slice(&until.to_ne_bytes());
         bytes[permit::DEVICES..permit::PORTS].copy_from_slice(devices.as_flattened());
-        let distance = permit.last_port.saturating_sub(permit.first_port);
-        let ports = [permit.first_port, distance].map(u16::to_ne_bytes);
         bytes[permit::PORTS..][..size_of_val(&ports)].copy_from_slice(ports.as_flattened());
-        self.0.set(0, bytes, 0)
+        self.0.set(0, bytes, NO_FLAGS)
     }
 }
 
-/// The map `peers`.
+/// The end of a permit that is written now, in nanoseconds of the programs' clock.
+fn end_of_validity() -> u64 {
+    match ClockId::CLOCK_MONOTONIC.now() {
+        Ok(now) => (Duration::from(now) + VALIDITY).as_nanos() as u64,
+        // This clock does not fail. If it did, the time zero would permit nothing.
+        Err(_) => 0,
+    }
+}
+
+/// The map `peers`: the recorded VXLAN headers, by the MAC address of the peer's device.
 pub struct RecordedPeers(HashMap<MapData, u64, [u8; PEER_SIZE]>);
 
 impl RecordedPeers {
@@ -55,11 +70,18 @@ impl RecordedPeers {
         map.try_into().map(Self)
     }
 
-    /// The next packets from and to each peer pass the device and its guards.
+    /// Makes the next packets from and to each peer pass the device and its guards. After a failure, a record still
+    /// expires within a second.
     pub fn clear(&mut self) {
-        for mac in self.0.keys().map_while(Result::ok).collect::<Vec<_>>() {
-            // It fails only if there is no entry.
-            let _ = self.0.remove(&mac);
+        let keys: Vec<_> = self.0.keys().collect();
+        for key in keys {
+            match key {
+                Ok(mac) => {
+                    // The removal fails only if there is no entry.
+                    let _ = self.0.remove(&mac);
+                }
+                Err(error) => debug!(%error, "cannot list the recorded peers"),
+            }
         }
     }
 }

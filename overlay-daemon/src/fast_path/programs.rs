@@ -1,4 +1,4 @@
-//! The eBPF programs: loaded once, and attached to links as `tc` filters.
+//! The eBPF programs: loaded once, and attached to links by tcx or as `tc` filters.
 
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
@@ -11,10 +11,10 @@ use nix::errno::Errno;
 use node_api::{Problem, error_chain};
 use tracing::debug;
 
-use super::maps::RecordedPaths;
+use super::maps::{NO_FLAGS, RecordedPaths};
 use crate::system::ebpf;
 
-/// `make fast-path` compiles it from `bpf/fast_path.c`.
+/// The object file, which `make fast-path` compiles from `bpf/fast_path.c`.
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 
 /// The map with the recorded paths.
@@ -26,17 +26,37 @@ const PERMIT: &str = ".bss";
 const PEERS: &str = "peers";
 /// The map through which the attached programs call the others.
 const CALLED: &str = "programs";
-/// The attached programs, and the programs that they call.
-const PROGRAMS: [(&str, &str); 4] = [
-    ("heddle_from_pod", "replay_outbound"),
-    ("heddle_to_pod", "learn_inbound"),
-    ("heddle_from_peer", "replay_inbound"),
-    ("heddle_to_peer", "learn_outbound"),
-];
-/// The filters of others come first.
+/// The programs, in the order of their positions in the map [`CALLED`], on which `bpf/fast_path.c` relies.
+const PROGRAMS: [ProgramPair; 4] = [FROM_POD, TO_POD, FROM_PEER, TO_PEER];
+const FROM_POD: ProgramPair = ProgramPair {
+    caller: "heddle_from_pod",
+    called: "replay_outbound",
+};
+const TO_POD: ProgramPair = ProgramPair {
+    caller: "heddle_to_pod",
+    called: "learn_inbound",
+};
+const FROM_PEER: ProgramPair = ProgramPair {
+    caller: "heddle_from_peer",
+    called: "replay_inbound",
+};
+const TO_PEER: ProgramPair = ProgramPair {
+    caller: "heddle_to_peer",
+    called: "learn_outbound",
+};
+/// The priority of our filters. The filters of others come first.
 const PRIORITY: u16 = u16::MAX;
-/// "hedl". It identifies our filters, which have no name: aya's test for the support of names requires CAP_PERFMON.
+/// "hedl" identifies our filters, which have no name: aya's test for the support of names requires CAP_PERFMON.
 const HANDLE: TcHandle = TcHandle::new(0x6865, 0x646c);
+
+/// The names of the two programs for one direction of a link.
+#[derive(Clone, Copy, Debug)]
+struct ProgramPair {
+    /// The program for a filter. A filter outlives the daemon, but its call then has no effect.
+    caller: &'static str,
+    /// The program that does the work. tcx attaches it directly.
+    called: &'static str,
+}
 
 /// The links to which programs are attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +72,8 @@ pub enum LinkKind {
 /// How programs are attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook {
-    /// By tcx (Linux 6.6), which is faster, and of which nothing remains when the daemon ends. They run before the filters of others.
+    /// By tcx (Linux 6.6), which is faster, and of which nothing remains when the daemon ends. The programs then run
+    /// before the filters of others.
     Tcx,
     /// As the last `tc` filters.
     Filter,
@@ -61,14 +82,14 @@ pub enum Hook {
 /// The loaded programs, which share one flow table.
 pub struct Programs {
     loaded: Ebpf,
-    /// The kernel empties the map when the last process closes it.
+    /// The map [`CALLED`], which has to stay open: the kernel empties it when the last process closes it.
     _called: ProgramArray<MapData>,
 }
 
 /// The programs on a link. Dropping it detaches them.
 #[derive(Debug)]
 pub struct AttachedPrograms {
-    _filters: Vec<SchedClassifierLink>,
+    _links: [SchedClassifierLink; 2],
 }
 
 /// What the daemon shares with the programs, besides the recorded paths.
@@ -79,7 +100,7 @@ pub struct Maps {
 }
 
 impl Programs {
-    /// Loads the programs into the kernel. They record paths in `paths`.
+    /// Loads the programs into the kernel, and puts their map `ways` into `paths`.
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
@@ -94,22 +115,17 @@ impl Programs {
             let program = classifier(Some(program)).map_err(|error| problem(&error))?;
             program.load().map_err(|error| load_problem(&error))?;
         }
-        let mut map = |name| loaded.take_map(name).ok_or_else(|| missing("map", name));
-        let (ways, called, reports) = (map(WAYS)?, map(CALLED)?, map(REPORTS)?);
+        let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
+        let ways = take_map(WAYS)?;
+        let called = take_map(CALLED)?;
+        let reports = take_map(REPORTS)?;
         let maps = Maps {
             reports: RingBuf::try_from(reports).map_err(|error| problem(&error))?,
-            permit: map(PERMIT)?,
-            peers: map(PEERS)?,
+            permit: take_map(PERMIT)?,
+            peers: take_map(PEERS)?,
         };
         paths.set(ways).map_err(|error| problem(&error))?;
-        let mut called = ProgramArray::try_from(called).map_err(|error| problem(&error))?;
-        for (position, (_, name)) in (0..).zip(PROGRAMS) {
-            let program = classifier(loaded.program_mut(name)).map_err(|error| problem(&error))?;
-            let descriptor = program.fd().map_err(|error| problem(&error))?;
-            called
-                .set(position, descriptor, 0)
-                .map_err(|error| problem(&error))?;
-        }
+        let called = register_called_programs(&mut loaded, called)?;
         let programs = Self {
             loaded,
             _called: called,
@@ -127,30 +143,29 @@ impl Programs {
         kind: LinkKind,
         hook: Hook,
     ) -> Result<AttachedPrograms, Problem> {
-        let [from_pod, to_pod, from_peer, to_peer] = PROGRAMS;
-        let programs: &[_] = match kind {
-            LinkKind::Pod => &[from_pod, to_pod],
-            LinkKind::Vxlan | LinkKind::Uplink => &[from_peer, to_peer],
+        let (ingress, egress) = match kind {
+            LinkKind::Pod => (FROM_POD, TO_POD),
+            LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
         };
-        let mut _filters = Vec::new();
-        for ((caller, called), direction) in programs
-            .iter()
-            .zip([TcAttachType::Ingress, TcAttachType::Egress])
-        {
-            // The purpose of the caller is to have no effect after the end of the daemon.
-            let name = if hook == Hook::Tcx { called } else { caller };
-            _filters.push(self.attach_one(name, link, hook, direction)?);
-        }
-        Ok(AttachedPrograms { _filters })
+        let ingress = self.attach_one(ingress, link, hook, TcAttachType::Ingress)?;
+        let egress = self.attach_one(egress, link, hook, TcAttachType::Egress)?;
+        Ok(AttachedPrograms {
+            _links: [ingress, egress],
+        })
     }
 
+    /// Attaches the program for one direction of a link. Dropping the result detaches it.
     fn attach_one(
         &mut self,
-        name: &str,
+        pair: ProgramPair,
         link: &str,
         hook: Hook,
         direction: TcAttachType,
     ) -> Result<SchedClassifierLink, Problem> {
+        let name = match hook {
+            Hook::Tcx => pair.called,
+            Hook::Filter => pair.caller,
+        };
         let program = classifier(self.loaded.program_mut(name)).map_err(|error| problem(&error))?;
         let id = match hook {
             Hook::Tcx => program.attach_with_options(
@@ -165,6 +180,20 @@ impl Programs {
     }
 }
 
+/// Fills the map [`CALLED`] with the programs that the filters call.
+fn register_called_programs(loaded: &mut Ebpf, map: Map) -> Result<ProgramArray<MapData>, Problem> {
+    let mut called = ProgramArray::try_from(map).map_err(|error| problem(&error))?;
+    for (position, pair) in (0..).zip(PROGRAMS) {
+        let program =
+            classifier(loaded.program_mut(pair.called)).map_err(|error| problem(&error))?;
+        let descriptor = program.fd().map_err(|error| problem(&error))?;
+        called
+            .set(position, descriptor, NO_FLAGS)
+            .map_err(|error| problem(&error))?;
+    }
+    Ok(called)
+}
+
 /// Adds the filter, or replaces that of an earlier daemon.
 fn add_filter(
     program: &mut SchedClassifier,
@@ -172,7 +201,8 @@ fn add_filter(
     link: &str,
     direction: TcAttachType,
 ) -> Result<SchedClassifierLinkId, ProgramError> {
-    // That of a version with another handle. It is an error if there is none.
+    // Removes the filter of a version with another handle. Usually there is none, which aya reports as an error. A
+    // filter that stays is harmless, because its call has no effect.
     let _ = qdisc_detach_program(link, direction, name);
     let options = NlOptions {
         priority: PRIORITY,
@@ -202,22 +232,24 @@ pub fn prepare(link: &str) -> Result<(), Problem> {
     }
 }
 
+/// The result of a lookup in the object file as a `tc` program; an error if it is missing or of another type.
 fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
     program
         .ok_or(ProgramError::UnexpectedProgramType)?
         .try_into()
 }
 
-fn missing(kind: &str, name: &str) -> Problem {
-    Problem::new("fast path", format!("the object file has no {kind} {name}"))
+fn missing_map(name: &str) -> Problem {
+    Problem::new("fast path", format!("the object file has no map {name}"))
 }
 
-/// The errors of aya often contain the errno only in their source.
+/// A problem with the whole chain of causes: the errors of aya often contain the errno only in their source.
 fn problem(error: &dyn std::error::Error) -> Problem {
     Problem::new("fast path", error_chain(error))
 }
 
-/// One sentence. The error can contain thousands of lines from the verifier, which go to the debug log.
+/// Describes a failure to load the programs in one sentence. The error can contain thousands of lines from the
+/// verifier, which go to the debug log.
 fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     debug!(
         error = error_chain(error),

@@ -12,7 +12,7 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 /// The queueing disciplines of all links.
 #[derive(Debug, Default)]
 pub struct Qdiscs {
-    /// The indexes of the links that have any, also one for filters.
+    /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
     /// Whether a link has another queue than the kernel's default.
     pub has_shaper: bool,
@@ -29,6 +29,7 @@ impl Qdiscs {
         })
     }
 
+    /// Whether the link with this index has a queueing discipline.
     pub fn are_on(&self, link: u32) -> bool {
         self.links.contains(&link)
     }
@@ -43,10 +44,10 @@ pub fn has_steering(link: &str) -> io::Result<bool> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             read => read?,
         };
-        if value
+        let is_enabled = value
             .chars()
-            .any(|digit| digit.is_ascii_hexdigit() && digit != '0')
-        {
+            .any(|digit| digit.is_ascii_hexdigit() && digit != '0');
+        if is_enabled {
             return Ok(true);
         }
     }

@@ -19,7 +19,8 @@ use crate::system::ebpf::{TcxHook, tcx_programs};
 const KNOWN_UPLINKS: [&str; 6] = ["bond", "bridge", "macvlan", "tun", "veth", "vlan"];
 /// The VXLAN devices take their source ports from this range.
 const PORT_RANGE: &str = "net/ipv4/ip_local_port_range";
-/// Operators switch this feature off for network cards that compute wrong checksums in tunnels. Then the device has to compute them.
+/// Operators switch this feature off for network cards that compute wrong checksums in tunnels. Without it, the device
+/// has to compute them.
 const CHECKSUM_OFFLOAD: &str = "tx-checksum-ip-generic";
 
 /// Why packets have to pass the VXLAN devices.
@@ -81,10 +82,15 @@ pub fn examine(
     if route.has_multipath()? {
         return Err(ShortcutObstacle::Multipath);
     }
-    (permit.first_port, permit.last_port) = source_ports()?;
-    Ok(permit)
+    let (first_port, last_port) = source_ports()?;
+    Ok(Permit {
+        first_port,
+        last_port,
+        ..permit
+    })
 }
 
+/// Fails unless the uplink is an Ethernet link of a known kind, on which our program is the only one.
 fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
     let index = find_uplink(route)?.ok_or(ShortcutObstacle::NoUplink)?;
     let uplink = route
@@ -110,6 +116,7 @@ fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), Short
     Ok(())
 }
 
+/// Fails if a VXLAN device does more with a packet than the programs would repeat.
 fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> {
     let name = device.name.clone();
     check_only_program(device.index, &name, TcxHook::Egress)?;
@@ -144,6 +151,7 @@ fn check_rules(
         name: device.name.clone(),
         is_port: false,
     };
+    // With `Role::Tunnel`, only the family of the addresses and the destination port count.
     for any in [
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
         Ipv6Addr::UNSPECIFIED.into(),

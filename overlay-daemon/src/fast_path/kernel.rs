@@ -1,0 +1,144 @@
+//! Connects the loop in `connections` to the real kernel: the maps of the programs, conntrack, the rules, the clock.
+
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aya::maps::{MapData, MapError, RingBuf};
+use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, Tracked, Tuple};
+use netlink::sysctl::Tree;
+use node_api::config::Config;
+use tracing::debug;
+
+use super::connections::ConnectionKernel;
+use super::correction::Conntrack;
+use super::maps::{Ends, Flow, Mode, Observation, ProgramReport, RecordedPaths, Ways};
+use super::obstacles::{Clearance, Obstacle, Obstacles};
+use super::permit::{Permit, PermitMap};
+use super::shortcut::ShortcutObstacle;
+use crate::system::poll::wait_readable;
+
+/// The kernel of this host, with the loaded programs.
+pub struct FastPathKernel {
+    reports: RingBuf<MapData>,
+    permit: PermitMap,
+    paths: RecordedPaths,
+    conntrack: conntrack::Handle,
+    obstacles: Obstacles,
+    sysctls: Tree<PathBuf>,
+}
+
+impl FastPathKernel {
+    pub fn new(
+        config: &Config,
+        obstacles: Obstacles,
+        reports: RingBuf<MapData>,
+        permit: PermitMap,
+        paths: RecordedPaths,
+    ) -> netlink::Result<Self> {
+        Ok(Self {
+            reports,
+            permit,
+            paths,
+            conntrack: conntrack::Handle::new()?,
+            obstacles,
+            sysctls: Tree::new(config.sysctl_dir.clone()),
+        })
+    }
+
+    /// Calls `access` with the locked map `ways`. Loading the programs has put the map into `paths`.
+    fn with_ways<T>(
+        &self,
+        access: impl FnOnce(&mut Ways) -> Result<T, MapError>,
+    ) -> Result<T, MapError> {
+        let mut ways = self.paths.lock();
+        access(ways.as_mut().ok_or(MapError::KeyNotFound)?)
+    }
+}
+
+impl Conntrack for FastPathKernel {
+    fn entry(&mut self, protocol: u8, packets: &Tuple) -> netlink::Result<Option<Tracked>> {
+        self.conntrack.tracked(protocol, packets)
+    }
+
+    fn change_tcp(&mut self, packets: &Tuple, change: &TcpChange) -> netlink::Result<()> {
+        self.conntrack.change_tcp(packets, change)
+    }
+
+    fn tcp_timeout(&self, name: &str) -> Option<u32> {
+        let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
+        match self.sysctls.get(&key) {
+            // The kernel prints the seconds as a decimal number, so parsing does not fail.
+            Ok(seconds) => seconds.parse().ok(),
+            Err(error) => {
+                debug!(%error, "cannot correct the timeout of a conntrack entry");
+                None
+            }
+        }
+    }
+}
+
+impl ConnectionKernel for FastPathKernel {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn wait_for_report(&mut self, deadline: Option<Instant>) {
+        wait_readable([self.reports.as_fd()], deadline);
+    }
+
+    fn sleep(&mut self, duration: Duration) {
+        thread::sleep(duration);
+    }
+
+    fn take_report(&mut self) -> Option<ProgramReport> {
+        let bytes = self.reports.next()?;
+        Some(ProgramReport::parse(&bytes))
+    }
+
+    fn liberal_entries(&mut self) -> netlink::Result<Vec<Tracked>> {
+        self.conntrack.tracked_with(BE_LIBERAL)
+    }
+
+    fn add_ways(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
+        self.with_ways(|ways| ways.add(flows))
+    }
+
+    fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError> {
+        self.with_ways(|ways| ways.observations(flows))
+    }
+
+    fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
+        self.with_ways(|ways| ways.set_mode(flows, mode))
+    }
+
+    fn remove_ways(&mut self, flows: &[Flow; 2]) {
+        if let Some(ways) = self.paths.lock().as_mut() {
+            ways.remove(flows);
+        }
+    }
+
+    fn refresh_rules(&mut self) -> bool {
+        self.obstacles.refresh()
+    }
+
+    fn examine_connection(
+        &mut self,
+        connection: &Connection,
+        entry: &Tracked,
+        ends: [Ends; 2],
+        earlier: Option<Clearance>,
+    ) -> Result<Clearance, Obstacle> {
+        self.obstacles
+            .examine_connection(connection, entry, ends, earlier)
+    }
+
+    fn examine_shortcut(&mut self) -> Option<Result<Permit, ShortcutObstacle>> {
+        self.obstacles.examine_shortcut()
+    }
+
+    fn write_permit(&mut self, permit: &Permit) -> Result<(), MapError> {
+        self.permit.write(permit)
+    }
+}
