@@ -9,18 +9,19 @@ use node_api::config::Config;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tracing::debug;
 
 use crate::core::State;
 use crate::core::cache::Cache;
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Empty without `services`.
+/// The known addresses of API servers; none without the setting `services`.
 #[derive(Debug, Default)]
 pub struct ApiServers {
     /// The current and former endpoints of `default/kubernetes`.
     endpoints: Vec<SocketAddr>,
-    /// By host and port.
+    /// The addresses of the client's configured servers, by host and port.
     configured: BTreeMap<(String, u16), Vec<SocketAddr>>,
 }
 
@@ -53,6 +54,7 @@ pub(super) fn follow(
         node_api::state_files::API_SERVERS.path(&config.state_dir),
         consequence,
     );
+    // Without a usable file, which `load` has logged, the watch supplies the endpoints.
     let known = cache.load().unwrap_or_default();
     out.send_modify(|servers| servers.endpoints.clone_from(&known));
     tokio::spawn(client.follow_endpoints(endpoints, known, move |new| {
@@ -61,15 +63,21 @@ pub(super) fn follow(
     }));
 }
 
-/// After a failed lookup, the previous addresses stay.
-async fn resolve(host: (String, u16), out: watch::Sender<ApiServers>) {
+/// Publishes the addresses of a configured host and port, and looks a name up again at intervals. After a failed
+/// lookup, the previous addresses stay.
+async fn resolve(server: (String, u16), out: watch::Sender<ApiServers>) {
+    let (host, _) = &server;
+    let is_name = host.parse::<IpAddr>().is_err();
     loop {
-        if let Ok(addresses) = lookup_host(host.clone()).await {
-            out.send_modify(|servers| {
-                servers.configured.insert(host.clone(), addresses.collect());
-            });
+        match lookup_host(server.clone()).await {
+            Ok(addresses) => out.send_modify(|servers| {
+                servers
+                    .configured
+                    .insert(server.clone(), addresses.collect());
+            }),
+            Err(error) => debug!(%error, %host, "cannot resolve the name of an API server"),
         }
-        if host.0.parse::<IpAddr>().is_ok() {
+        if !is_name {
             return;
         }
         sleep(LOOKUP_INTERVAL).await;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
 use services::{Key, Served, Service, Store, within};
 
-use super::progress::{Origin, Progress};
+use super::progress::{Origin, WatchProgress};
 use super::service_store::Reader;
 
 /// The addresses of interest. Controllers assign those of load balancers, but everyone who may create a Service can choose its
@@ -29,22 +30,25 @@ impl Ranges {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ExternalAddress {
     pub address: IpAddr,
+    /// Where the Service has endpoints for the address.
     pub served: Served,
     pub key: Key,
     pub service: Arc<Service>,
 }
 
-/// Follows the store.
+/// The external addresses of all Services that are in certain ranges, kept up to date from the store.
 #[derive(Debug)]
 pub struct ExternalAddresses {
     reader: Reader,
-    filter: Filter,
+    filter: AddressFilter,
     by_service: BTreeMap<Key, Vec<ExternalAddress>>,
-    progress: Progress,
+    progress: WatchProgress,
 }
 
+/// Selects the addresses of interest.
 #[derive(Debug)]
-struct Filter {
+struct AddressFilter {
+    /// The name of this node.
     node: String,
     ranges: Ranges,
     /// The `externalIPs` that the proxy serves; `None` for all.
@@ -53,51 +57,65 @@ struct Filter {
 
 impl ExternalAddresses {
     pub fn new(reader: Reader, config: &Config, ranges: Ranges) -> Self {
+        // The setting restricts only Heddle's own proxy.
+        let allowed = if config.services {
+            config.external_ip_ranges.clone()
+        } else {
+            None
+        };
         Self {
             reader,
-            filter: Filter {
+            filter: AddressFilter {
                 node: config.node_name.clone(),
                 ranges,
-                allowed: config
-                    .external_ip_ranges
-                    .clone()
-                    .filter(|_| config.services),
+                allowed,
             },
             by_service: BTreeMap::new(),
-            progress: Progress::default(),
+            progress: WatchProgress::default(),
         }
     }
 
-    /// Returns when an address or the progress has changed. Cancel-safe.
+    /// Follows the store, and returns when an address or the progress has changed. Cancel-safe.
     pub async fn changed(&mut self) {
-        let mut has_changed = false;
-        while !has_changed {
+        loop {
             self.reader.changed().await;
-            let progress = self.reader.read(|store, changed| {
-                for key in changed.services {
-                    let new = self.filter.addresses(store, &key);
-                    has_changed |= self.by_service.remove(&key).unwrap_or_default() != new;
-                    if !new.is_empty() {
-                        self.by_service.insert(key, new);
-                    }
-                }
-            });
-            has_changed |= progress != self.progress;
-            self.progress = progress;
+            let has_changed = self.read_store();
+            if has_changed {
+                return;
+            }
         }
     }
 
-    /// `None` until the API server has listed the Services and their slices.
+    /// Takes the changes from the store. Returns whether an address or the progress is different.
+    fn read_store(&mut self) -> bool {
+        let mut has_changed = false;
+        let progress = self.reader.read(|store, changed| {
+            for key in changed.services {
+                let new = self.filter.addresses(store, &key);
+                let old = self.by_service.remove(&key).unwrap_or_default();
+                has_changed |= old != new;
+                if !new.is_empty() {
+                    self.by_service.insert(key, new);
+                }
+            }
+        });
+        has_changed |= progress != self.progress;
+        self.progress = progress;
+        has_changed
+    }
+
+    /// The addresses; `None` until the API server has listed the Services and their slices.
     pub fn current(&self) -> Option<impl Iterator<Item = &ExternalAddress>> {
         (self.progress.origin == Origin::ApiServer).then(|| self.by_service.values().flatten())
     }
 
-    pub fn progress(&self) -> &Progress {
+    pub fn progress(&self) -> &WatchProgress {
         &self.progress
     }
 }
 
-impl Filter {
+impl AddressFilter {
+    /// The addresses of interest that a Service has; none if it does not exist.
     fn addresses(&self, store: &Store, key: &Key) -> Vec<ExternalAddress> {
         let Some(service) = store.services().get(key) else {
             return Vec::new();
@@ -112,15 +130,20 @@ impl Filter {
                     .as_ref()
                     .is_none_or(|allowed| within(allowed, *address))
         });
-        let mut by_family = BTreeMap::new();
-        let external = assigned.chain(chosen).map(|address| ExternalAddress {
-            address,
-            served: *by_family
-                .entry(address.is_ipv4())
-                .or_insert_with(|| store.served(key, address, &self.node)),
-            key: key.clone(),
-            service: Arc::clone(service),
-        });
-        external.collect()
+        // Finding the endpoints is expensive, and the result depends only on the family.
+        let mut served_by_family = BTreeMap::new();
+        let mut external = Vec::new();
+        for address in assigned.chain(chosen) {
+            let served = served_by_family
+                .entry(IpFamily::of(address))
+                .or_insert_with(|| store.served(key, address, &self.node));
+            external.push(ExternalAddress {
+                address,
+                served: *served,
+                key: key.clone(),
+                service: Arc::clone(service),
+            });
+        }
+        external
     }
 }

@@ -1,4 +1,5 @@
-//! `proxy.json`, in which 8ead46c2 has stored the Services. It serves a node that is upgraded while the API server is unreachable.
+//! `proxy.json`, in which the release 8ead46c2 has stored the Services. The file serves a node that is upgraded while
+//! the API server is unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub struct FormerCopy {
 }
 
 impl FormerCopy {
-    /// Blocks.
+    /// Reads the file, which blocks. `None` if it is missing, or damaged, which is logged.
     pub fn load(config: &Config) -> Option<Self> {
         let path = node_api::state_files::PROXY.path(&config.state_dir);
         state_file::load(&path, IfDamaged::Ignore)

@@ -7,6 +7,7 @@ pub mod notices;
 pub mod progress;
 pub mod service_store;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use k8s_client::{Client, Resource, Scope, Subscription};
@@ -15,6 +16,7 @@ use node_api::config::Config;
 use node_api::state_files::{self, StateFile};
 use serde::Serialize;
 use tokio::sync::OnceCell;
+use tracing::warn;
 
 pub use self::api_servers::ApiServers;
 use crate::core::{Context, SharedLayer, State, produces};
@@ -24,7 +26,8 @@ produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
 #[derive(Clone, Debug, Default)]
 struct SharedClient(Arc<OnceCell<Client>>);
 
-/// Has the journals written at exit. Deletes those that would be outdated when Services are needed again.
+/// Has the journals written at exit. If no feature needs the journals of Services and slices, they are deleted: they
+/// would be outdated when one needs them again.
 pub fn start(context: &mut Context) {
     if !context.config.needs_endpoints() {
         forget(
@@ -40,15 +43,20 @@ pub fn start(context: &mut Context) {
     });
 }
 
-/// Deletes copies of objects.
+/// Deletes files with copies of objects. A failure is logged.
 pub fn forget(config: &Config, files: &[StateFile]) {
     for file in files {
-        // Usually it does not exist.
-        let _ = std::fs::remove_file(file.path(&config.state_dir));
+        let path = file.path(&config.state_dir);
+        match std::fs::remove_file(&path) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => warn!("cannot delete {}: {error}", path.display()),
+        }
     }
 }
 
-/// The first call creates the client. Call it on the thread that the features share, because the client spawns tasks.
+/// The daemon's client, which the first call creates. Call it on the thread that the features share, because the client
+/// spawns tasks.
 ///
 /// # Errors
 /// `kubeconfig`, the service account or a proxy variable is invalid.

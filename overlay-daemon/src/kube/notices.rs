@@ -13,10 +13,11 @@ use node_api::Severity;
 use services::{Key, namespace_of};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::warn;
+use tracing::{debug, warn};
 
-/// The API server deletes Events after an hour.
+/// The time after which an Event is sent again. The API server deletes Events after an hour.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// The time between two Events.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
@@ -33,42 +34,63 @@ pub struct Notice {
 
 /// Sends an Event for each notice, and repeats it while the notice stays. Namespaces take turns.
 pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>) -> Infallible {
+    // The object of the last attempt.
     let mut previous = Key::default();
     loop {
-        let (mut sent, mut has_warned) = (BTreeSet::new(), false);
+        // Within one interval, each notice is sent once, and only the first failure is a warning.
         let remind_at = Instant::now() + REMINDER_INTERVAL;
+        let mut sent = BTreeSet::new();
+        let mut has_warned = false;
         while Instant::now() < remind_at {
-            let Some(notice) = next(&notices.borrow_and_update(), &mut sent, &previous) else {
+            let next = {
+                let current = notices.borrow_and_update();
+                // A problem that ends and returns gets another Event.
+                sent.retain(|notice| current.contains(notice));
+                next_notice(&current, &sent, &previous)
+            };
+            let Some(notice) = next else {
+                // A change, the end of the interval and the end of the sender all lead to another look.
                 let _ = timeout_at(remind_at, notices.changed()).await;
                 sleep(PAUSE).await;
                 continue;
             };
             previous = notice.object.clone();
-            let error = client.record(event(&notice)).await.err();
-            if let Some(error) = &error
-                && !std::mem::replace(&mut has_warned, true)
-            {
-                warn!("Event for {previous}: {error}");
+            let outcome = client.record(event(&notice)).await;
+            if let Err(error) = outcome {
+                if has_warned {
+                    debug!("Event for {previous}: {error}");
+                } else {
+                    warn!("Event for {previous}: {error}");
+                    has_warned = true;
+                }
+                // An Event that the server has rejected is not tried again in this interval.
+                if !error.is_rejection() {
+                    sleep(PAUSE_AFTER_FAILURE).await;
+                    continue;
+                }
             }
-            if error.is_some_and(|error| !error.is_rejection()) {
-                sleep(PAUSE_AFTER_FAILURE).await;
-            } else {
-                sent.insert(notice);
-                sleep(PAUSE).await;
-            }
+            sent.insert(notice);
+            sleep(PAUSE).await;
         }
     }
 }
 
-fn next(current: &BTreeSet<Notice>, sent: &mut BTreeSet<Notice>, previous: &str) -> Option<Notice> {
-    sent.retain(|notice| current.contains(notice));
+/// The first unsent notice in the namespace that follows that of the object `previous`. After the last namespace, the
+/// first one follows.
+fn next_notice(
+    current: &BTreeSet<Notice>,
+    sent: &BTreeSet<Notice>,
+    previous: &str,
+) -> Option<Notice> {
     let next = current.difference(sent).min_by_key(|notice| {
         let namespace = namespace_of(&notice.object);
-        (namespace <= namespace_of(previous), namespace)
+        let has_had_its_turn = namespace <= namespace_of(previous);
+        (has_had_its_turn, namespace)
     });
     next.cloned()
 }
 
+/// The Event for a notice. Its id is the same on all nodes within one [`REMINDER_INTERVAL`] of the wall clock.
 fn event(notice: &Notice) -> ObjectEvent<'_> {
     let period = Timestamp::now().as_second().unsigned_abs() / REMINDER_INTERVAL.as_secs();
     ObjectEvent {

@@ -11,19 +11,23 @@ pub enum Origin {
     Pending,
     /// The first list is late, and there is no copy on disk.
     Overdue,
+    /// The objects are those of a copy on disk, and may be outdated.
     Disk,
+    /// The API server has listed the objects.
     ApiServer,
 }
 
+/// The state of the watch of one kind, or of several.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Progress {
+pub struct WatchProgress {
     pub origin: Origin,
     /// Why changes do not arrive.
     pub problem: Option<Problem>,
 }
 
-impl Progress {
-    /// Returns the key and the new state of an object, if the event is about one.
+impl WatchProgress {
+    /// Records an event about the watch itself. For an event about an object, it returns the key and the new state,
+    /// which is `None` after a deletion.
     pub fn apply<T>(&mut self, event: Event<T>) -> Option<(Key, Option<T>)> {
         match event {
             Event::Set { key, object, .. } => return Some((key, Some(object))),
@@ -38,7 +42,7 @@ impl Progress {
         None
     }
 
-    /// The progress of two kinds together.
+    /// The progress of two kinds together: the less trusted origin, and the first problem.
     pub fn and(&self, other: &Self) -> Self {
         Self {
             origin: self.origin.min(other.origin),

@@ -8,7 +8,7 @@ use std::future::pending;
 use std::sync::{Arc, Weak};
 
 use base::sync::Mutex;
-use k8s_client::{Client, Subscription};
+use k8s_client::{Client, Event, Subscription};
 use node_api::config::Config;
 use node_api::state_files;
 use services::api::{ApiService, ApiSlice};
@@ -17,28 +17,30 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::former_copy::FormerCopy;
-use super::progress::{Origin, Progress};
+use super::progress::{Origin, WatchProgress};
 
 /// The source of readers. Clones share the store.
 #[derive(Clone, Debug, Default)]
-pub struct ServiceStore(Arc<Mutex<Weak<Running>>>);
+pub struct ServiceStore(Arc<Mutex<Weak<RunningStore>>>);
 
+/// The store while it has readers. Dropping it ends the task with the watches.
 #[derive(Debug)]
-struct Running {
-    content: Arc<Mutex<Content>>,
+struct RunningStore {
+    content: Arc<Mutex<StoreContent>>,
     _task: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct StoreContent {
     store: Store,
-    services: Progress,
-    slices: Progress,
-    readers: Vec<Weak<Inbox>>,
+    services: WatchProgress,
+    slices: WatchProgress,
+    readers: Vec<Weak<ReaderInbox>>,
 }
 
+/// What one reader has not seen yet.
 #[derive(Debug, Default)]
-struct Inbox {
+struct ReaderInbox {
     keys: Mutex<ChangedKeys>,
     wake: Notify,
 }
@@ -46,44 +48,42 @@ struct Inbox {
 /// The objects that were added, replaced or removed.
 #[derive(Debug, Default)]
 pub struct ChangedKeys {
-    /// Also the Services of changed slices.
+    /// The changed Services, including those of changed slices.
     pub services: BTreeSet<Key>,
     pub slices: BTreeSet<Key>,
 }
 
-/// One feature's access to the store. It can be used on any thread.
+/// One feature's access to the store, from any thread.
 #[derive(Debug)]
 pub struct Reader {
-    running: Arc<Running>,
-    inbox: Arc<Inbox>,
+    running: Arc<RunningStore>,
+    inbox: Arc<ReaderInbox>,
 }
 
 impl ServiceStore {
-    /// Unless the configuration needs endpoints, the store has neither slices nor journals.
+    /// A new reader. The first one starts the watches. Unless the configuration needs endpoints, the store has neither
+    /// slices nor journals.
     pub fn reader(&self, client: &Client, config: &Config) -> Reader {
         let mut current = self.0.lock();
-        let running = current.upgrade().unwrap_or_else(|| {
-            let (content, mut task) = (Arc::default(), JoinSet::new());
-            task.spawn(follow(client.clone(), config.clone(), Arc::clone(&content)));
-            Arc::new(Running {
-                content,
-                _task: task,
-            })
-        });
+        let running = match current.upgrade() {
+            Some(running) => running,
+            None => Arc::new(RunningStore::start(client, config)),
+        };
         *current = Arc::downgrade(&running);
-        let mut content = running.content.lock();
-        let inbox = Arc::new(Inbox {
-            keys: Mutex::new(ChangedKeys {
-                services: content.store.services().keys().cloned().collect(),
-                slices: content.store.slices().keys().cloned().collect(),
-            }),
-            wake: Notify::new(),
-        });
-        inbox.wake.notify_one();
-        content.readers.retain(|reader| reader.strong_count() > 0);
-        content.readers.push(Arc::downgrade(&inbox));
-        drop(content);
+        let inbox = running.content.lock().add_reader();
         Reader { running, inbox }
+    }
+}
+
+impl RunningStore {
+    fn start(client: &Client, config: &Config) -> Self {
+        let content = Arc::default();
+        let mut task = JoinSet::new();
+        task.spawn(follow(client.clone(), config.clone(), Arc::clone(&content)));
+        Self {
+            content,
+            _task: task,
+        }
     }
 }
 
@@ -93,25 +93,28 @@ impl Reader {
         self.inbox.wake.notified().await;
     }
 
-    /// Passes the changes since the last call to `apply`, during which the store is locked.
-    pub fn read(&self, apply: impl FnOnce(&Store, ChangedKeys)) -> Progress {
+    /// Passes the changes since the last call to `apply`, during which the store is locked. Returns the
+    /// progress of Services and slices together.
+    pub fn read(&self, apply: impl FnOnce(&Store, ChangedKeys)) -> WatchProgress {
         let content = self.running.content.lock();
-        apply(&content.store, std::mem::take(&mut self.inbox.keys.lock()));
+        let changed = std::mem::take(&mut *self.inbox.keys.lock());
+        apply(&content.store, changed);
         content.services.and(&content.slices)
     }
 }
 
-async fn follow(client: Client, config: Config, content: Arc<Mutex<Content>>) {
-    let (mut services, mut slices): (Subscription<ApiService>, Option<Subscription<ApiSlice>>) =
-        if config.needs_endpoints() {
-            (
-                super::subscribe(&client, &config, state_files::SERVICES),
-                Some(super::subscribe(&client, &config, state_files::SLICES)),
-            )
-        } else {
-            content.lock().slices.origin = Origin::ApiServer;
-            (client.subscribe(), None)
-        };
+/// Watches the Services and, if the configuration needs them, the slices, and applies their events to `content`.
+async fn follow(client: Client, config: Config, content: Arc<Mutex<StoreContent>>) {
+    let mut services: Subscription<ApiService>;
+    let mut slices: Option<Subscription<ApiSlice>> = None;
+    if config.needs_endpoints() {
+        services = super::subscribe(&client, &config, state_files::SERVICES);
+        slices = Some(super::subscribe(&client, &config, state_files::SLICES));
+    } else {
+        // No reader must wait for slices.
+        content.lock().slices.origin = Origin::ApiServer;
+        services = client.subscribe();
+    }
     loop {
         let next_slice = async {
             match &mut slices {
@@ -119,28 +122,57 @@ async fn follow(client: Client, config: Config, content: Arc<Mutex<Content>>) {
                 None => pending().await,
             }
         };
+        // `assume_known` lets the first list remove the restored objects that do not exist any more.
         tokio::select! {
             event = services.next() => {
-                let mut content = content.lock();
-                match content.services.apply(event) {
-                    Some((key, object)) => content.set_service(key, object.and_then(ApiService::into_model).map(Arc::new)),
-                    None => services.assume_known(content.restore_services(&config)),
-                }
+                let restored = content.lock().handle_service_event(event, &config);
+                services.assume_known(restored);
             }
             (event, slices) = next_slice => {
-                let mut content = content.lock();
-                match content.slices.apply(event) {
-                    Some((key, object)) => content.set_slice(key, object.and_then(ApiSlice::into_model).map(Arc::new)),
-                    None => slices.assume_known(content.restore_slices(&config)),
-                }
+                let restored = content.lock().handle_slice_event(event, &config);
+                slices.assume_known(restored);
             }
         }
     }
 }
 
-impl Content {
+impl StoreContent {
+    /// Registers the inbox of a new reader, for which all objects count as changed.
+    fn add_reader(&mut self) -> Arc<ReaderInbox> {
+        let inbox = Arc::new(ReaderInbox {
+            keys: Mutex::new(ChangedKeys {
+                services: self.store.services().keys().cloned().collect(),
+                slices: self.store.slices().keys().cloned().collect(),
+            }),
+            wake: Notify::new(),
+        });
+        inbox.wake.notify_one();
+        self.readers.retain(|reader| reader.strong_count() > 0);
+        self.readers.push(Arc::downgrade(&inbox));
+        inbox
+    }
+
+    /// Applies an event. Returns the keys of the Services that it has caused to be restored from `proxy.json`.
+    fn handle_service_event(&mut self, event: Event<ApiService>, config: &Config) -> Vec<Key> {
+        let Some((key, object)) = self.services.apply(event) else {
+            return self.restore_services(config);
+        };
+        self.set_service(key, object.and_then(ApiService::into_model).map(Arc::new));
+        Vec::new()
+    }
+
+    /// Applies an event. Returns the keys of the slices that it has caused to be restored from `proxy.json`.
+    fn handle_slice_event(&mut self, event: Event<ApiSlice>, config: &Config) -> Vec<Key> {
+        let Some((key, object)) = self.slices.apply(event) else {
+            return self.restore_slices(config);
+        };
+        self.set_slice(key, object.and_then(ApiSlice::into_model).map(Arc::new));
+        Vec::new()
+    }
+
     fn set_service(&mut self, key: Key, service: Option<Arc<Service>>) {
-        if self.store.set_service(key.clone(), service) {
+        let has_changed = self.store.set_service(key.clone(), service);
+        if has_changed {
             self.note_change(&[key], None);
         }
     }
@@ -152,7 +184,7 @@ impl Content {
         }
     }
 
-    /// Readers are not woken for each object of the first list.
+    /// Adds the keys to all inboxes. Readers are not woken for each object of the first list.
     fn note_change(&self, services: &[Key], slice: Option<&Key>) {
         for reader in self.readers.iter().filter_map(Weak::upgrade) {
             let mut keys = reader.keys.lock();
@@ -170,9 +202,10 @@ impl Content {
         }
     }
 
-    /// After a change of the progress: adds the objects of the former copy if they are needed, and returns their keys.
+    /// Handles a change of the progress: if the Services are overdue, adds the missing ones from `proxy.json`, and
+    /// returns their keys. The readers are woken in any case.
     fn restore_services(&mut self, config: &Config) -> Vec<Key> {
-        let mut stored = former_copy(&mut self.services, config).services;
+        let mut stored = load_if_overdue(&mut self.services, config).services;
         stored.retain(|key, _| !self.store.services().contains_key(key));
         for (key, service) in &stored {
             self.set_service(key.clone(), Some(Arc::clone(service)));
@@ -181,9 +214,9 @@ impl Content {
         stored.into_keys().collect()
     }
 
-    /// As [`Self::restore_services`].
+    /// Does for the slices what [`Self::restore_services`] does for the Services.
     fn restore_slices(&mut self, config: &Config) -> Vec<Key> {
-        let mut stored = former_copy(&mut self.slices, config).slices;
+        let mut stored = load_if_overdue(&mut self.slices, config).slices;
         stored.retain(|key, _| !self.store.slices().contains_key(key));
         for (key, slice) in &stored {
             self.set_slice(key.clone(), Some(Arc::clone(slice)));
@@ -193,15 +226,17 @@ impl Content {
     }
 }
 
-/// Empty unless the kind is overdue.
-fn former_copy(progress: &mut Progress, config: &Config) -> FormerCopy {
-    if progress.origin == Origin::Overdue
-        && let Some(copy) = FormerCopy::load(config)
-    {
-        progress.origin = Origin::Disk;
-        return copy;
+/// Loads `proxy.json` for a kind that is overdue, whose origin then becomes the disk. In any other case, and without
+/// the file, the result is empty.
+fn load_if_overdue(progress: &mut WatchProgress, config: &Config) -> FormerCopy {
+    if progress.origin != Origin::Overdue {
+        return FormerCopy::default();
     }
-    FormerCopy::default()
+    let Some(copy) = FormerCopy::load(config) else {
+        return FormerCopy::default();
+    };
+    progress.origin = Origin::Disk;
+    copy
 }
 
 #[cfg(test)]

@@ -13,15 +13,16 @@ use crate::core::{State, publish};
 use crate::kube::notices::Notice;
 use crate::membership::NodeFacts;
 
-/// A review reads all frontends, so it covers the changes of this time.
+/// The time from a change to its review. A review reads all frontends, so one covers all changes of this time.
 const REVIEW_DELAY: Duration = Duration::from_secs(1);
 const MAX_EVENTS_PER_SERVICE: usize = 5;
 
 pub(super) struct Conflicts {
     cache: Cache<Vec<(Frontend, Key)>>,
-    /// The content of the file.
+    /// The contested frontends with their owners, as `cache` has them.
     pub owners: Vec<(Frontend, Key)>,
     notices: watch::Sender<BTreeSet<Notice>>,
+    /// When [`Self::review`] is due.
     pub review_at: Option<Instant>,
 }
 
@@ -35,6 +36,7 @@ impl Conflicts {
             consequence,
         );
         Self {
+            // Without a usable file, which `load` has logged, no Service is preferred.
             owners: cache.load().unwrap_or_default(),
             cache,
             notices,
@@ -42,46 +44,59 @@ impl Conflicts {
         }
     }
 
-    /// After an update.
+    /// Schedules a review after an update, if there are problems or the last review has found some.
     pub fn schedule_review(&mut self, compiler: &Compiler) {
-        if compiler.problem_count() > 0
-            || !self.owners.is_empty()
-            || !self.notices.borrow().is_empty()
-        {
-            self.review_at
-                .get_or_insert_with(|| Instant::now() + REVIEW_DELAY);
+        let has_problems = compiler.problem_count() > 0;
+        let had_problems = !self.owners.is_empty() || !self.notices.borrow().is_empty();
+        if self.review_at.is_none() && (has_problems || had_problems) {
+            self.review_at = Some(Instant::now() + REVIEW_DELAY);
         }
     }
 
-    /// Does nothing unless a review is scheduled.
+    /// Stores the owners of contested frontends, and publishes the notices. Does nothing unless a review is scheduled.
     pub fn review(&mut self, compiler: &Compiler, nodes: &NodeFacts) {
-        if self.review_at.take().is_none() {
+        if self.review_at.is_none() {
             return;
         }
+        self.review_at = None;
         let owners = compiler.contested_frontends();
         if owners != self.owners {
             self.owners.clone_from(&owners);
             self.cache.store(owners);
         }
-        let services = nodes.is_reporter.then(|| compiler.services_with_problems());
-        let notices = services.into_iter().flatten().flat_map(|key| {
-            let problems = compiler
-                .problems_of(key)
-                .into_iter()
-                .take(MAX_EVENTS_PER_SERVICE);
-            problems.filter_map(move |problem| {
-                Some(Notice {
-                    object: key.clone(),
-                    uid: compiler.services().get(key)?.uid.clone(),
-                    reason: reason(&problem),
-                    message: format!("{problem}: {}", problem.remedy()),
-                })
-            })
-        });
-        publish(&self.notices, notices.collect());
+        let notices = if nodes.is_reporter {
+            notices_of(compiler)
+        } else {
+            BTreeSet::new()
+        };
+        publish(&self.notices, notices);
     }
 }
 
+/// A notice for each of the first problems of each Service.
+fn notices_of(compiler: &Compiler) -> BTreeSet<Notice> {
+    let mut notices = BTreeSet::new();
+    for key in compiler.services_with_problems() {
+        let Some(service) = compiler.services().get(key) else {
+            continue;
+        };
+        for problem in compiler
+            .problems_of(key)
+            .iter()
+            .take(MAX_EVENTS_PER_SERVICE)
+        {
+            notices.insert(Notice {
+                object: key.clone(),
+                uid: service.uid.clone(),
+                reason: reason(problem),
+                message: format!("{problem}: {}", problem.remedy()),
+            });
+        }
+    }
+    notices
+}
+
+/// The `reason` of the Kubernetes Event.
 fn reason(problem: &ServiceProblem) -> &'static str {
     match problem {
         ServiceProblem::FrontendInUse { .. }

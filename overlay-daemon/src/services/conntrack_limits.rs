@@ -3,47 +3,73 @@
 use netlink::sysctl::Tree;
 use node_api::config::Config;
 use procfs::{CpuInfo, Current};
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::core::sysctls;
 
+/// The most entries that the number of cores can ask for.
 const MAX_ENTRIES: u32 = 1_048_576;
 const ENTRIES_PER_BUCKET: u32 = 4;
 
-/// Sizes are only raised. A node in a container, as with kind, cannot change them, so a failure is only logged.
+/// Sets the sizes and timeouts of connection tracking. Sizes are only raised, and a value of 0 leaves its sysctl alone.
 pub(super) fn apply(config: &Config) {
-    let cores = CpuInfo::current().map_or(1, |info| info.num_cores());
-    let keys = config.conntrack.unwrap_or_default();
-    let for_cores = keys
-        .max_per_core
-        .saturating_mul(cores.try_into().unwrap_or(1));
-    let entries = if for_cores == 0 {
-        0
-    } else {
-        for_cores.min(MAX_ENTRIES).max(keys.min)
-    };
-    let key = |name: &str| format!("net/netfilter/nf_conntrack_{name}");
-    let is_lower = |(name, wanted): &(&str, u32)| {
-        let current = Tree::new(&config.sysctl_dir).get(&key(name));
-        current.is_ok_and(|value| {
-            value
-                .parse()
-                .is_ok_and(|value: u32| (1..*wanted).contains(&value))
-        })
-    };
-    let sizes = [("max", entries), ("buckets", entries / ENTRIES_PER_BUCKET)]
-        .into_iter()
-        .filter(is_lower);
-    let others = [
-        ("tcp_timeout_established", keys.tcp_established_seconds),
-        ("tcp_timeout_close_wait", keys.tcp_close_wait_seconds),
-        ("udp_timeout", keys.udp_seconds),
-        ("udp_timeout_stream", keys.udp_stream_seconds),
-        ("tcp_be_liberal", keys.tcp_be_liberal.into()),
-    ];
-    for (name, value) in sizes.chain(others).filter(|(_, value)| *value > 0) {
-        if let Err(problem) = sysctls::ensure(config, &key(name), &value.to_string()) {
-            info!("{problem}");
+    let settings = config.conntrack.unwrap_or_default();
+    let for_cores = settings.max_per_core.saturating_mul(core_count());
+    if for_cores > 0 {
+        let entries = for_cores.min(MAX_ENTRIES).max(settings.min);
+        raise(config, "max", entries);
+        raise(config, "buckets", entries / ENTRIES_PER_BUCKET);
+    }
+    for (name, value) in [
+        ("tcp_timeout_established", settings.tcp_established_seconds),
+        ("tcp_timeout_close_wait", settings.tcp_close_wait_seconds),
+        ("udp_timeout", settings.udp_seconds),
+        ("udp_timeout_stream", settings.udp_stream_seconds),
+        ("tcp_be_liberal", settings.tcp_be_liberal.into()),
+    ] {
+        if value > 0 {
+            set(config, name, value);
         }
     }
+}
+
+/// The number of cores of the host; 1 if it is unknown.
+fn core_count() -> u32 {
+    match CpuInfo::current() {
+        // No host has so many cores that the conversion fails.
+        Ok(info) => info.num_cores().try_into().unwrap_or(1),
+        Err(error) => {
+            debug!(%error, "cannot count the cores, so connection tracking is sized for one");
+            1
+        }
+    }
+}
+
+/// Sets a size if it is known to be lower. The size 0 means that there is no limit.
+fn raise(config: &Config, name: &str, wanted: u32) {
+    let current = match Tree::new(&config.sysctl_dir).get(&sysctl_key(name)) {
+        Ok(text) => text,
+        Err(error) => {
+            debug!(%error, "cannot read a size of connection tracking");
+            return;
+        }
+    };
+    // The kernel prints a decimal number, so parsing does not fail.
+    let is_lower = current
+        .parse()
+        .is_ok_and(|size: u32| size != 0 && size < wanted);
+    if is_lower {
+        set(config, name, wanted);
+    }
+}
+
+/// Sets a sysctl. A node in a container, as with kind, cannot change the sizes, so a failure is only logged.
+fn set(config: &Config, name: &str, value: u32) {
+    if let Err(problem) = sysctls::ensure(config, &sysctl_key(name), &value.to_string()) {
+        info!("{problem}");
+    }
+}
+
+fn sysctl_key(name: &str) -> String {
+    format!("net/netfilter/nf_conntrack_{name}")
 }

@@ -1,5 +1,7 @@
 //! The parts of the compiler's environment that follow from the Nodes and from the addresses of this host.
 
+use std::net::IpAddr;
+
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::Config;
@@ -8,9 +10,10 @@ use services::{Environment, within};
 use crate::membership::NodeFacts;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Each address multiplies the elements of all NodePorts.
+/// The number of addresses at which NodePorts are served. Each one multiplies the elements of all NodePorts.
 const MAX_NODE_PORT_ADDRESSES: usize = 64;
 
+/// Sets the fields that follow from the Nodes.
 pub(super) fn set_nodes(environment: &mut Environment, nodes: &NodeFacts) {
     environment.all_node_addresses.clone_from(&nodes.addresses);
     environment.zone = nodes.own.labels.get(ZONE_LABEL).cloned();
@@ -20,41 +23,66 @@ pub(super) fn set_nodes(environment: &mut Environment, nodes: &NodeFacts) {
     environment.pod_cidrs.clone_from(&nodes.own.pod_cidrs);
 }
 
-/// `addresses` are those of the interfaces, with their prefix lengths.
+/// Takes the fields that [`set_nodes`] sets from another environment.
+pub(super) fn copy_nodes(environment: &mut Environment, source: &Environment) {
+    environment
+        .all_node_addresses
+        .clone_from(&source.all_node_addresses);
+    environment.zone.clone_from(&source.zone);
+    environment
+        .node_addresses
+        .clone_from(&source.node_addresses);
+    environment.pod_cidrs.clone_from(&source.pod_cidrs);
+}
+
+/// Sets the subnets of this host and the addresses for NodePorts. `addresses` are those of the interfaces, with their
+/// prefix lengths. The environment must already have the Nodes and the ServiceCIDRs.
 pub(super) fn set_host(
     environment: &mut Environment,
     config: &Config,
     addresses: impl Iterator<Item = IpNetwork>,
 ) {
-    let is_link_local = |network: &IpNetwork| matches!(network, IpNetwork::V6(v6) if v6.ip().is_unicast_link_local());
-    let is_single = |network: &IpNetwork| *network == IpNetwork::from(network.ip());
-    // The announcer and IPVS add single addresses of Services.
-    let is_of_service = |network: &IpNetwork| {
-        is_single(network)
-            && (config.pool_of(network.ip()).is_some()
-                || within(&environment.service_cidrs, network.ip()))
-    };
     let own = addresses
-        .filter(|network| {
-            !network.ip().is_loopback() && !is_link_local(network) && !is_of_service(network)
-        })
+        .filter(|network| is_own(*network, environment, config))
         .collect_vec();
-    environment.subnets = own
+    let subnets = own.iter().copied().filter(|network| !is_single(*network));
+    environment.subnets = subnets.sorted().collect();
+    environment.node_port_addresses = if config.node_port_addresses.is_empty() {
+        None
+    } else {
+        Some(node_port_addresses(environment, config, &own))
+    };
+}
+
+/// Whether the address of an interface is one at which other hosts reach this host itself.
+fn is_own(network: IpNetwork, environment: &Environment, config: &Config) -> bool {
+    let address = network.ip();
+    let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    // The load balancer and IPVS add single addresses of Services to interfaces.
+    let is_of_service = is_single(network)
+        && (config.pool_of(address).is_some() || within(&environment.service_cidrs, address));
+    !address.is_loopback() && !is_link_local && !is_of_service
+}
+
+/// Whether a network consists of one address.
+fn is_single(network: IpNetwork) -> bool {
+    network == IpNetwork::from(network.ip())
+}
+
+/// The addresses that the setting `node_port_addresses` selects: first those of the Node, then further ones of `own`.
+fn node_port_addresses(
+    environment: &Environment,
+    config: &Config,
+    own: &[IpNetwork],
+) -> Vec<IpAddr> {
+    let further = own
         .iter()
-        .copied()
-        .filter(|network| !is_single(network))
+        .map(IpNetwork::ip)
+        .filter(|address| !environment.node_addresses.contains(address))
         .sorted()
-        .collect();
-    environment.node_port_addresses = (!config.node_port_addresses.is_empty()).then(|| {
-        let further = own
-            .iter()
-            .map(IpNetwork::ip)
-            .filter(|address| !environment.node_addresses.contains(address))
-            .sorted()
-            .dedup();
-        let all = environment.node_addresses.iter().copied().chain(further);
-        all.filter(|address| within(&config.node_port_addresses, *address))
-            .take(MAX_NODE_PORT_ADDRESSES)
-            .collect()
-    });
+        .dedup();
+    let all = environment.node_addresses.iter().copied().chain(further);
+    all.filter(|address| within(&config.node_port_addresses, *address))
+        .take(MAX_NODE_PORT_ADDRESSES)
+        .collect()
 }

@@ -1,4 +1,8 @@
 //! The thread of the Services: applies the changed objects, and writes them in transactions of a bounded size.
+//!
+//! Each turn of the loop passes the [`ServiceInputs`] to the compiler. Once they are complete, an update compiles a
+//! portion, writes it, publishes statistics, health answers and events, and deletes stale flows and affinities. After a
+//! failed write, the inputs are still followed, but the next update waits for [`RETRY_DELAY`].
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -10,24 +14,24 @@ use jiff::Timestamp;
 use netlink::netlink_problem;
 use node_api::config::Config;
 use node_api::{Problem, Severity};
-use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::conflicts::Conflicts;
-use super::conntrack_limits;
-use super::inputs::Inputs;
-use super::outputs::{HealthAnswers, Progress, SharedCompiler};
+use super::inputs::ServiceInputs;
+use super::kernel::ServiceKernel;
+use super::outputs::{HealthAnswers, SharedCompiler, TableProgress};
 use super::settings::service_settings;
 use super::stale::StaleState;
 use super::statistics::Statistics;
-use super::writer::{Writer, Written};
+use super::writer::{ServiceWriter, Written};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::{State, publish};
-use crate::nft::Monitor;
+use crate::nft::ManagedTable;
 
+/// The time until a failed write, or a failed search for stale flows, is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// About the number of elements in a transaction, which is what a later change has to wait for.
 const PORTION: usize = 5000;
@@ -36,99 +40,113 @@ const MAX_REPORTED: usize = 20;
 /// A search for stale flows walks the whole conntrack table. The next one waits for this multiple of its duration.
 const SEARCH_PAUSE: u32 = 4;
 
-struct EventLoop {
-    config: Config,
+/// The state of the loop.
+pub(super) struct ServiceLoop<T, K> {
     state: State,
     compiler: SharedCompiler,
-    writer: Writer,
+    writer: ServiceWriter<T>,
+    kernel: K,
     stale: StaleState,
     conflicts: Conflicts,
+    /// Whether the last update has left changes for the next one.
     has_backlog: bool,
+    /// Notified when another program has changed the table.
     drift: Arc<Notify>,
     answers: watch::Sender<HealthAnswers>,
     statistics: watch::Sender<Statistics>,
-    progress: Progress,
+    progress: TableProgress,
     /// When a failed write is repeated.
     retry_at: Option<Instant>,
+    /// The end of the pause after the last search for stale flows.
     earliest_search: Instant,
 }
 
-/// Opens the sockets, and returns the task of the thread.
-pub(super) fn start(
-    config: &Config,
-    state: &State,
-    conflicts: Conflicts,
-    inputs: oneshot::Receiver<Inputs>,
-) -> Result<impl Future<Output = Infallible> + use<>, Problem> {
-    let drift = Arc::new(Notify::new());
-    let notify = Arc::clone(&drift);
-    let table = state
-        .shared::<Monitor>()
-        .manage(SERVICES_TABLE, move || notify.notify_one())?;
-    let mut compiler = service_settings(config).compiler();
-    compiler.prefer_owners(conflicts.owners.clone());
-    *state.shared::<SharedCompiler>().lock() = compiler;
-    let event_loop = EventLoop {
-        config: config.clone(),
-        state: state.clone(),
-        compiler: state.shared(),
-        writer: Writer::new(table, config.bridge.clone())?,
-        stale: StaleState::new()?,
-        conflicts,
-        has_backlog: false,
-        drift,
-        answers: state.output(),
-        statistics: state.output(),
-        progress: state.watch::<Progress>().borrow().clone(),
-        retry_at: None,
-        earliest_search: Instant::now(),
-    };
-    Ok(async move {
-        match inputs.await {
-            Ok(inputs) => event_loop.run(inputs).await,
-            // There is no client, which ends the daemon.
-            Err(_) => pending().await,
+impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
+    /// Sets up the shared compiler. The caller notifies `drift` when another program has changed `table`.
+    pub fn new(
+        config: &Config,
+        state: &State,
+        conflicts: Conflicts,
+        table: T,
+        drift: Arc<Notify>,
+        kernel: K,
+    ) -> Self {
+        let mut compiler = service_settings(config).compiler();
+        compiler.prefer_owners(conflicts.owners.clone());
+        let shared = state.shared::<SharedCompiler>();
+        *shared.lock() = compiler;
+        Self {
+            state: state.clone(),
+            compiler: shared,
+            writer: ServiceWriter::new(table, config.bridge.clone()),
+            kernel,
+            stale: StaleState::default(),
+            conflicts,
+            has_backlog: false,
+            drift,
+            answers: state.output(),
+            statistics: state.output(),
+            progress: state.watch::<TableProgress>().borrow().clone(),
+            retry_at: None,
+            earliest_search: Instant::now(),
         }
-    })
-}
+    }
 
-impl EventLoop {
-    async fn run(mut self, mut inputs: Inputs) -> Infallible {
-        let (output, mut exit) = (self.state.output(), self.state.exit_guard());
+    /// Follows the inputs until the daemon exits.
+    pub async fn run(mut self, mut inputs: impl ServiceInputs) -> Infallible {
+        let output = self.state.output::<TableProgress>();
+        let mut exit = self.state.exit_guard();
         loop {
-            let search_at = (self.stale.is_pending() && self.retry_at.is_none())
-                .then_some(self.earliest_search);
+            let may_continue = self.has_backlog && self.retry_at.is_none();
+            let next_update = self.next_timed_update();
             tokio::select! {
                 () = exit.requested() => break,
                 () = inputs.changed() => {}
-                () = tokio::task::yield_now(), if self.has_backlog && self.retry_at.is_none() => {}
+                () = tokio::task::yield_now(), if may_continue => {}
                 () = ticks::until(self.conflicts.review_at) => {
-                    self.review(&inputs);
+                    self.review_conflicts(&inputs);
                     continue;
                 }
                 () = self.drift.notified() => {}
-                () = ticks::until(self.retry_at.or(search_at)) => {}
+                () = ticks::until(next_update) => {}
             }
             let is_complete = inputs.apply(&mut self.compiler.lock());
-            self.retry_at.take_if(|time| *time <= Instant::now());
+            if self.retry_at.is_some_and(|time| time <= Instant::now()) {
+                self.retry_at = None;
+            }
             if self.retry_at.is_none() && is_complete {
                 self.update(&inputs);
             }
             self.progress.watch_problem = inputs.problem();
             publish(&output, self.progress.clone());
         }
-        self.review(&inputs);
+        // A pending review stores the owners of contested frontends for the next daemon.
+        self.review_conflicts(&inputs);
         drop(exit);
         pending().await
     }
 
-    fn review(&mut self, inputs: &Inputs) {
-        let nodes = inputs.nodes.borrow().clone();
+    /// When an update is due without any change: to repeat a failed write, or else to delete stale flows.
+    fn next_timed_update(&self) -> Option<Instant> {
+        if self.retry_at.is_some() {
+            self.retry_at
+        } else if self.stale.is_pending() {
+            Some(self.earliest_search)
+        } else {
+            None
+        }
+    }
+
+    fn review_conflicts(&mut self, inputs: &impl ServiceInputs) {
+        let nodes = inputs.nodes().borrow().clone();
         self.conflicts.review(&self.compiler.lock(), &nodes);
     }
 
-    fn update(&mut self, inputs: &Inputs) {
-        let (start, shared) = (Instant::now(), self.compiler.clone());
+    /// Compiles a portion of the changes, writes it, and publishes the results.
+    fn update(&mut self, inputs: &impl ServiceInputs) {
+        let start = Instant::now();
+        // The guard borrows a clone, so that `self` stays free.
+        let shared = self.compiler.clone();
         let mut compiler = shared.lock();
         // The first write replaces the table of an earlier daemon, so it needs all Services.
         let changes = if self.progress.is_written {
@@ -139,72 +157,103 @@ impl EventLoop {
         self.has_backlog = compiler.has_backlog();
         self.conflicts.schedule_review(&compiler);
         self.stale.note_changes(&changes);
-        let written = self.writer.write(&compiler, &changes);
-        self.progress.write_problem = written.as_ref().err().map(|error| Problem {
-            subject: "Services".into(),
-            ..netlink_problem(error)
-        });
-        match written {
-            Ok(Written::Changes) => {}
-            Ok(Written::Everything(removed)) => self.stale.note_everything(&compiler, removed),
-            Err(_) => self.retry_at = Some(Instant::now() + RETRY_DELAY),
-        }
+        self.write(&compiler, &changes);
+
         self.statistics
             .send_modify(|statistics| statistics.record(&compiler, &changes, start.elapsed()));
         if changes.has_new_inputs {
             debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "Services updated");
         }
+        let is_node_leaving = inputs.nodes().borrow().own.is_leaving;
+        self.publish_health_answers(&compiler, &changes, is_node_leaving);
+        self.record_problems(&changes);
+
+        if self.progress.write_problem.is_some() {
+            return;
+        }
+        if !self.progress.is_written {
+            self.progress.is_written = true;
+            // The sysctls of connection tracking exist only after a rule has loaded its module.
+            self.kernel.configure_conntrack();
+        }
+        self.delete_stale_state(&compiler);
+    }
+
+    /// Writes the changes to the table. A failure becomes the `write_problem`, and schedules a retry.
+    fn write(&mut self, compiler: &Compiler, changes: &Changes) {
+        self.progress.write_problem = None;
+        match self.writer.write(&mut self.kernel, compiler, changes) {
+            Ok(Written::Changes) => {}
+            Ok(Written::Everything(removed)) => self.stale.note_everything(compiler, removed),
+            Err(error) => {
+                self.progress.write_problem = Some(Problem {
+                    subject: "Services".into(),
+                    ..netlink_problem(&error)
+                });
+                self.retry_at = Some(Instant::now() + RETRY_DELAY);
+            }
+        }
+    }
+
+    /// Updates what the health ports answer. Their tasks are woken only if the set of ports may have changed: each
+    /// request reads the other values anew.
+    fn publish_health_answers(
+        &self,
+        compiler: &Compiler,
+        changes: &Changes,
+        is_node_leaving: bool,
+    ) {
         self.answers.send_if_modified(|answers| {
             answers.last_update = Timestamp::now();
-            answers.is_node_leaving = inputs.nodes.borrow().own.is_leaving;
+            answers.is_node_leaving = is_node_leaving;
             if changes.has_health_checks {
                 answers.checks = compiler.health_checks();
             }
             changes.has_health_checks
         });
-        self.report(&changes);
-        if self.retry_at.is_none() {
-            if !std::mem::replace(&mut self.progress.is_written, true) {
-                // The settings exist only now that a rule has loaded the module.
-                conntrack_limits::apply(&self.config);
-            }
-            self.delete_stale_state(&compiler);
-        }
     }
 
+    /// Records an event for each of the first new problems of Services.
+    fn record_problems(&self, changes: &Changes) {
+        if changes.problems.is_empty() {
+            return;
+        }
+        let reported = changes.problems.iter().take(MAX_REPORTED);
+        let events = reported.map(|(service, problem)| EventDetails {
+            kind: EventKind::Service,
+            severity: Severity::Error,
+            object: format!("Service {service}"),
+            text: problem.to_string(),
+            remedy: Some(problem.remedy().into()),
+        });
+        self.state.events().record_all(events.collect());
+    }
+
+    /// Deletes the flows and affinities of former endpoints, unless the pause after the last search still lasts.
     fn delete_stale_state(&mut self, compiler: &Compiler) {
         let start = Instant::now();
         if !self.stale.is_pending() || start < self.earliest_search {
             return;
         }
-        let pause = match self.stale.delete(compiler) {
+        let pause = match self.stale.delete(&mut self.kernel, compiler) {
             Ok(count) => {
                 self.statistics
                     .send_modify(|statistics| statistics.deleted_flows += count);
-                start.elapsed() * SEARCH_PAUSE
+                pause_after_search(start.elapsed())
             }
             Err(error) => {
                 warn!(%error, "cannot delete the flows and affinities of former endpoints");
                 RETRY_DELAY
             }
         };
-        self.earliest_search = Instant::now() + pause.min(RETRY_DELAY);
-    }
-
-    fn report(&self, changes: &Changes) {
-        let events = changes
-            .problems
-            .iter()
-            .take(MAX_REPORTED)
-            .map(|(service, problem)| EventDetails {
-                kind: EventKind::Service,
-                severity: Severity::Error,
-                object: format!("Service {service}"),
-                text: problem.to_string(),
-                remedy: Some(problem.remedy().into()),
-            });
-        if !changes.problems.is_empty() {
-            self.state.events().record_all(events.collect());
-        }
+        self.earliest_search = Instant::now() + pause;
     }
 }
+
+/// The pause after a successful search of this duration. It is never longer than that after a failed one.
+fn pause_after_search(duration: Duration) -> Duration {
+    RETRY_DELAY.min(duration * SEARCH_PAUSE)
+}
+
+#[cfg(test)]
+mod tests;

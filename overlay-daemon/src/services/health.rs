@@ -17,37 +17,28 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::outputs::{BlockedPorts, HealthAnswers, Progress};
+use super::outputs::{BlockedPorts, HealthAnswers, TableProgress, wait_until_written};
 use crate::core::{State, publish};
 
+/// The port for the health of the node.
 const NODE_PORT: u16 = node_api::ports::PROXY_HEALTH.fixed_number();
 /// kube-proxy's port for metrics, on the loopback interface.
 const MODE_PORT: u16 = node_api::ports::PROXY_MODE.fixed_number();
-/// For all ports together, because any host can connect to them.
+/// The limit for all ports together, because any host can connect to them.
 const MAX_CONNECTIONS: usize = 512;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Opens the ports when the table is in force, and retries those that another process holds.
 pub(super) async fn run(state: State) -> Infallible {
     let mut answers = state.watch::<HealthAnswers>();
-    // The state has the sender.
-    drop(
-        state
-            .watch::<Progress>()
-            .wait_for(|progress| progress.is_written)
-            .await,
-    );
+    wait_until_written(&state).await;
     let connections = Connections::new(MAX_CONNECTIONS);
-    // Dropping a set ends its task.
+    // The task of each open port. Dropping a `JoinSet` ends its task, and closes the port.
     let mut servers: BTreeMap<u16, JoinSet<Infallible>> = BTreeMap::new();
     loop {
-        let wanted: BTreeSet<u16> = answers
-            .borrow_and_update()
-            .checks
-            .keys()
-            .copied()
-            .chain([NODE_PORT, MODE_PORT])
-            .collect();
+        let mut wanted: BTreeSet<u16> =
+            answers.borrow_and_update().checks.keys().copied().collect();
+        wanted.extend([NODE_PORT, MODE_PORT]);
         servers.retain(|port, _| wanted.contains(port));
         let mut blocked = BTreeMap::new();
         for port in wanted {
@@ -56,17 +47,15 @@ pub(super) async fn run(state: State) -> Infallible {
             }
             match listen(port).await {
                 Ok(listener) => {
-                    servers.entry(port).or_default().spawn(
-                        connections
-                            .clone()
-                            .serve(listener, routes(port, state.clone())),
-                    );
+                    let routes = routes(port, state.clone());
+                    let server = connections.clone().serve(listener, routes);
+                    servers.entry(port).or_default().spawn(server);
                 }
                 Err(error) => {
-                    blocked.insert(
-                        port,
-                        Errno::from_raw(error.raw_os_error().unwrap_or_default()),
-                    );
+                    let errno = error
+                        .raw_os_error()
+                        .map_or(Errno::UnknownErrno, Errno::from_raw);
+                    blocked.insert(port, errno);
                 }
             }
         }
@@ -91,69 +80,82 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
     TcpListener::bind(&addresses[..]).await
 }
 
+/// What a port answers. Any port but the two fixed ones is the `healthCheckNodePort` of a Service.
 fn routes(port: u16, state: State) -> Router {
-    let other = state.clone();
     match port {
         MODE_PORT => Router::new().route("/proxyMode", get(async || "nftables")),
-        NODE_PORT => Router::new()
-            .route(
-                "/livez",
-                get(async move || node_health(&state, Question::IsAlive)),
-            )
-            .route(
-                "/healthz",
-                get(async move || node_health(&other, Question::IsEligible)),
-            ),
+        NODE_PORT => {
+            let answer = |question: Question| {
+                let state = state.clone();
+                get(async move || node_health(&state, question))
+            };
+            Router::new()
+                .route("/livez", answer(Question::IsAlive))
+                .route("/healthz", answer(Question::IsEligible))
+        }
         _ => Router::new().fallback(async move || service_health(&state, port)),
     }
 }
 
+/// What a request to the node's port asks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Question {
+    /// Whether the table is in force.
     IsAlive,
-    /// Also whether the node should get new connections.
+    /// Whether the table is in force, and the node should get new connections.
     IsEligible,
 }
 
+/// The health of the node, in the format of kube-proxy.
 fn node_health(state: &State, question: Question) -> Response {
     let answers = state.watch::<HealthAnswers>();
     let answers = answers.borrow();
-    let is_healthy =
-        is_in_force(state) && !(question == Question::IsEligible && answers.is_node_leaving);
-    let mut body = json!({"lastUpdated": answers.last_update, "currentTime": Timestamp::now(), "healthy": is_healthy});
+    let is_eligible = !answers.is_node_leaving;
+    let is_healthy = match question {
+        Question::IsAlive => is_in_force(state),
+        Question::IsEligible => is_in_force(state) && is_eligible,
+    };
+    let mut body = json!({
+        "lastUpdated": answers.last_update,
+        "currentTime": Timestamp::now(),
+        "healthy": is_healthy,
+    });
     if question == Question::IsEligible {
-        body["nodeEligible"] = json!(!answers.is_node_leaving);
+        body["nodeEligible"] = json!(is_eligible);
     }
     (status(is_healthy), Json(body)).into_response()
 }
 
+/// Whether this node has ready pods of the Service with this health port, in the format of kube-proxy.
 fn service_health(state: &State, port: u16) -> Response {
-    let Some(check) = state
-        .watch::<HealthAnswers>()
-        .borrow()
-        .checks
-        .get(&port)
-        .cloned()
-    else {
+    let answers = state.watch::<HealthAnswers>();
+    let check = answers.borrow().checks.get(&port).cloned();
+    let Some(check) = check else {
         return StatusCode::NOT_FOUND.into_response();
     };
+    // The key of a Service always has the slash.
     let (namespace, name) = check.service.split_once('/').unwrap_or_default();
     let is_in_force = is_in_force(state);
-    let body = json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": check.local_pods, "serviceProxyHealthy": is_in_force});
-    let weight = [(
+    let body = json!({
+        "service": {"namespace": namespace, "name": name},
+        "localEndpoints": check.local_pods,
+        "serviceProxyHealthy": is_in_force,
+    });
+    let headers = [(
         "X-Load-Balancing-Endpoint-Weight",
         check.local_pods.to_string(),
     )];
-    (
-        status(is_in_force && check.local_pods > 0),
-        weight,
-        Json(body),
-    )
-        .into_response()
+    let is_healthy = is_in_force && check.local_pods > 0;
+    (status(is_healthy), headers, Json(body)).into_response()
 }
 
+/// Whether the last write of the table has succeeded. The ports open only after the first one.
 fn is_in_force(state: &State) -> bool {
-    state.watch::<Progress>().borrow().write_problem.is_none()
+    state
+        .watch::<TableProgress>()
+        .borrow()
+        .write_problem
+        .is_none()
 }
 
 fn status(is_healthy: bool) -> StatusCode {

@@ -1,10 +1,13 @@
 //! Passes the Services, the Nodes, the ServiceCIDRs and the addresses of this host to the compiler.
+//!
+//! Services and EndpointSlices come from the shared store. All other inputs make up the compiler's environment, which
+//! is filled again after any of them has changed.
 
 use std::collections::BTreeMap;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use k8s_client::{Client, Key, Subscription};
+use k8s_client::{Client, Event, Key, Subscription};
 use netlink::Address;
 use node_api::config::Config;
 use node_api::{Problem, state_files};
@@ -15,68 +18,139 @@ use tokio::sync::watch;
 use super::environment;
 use crate::core::{State, cache};
 use crate::kube::former_copy::FormerCopy;
-use crate::kube::progress::{Origin, Progress};
+use crate::kube::progress::{Origin, WatchProgress};
 use crate::kube::service_store::{Reader, ServiceStore};
 use crate::kube::{self, ApiServers};
 use crate::membership::NodeFacts;
-use crate::system::addresses;
 
-pub(super) struct Inputs {
+/// The source of all that the loop of the Services compiles.
+pub(super) trait ServiceInputs {
+    /// Returns when [`Self::apply`] may have news. Cancel-safe.
+    fn changed(&mut self) -> impl Future<Output = ()> + Send;
+
+    /// Passes the changes to the compiler. Returns false while objects may be missing, so that nothing must be written.
+    fn apply(&mut self, compiler: &mut Compiler) -> bool;
+
+    /// Why changes do not arrive, as of the last [`Self::apply`].
+    fn problem(&self) -> Option<Problem>;
+
+    fn nodes(&self) -> &watch::Receiver<NodeFacts>;
+}
+
+/// The inputs from the API server, or from their copies on disk, and from this host.
+pub(super) struct ClusterInputs {
     config: Config,
     state: State,
     store: Reader,
-    pub nodes: watch::Receiver<NodeFacts>,
+    nodes: watch::Receiver<NodeFacts>,
     api_servers: watch::Receiver<ApiServers>,
     addresses: watch::Receiver<Vec<Address>>,
-    range_watch: Subscription<ApiServiceCidr>,
-    range_progress: Progress,
-    ranges: BTreeMap<Key, Vec<IpNetwork>>,
-    /// From `proxy.json`, if a kind is overdue and has no journal.
+    cidr_watch: Subscription<ApiServiceCidr>,
+    cidr_progress: WatchProgress,
+    /// The ranges of each ServiceCIDR.
+    service_cidrs: BTreeMap<Key, Vec<IpNetwork>>,
+    /// The environment in `proxy.json`, if a kind is overdue and has no journal.
     former_environment: Option<Environment>,
+    /// Whether the compiler has a complete environment with the current values.
     is_environment_applied: bool,
-    /// Of all kinds together.
-    progress: Progress,
+    /// The progress of all kinds together.
+    progress: WatchProgress,
 }
 
-impl Inputs {
-    /// Spawns tasks on the caller's thread.
-    pub fn new(config: Config, state: State, client: &Client) -> Self {
-        let (out, addresses) = watch::channel(Vec::new());
-        tokio::spawn(addresses::run(out));
+impl ClusterInputs {
+    /// `addresses` are those of this host. The watches spawn their tasks on the caller's thread.
+    pub fn new(
+        config: Config,
+        state: State,
+        client: &Client,
+        addresses: watch::Receiver<Vec<Address>>,
+    ) -> Self {
         Self {
             store: state.shared::<ServiceStore>().reader(client, &config),
             nodes: state.watch(),
             api_servers: state.watch(),
             addresses,
-            range_watch: kube::subscribe(client, &config, state_files::SERVICE_CIDRS),
-            range_progress: Progress::default(),
-            ranges: BTreeMap::new(),
+            cidr_watch: kube::subscribe(client, &config, state_files::SERVICE_CIDRS),
+            cidr_progress: WatchProgress::default(),
+            service_cidrs: BTreeMap::new(),
             former_environment: None,
             is_environment_applied: false,
-            progress: Progress::default(),
+            progress: WatchProgress::default(),
             config,
             state,
         }
     }
 
-    /// Returns when [`Self::apply`] may have news. Cancel-safe.
-    pub async fn changed(&mut self) {
+    fn handle_cidr_event(&mut self, event: Event<ApiServiceCidr>) {
+        let Some((key, object)) = self.cidr_progress.apply(event) else {
+            return;
+        };
+        if let Some(object) = object {
+            self.service_cidrs.insert(key, object.into_ranges());
+        } else {
+            self.service_cidrs.remove(&key);
+        }
+    }
+
+    /// Loads `proxy.json` when a kind becomes overdue, and deletes it when the API server has listed all kinds.
+    fn handle_new_origin(&mut self, origin: Origin) {
+        match origin {
+            Origin::Overdue => {
+                let copy = FormerCopy::load(&self.config);
+                self.former_environment = copy.map(|copy| copy.environment);
+            }
+            Origin::ApiServer => {
+                cache::remove(&self.state, state_files::PROXY.path(&self.config.state_dir));
+            }
+            Origin::Pending | Origin::Disk => {}
+        }
+    }
+
+    /// Writes the current values to the environment; `proxy.json` stands in for a kind that is not known. Returns
+    /// whether the environment is complete.
+    fn fill_environment(&self, environment: &mut Environment) -> bool {
+        let nodes = self.nodes.borrow();
+        if nodes.origin >= Origin::Disk {
+            environment::set_nodes(environment, &nodes);
+        } else if let Some(former) = &self.former_environment {
+            environment::copy_nodes(environment, former);
+        } else {
+            return false;
+        }
+
+        if self.cidr_progress.origin >= Origin::Disk {
+            let ranges = self.service_cidrs.values().flatten().copied();
+            environment.service_cidrs = ranges.sorted().dedup().collect();
+        } else if let Some(former) = &self.former_environment {
+            environment.service_cidrs.clone_from(&former.service_cidrs);
+        } else {
+            return false;
+        }
+
+        environment.api_servers = self.api_servers.borrow().addresses();
+        let addresses = self.addresses.borrow();
+        let networks = addresses.iter().map(|address| address.network);
+        environment::set_host(environment, &self.config, networks);
+        // Each host has a loopback address, so an empty list has not been read yet.
+        !addresses.is_empty()
+    }
+}
+
+impl ServiceInputs for ClusterInputs {
+    async fn changed(&mut self) {
         tokio::select! {
+            // Services and slices are no part of the environment.
             () = self.store.changed() => return,
             Ok(()) = self.nodes.changed() => {}
             Ok(()) = self.api_servers.changed() => {}
             Ok(()) = self.addresses.changed() => {}
-            event = self.range_watch.next() => if let Some((key, object)) = self.range_progress.apply(event) {
-                self.ranges.remove(&key);
-                self.ranges.extend(object.map(|object| (key, object.into_ranges())));
-            },
+            event = self.cidr_watch.next() => self.handle_cidr_event(event),
         }
         self.is_environment_applied = false;
     }
 
-    /// Returns false while objects may be missing, so that nothing must be written.
-    pub fn apply(&mut self, compiler: &mut Compiler) -> bool {
-        let services = self.store.read(|store, changed| {
+    fn apply(&mut self, compiler: &mut Compiler) -> bool {
+        let store_progress = self.store.read(|store, changed| {
             for key in changed.services {
                 compiler.set_service(key.clone(), store.services().get(&key).cloned());
             }
@@ -84,62 +158,26 @@ impl Inputs {
                 compiler.set_slice(key.clone(), store.slices().get(&key).cloned());
             }
         });
-        let mut progress = services.and(&self.range_progress);
+        let mut progress = store_progress.and(&self.cidr_progress);
         progress.origin = progress.origin.min(self.nodes.borrow().origin);
         if progress.origin != self.progress.origin {
-            match progress.origin {
-                Origin::Overdue => {
-                    self.former_environment =
-                        FormerCopy::load(&self.config).map(|copy| copy.environment)
-                }
-                Origin::ApiServer => {
-                    cache::remove(&self.state, state_files::PROXY.path(&self.config.state_dir))
-                }
-                Origin::Pending | Origin::Disk => {}
-            }
+            self.handle_new_origin(progress.origin);
         }
         self.progress = progress;
         if !self.is_environment_applied {
-            self.is_environment_applied = self.fill(compiler.next_environment_mut()).is_some();
+            self.is_environment_applied = self.fill_environment(compiler.next_environment_mut());
         }
-        self.is_environment_applied && services.origin >= Origin::Disk
+        self.is_environment_applied && store_progress.origin >= Origin::Disk
     }
 
-    /// Why changes do not arrive.
-    pub fn problem(&self) -> Option<Problem> {
+    fn problem(&self) -> Option<Problem> {
         self.progress.problem.clone()
     }
 
-    /// `None` if a part is unknown.
-    fn fill(&self, environment: &mut Environment) -> Option<()> {
-        let (nodes, former) = (self.nodes.borrow(), self.former_environment.as_ref());
-        if nodes.origin >= Origin::Disk {
-            environment::set_nodes(environment, &nodes);
-        } else {
-            let former = former?.clone();
-            environment.zone = former.zone;
-            environment.node_addresses = former.node_addresses;
-            environment.pod_cidrs = former.pod_cidrs;
-            environment.all_node_addresses = former.all_node_addresses;
-        }
-        environment.service_cidrs = if self.range_progress.origin >= Origin::Disk {
-            self.ranges
-                .values()
-                .flatten()
-                .copied()
-                .sorted()
-                .dedup()
-                .collect()
-        } else {
-            former?.service_cidrs.clone()
-        };
-        environment.api_servers = self.api_servers.borrow().addresses();
-        let addresses = self.addresses.borrow();
-        environment::set_host(
-            environment,
-            &self.config,
-            addresses.iter().map(|address| address.network),
-        );
-        (!addresses.is_empty()).then_some(())
+    fn nodes(&self) -> &watch::Receiver<NodeFacts> {
+        &self.nodes
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,9 @@
-//! Reads what the kernel's table does with a new connection, by the same lookups as its rules. It needs no daemon.
+//! Reads what the kernel's table does with a new connection, by the same lookups as its rules, without a daemon.
 
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
-use netlink::nft::{self, IpFamily, Key, Value};
+use netlink::nft::{self, IpFamily};
 use node_host::tables::SERVICES_TABLE;
 use services::{Element, Frontend, Group};
 
@@ -28,20 +28,20 @@ pub enum Origin {
 /// What happens to a new connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Treatment {
-    /// It goes to an endpoint.
+    /// The connection goes to an endpoint.
     Translated {
-        /// The possible ones.
+        /// The endpoints that it can get.
         endpoints: Vec<SocketAddr>,
-        /// Why these.
+        /// How one of the endpoints is chosen.
         choice: Choice,
-        /// Whether the client is masqueraded. One that reaches itself always is.
+        /// Whether the client is masqueraded. A pod that reaches itself always is.
         is_masqueraded: bool,
     },
-    /// It is dropped, because the client is in no source range.
+    /// The connection is dropped, because the client is in no source range.
     Forbidden,
-    /// It is rejected, because no node has an endpoint.
+    /// The connection is rejected, because no node has an endpoint.
     Rejected,
-    /// It is dropped, because a `Local` policy has no endpoint on this node.
+    /// The connection is dropped, because a `Local` policy has no endpoint on this node.
     NoLocalEndpoint,
 }
 
@@ -52,7 +52,7 @@ pub enum Choice {
     Random,
     /// At random among those of this node, by `externalTrafficPolicy: Local`.
     Local,
-    /// It is that of the client's previous connection.
+    /// The endpoint is that of the client's previous connection.
     Affinity,
 }
 
@@ -87,7 +87,7 @@ impl InstalledTable {
         self.has(Element::Address(address))
     }
 
-    /// For one of [`Self::frontends_at`].
+    /// What happens to a new connection of a client to a frontend that [`Self::frontends_at`] has returned.
     pub fn treatment(
         &mut self,
         frontend: Frontend,
@@ -103,22 +103,28 @@ impl InstalledTable {
             None if is_local => (self.slots(Group::Local, frontend)?, Choice::Local),
             None => (self.slots(Group::Main, frontend)?, Choice::Random),
         };
-        Ok(if !endpoints.is_empty() {
-            let keeps_address = origin == Origin::LocalPod || is_local;
-            Treatment::Translated {
-                endpoints,
-                choice,
-                is_masqueraded: !keeps_address || self.has(Element::Masqueraded(frontend))?,
-            }
-        } else if self.has(Element::Rejected(frontend))? {
-            Treatment::Rejected
-        } else {
-            Treatment::NoLocalEndpoint
+        if endpoints.is_empty() {
+            let is_rejected = self.has(Element::Rejected(frontend))?;
+            return Ok(if is_rejected {
+                Treatment::Rejected
+            } else {
+                Treatment::NoLocalEndpoint
+            });
+        }
+        let may_keep_address = origin == Origin::LocalPod || is_local;
+        let is_masqueraded = !may_keep_address || self.has(Element::Masqueraded(frontend))?;
+        Ok(Treatment::Translated {
+            endpoints,
+            choice,
+            is_masqueraded,
         })
     }
 
+    /// Whether a source range of the frontend contains the client. Each prefix length is looked up.
     fn allows(&mut self, frontend: Frontend, client: IpAddr) -> netlink::Result<bool> {
-        for range in (0..).map_while(|prefix| IpNetwork::new(client, prefix).ok()) {
+        // The only error is a prefix that is too long for the family, which ends the list.
+        let ranges = (0..).map_while(|prefix| IpNetwork::new(client, prefix).ok());
+        for range in ranges {
             if self.has(Element::Source(frontend, range))? {
                 return Ok(true);
             }
@@ -126,6 +132,7 @@ impl InstalledTable {
         Ok(false)
     }
 
+    /// The endpoint to which a session affinity binds the client, if any.
     fn affinity(
         &mut self,
         frontend: Frontend,
@@ -134,41 +141,37 @@ impl InstalledTable {
         if !self.has(Element::Sticky(frontend))? {
             return Ok(None);
         }
-        let key = Key::service_at(frontend.address, frontend.protocol.number(), frontend.port);
+        let key = sets::frontend_key(frontend).with_address(client);
         let map = Set::Affinity.name(IpFamily::of(client));
-        let element = self
-            .0
-            .element(SERVICES_TABLE, &map, &key.with_address(client))?;
-        Ok(element.and_then(endpoint))
+        let element = self.0.element(SERVICES_TABLE, &map, &key)?;
+        Ok(element.as_ref().and_then(sets::decode_endpoint))
     }
 
-    /// The slots have no gaps.
+    /// The endpoints in the slots of a group. The slots have no gaps, so the first empty one is the end.
     fn slots(&mut self, group: Group, frontend: Frontend) -> netlink::Result<Vec<SocketAddr>> {
         // The value of a slot is no part of its key.
-        let any = SocketAddr::new(frontend.address, 0);
-        (0..)
-            .map_while(|index| {
-                let slot = self.get(Element::Slot(group, frontend, index, any));
-                slot.map(|slot| slot.and_then(endpoint)).transpose()
-            })
-            .collect()
+        let any_endpoint = SocketAddr::new(frontend.address, 0);
+        let mut endpoints = Vec::new();
+        for index in 0.. {
+            let slot = self.get(Element::Slot(group, frontend, index, any_endpoint))?;
+            let Some(endpoint) = slot.as_ref().and_then(sets::decode_endpoint) else {
+                break;
+            };
+            endpoints.push(endpoint);
+        }
+        Ok(endpoints)
     }
 
     fn has(&mut self, element: Element) -> netlink::Result<bool> {
         Ok(self.get(element)?.is_some())
     }
 
+    /// The kernel's element that has the key of this one.
     fn get(&mut self, element: Element) -> netlink::Result<Option<nft::Element>> {
-        sets::encode(element).map_or(Ok(None), |((set, family), element)| {
-            self.0
-                .element(SERVICES_TABLE, &set.name(family), &element.key)
-        })
-    }
-}
-
-fn endpoint(element: nft::Element) -> Option<SocketAddr> {
-    match element.value {
-        Some(Value::AddressPort(address, port)) => Some(SocketAddr::new(address, port)),
-        _ => None,
+        let Some(((set, family), encoded)) = sets::encode(element) else {
+            return Ok(None);
+        };
+        self.0
+            .element(SERVICES_TABLE, &set.name(family), &encoded.key)
     }
 }

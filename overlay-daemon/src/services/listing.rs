@@ -16,12 +16,13 @@ use crate::load_balancer::holders::{Holder, Holders};
 
 /// A page ends with the Service that reaches this number of items: Services, ports, addresses, endpoints, ranges and problems.
 const PAGE_ITEMS: usize = 5_000;
-/// The same for the ports and endpoints of one Service.
+/// The number of ports, frontends and endpoints after which the listing of one Service is cut.
 const SERVICE_ITEMS: usize = 50_000;
 
 /// Who announces the external addresses.
 #[derive(Debug, Default)]
 pub(super) struct Announcers {
+    /// The BGP peers to which this node announces each address.
     bgp_peers: BTreeMap<IpAddr, Vec<IpAddr>>,
     holders: Holders,
 }
@@ -38,6 +39,7 @@ impl Announcers {
         Self { bgp_peers, holders }
     }
 
+    /// An external address with those who announce it.
     fn of(&self, address: IpAddr) -> ExternalAddress {
         let holder = self.holders.0.get(&address);
         ExternalAddress {
@@ -52,22 +54,20 @@ impl Announcers {
     }
 }
 
+/// The next page of a selection. Its field `next` continues the listing, and is `None` after the last Service.
 pub(super) fn page(
     compiler: &SharedCompiler,
     mut selection: Selection,
     announcers: &Announcers,
 ) -> ServicePage {
-    let (mut services, mut items) = (Vec::new(), 0);
+    let mut services = Vec::new();
+    let mut items = 0;
     while items < PAGE_ITEMS {
-        let found = first(&selection, &compiler.lock());
+        let found = first_selected(&selection, &compiler.lock());
         selection.after = found.as_ref().map(|(key, _)| key.to_string());
         let Some((key, extract)) = found else { break };
-        let service = service(&key, &extract, announcers);
-        items += 1
-            + service.ports.iter().map(port_items).sum::<usize>()
-            + service.external_addresses.len()
-            + service.source_ranges.as_ref().map_or(0, Vec::len)
-            + service.problems.len();
+        let service = listed_service(&key, &extract, announcers);
+        items += service_items(&service);
         services.push(service);
     }
     ServicePage {
@@ -76,13 +76,24 @@ pub(super) fn page(
     }
 }
 
-fn service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedService {
+/// How much a Service counts towards [`PAGE_ITEMS`].
+fn service_items(service: &ListedService) -> usize {
+    1 + service.ports.iter().map(port_items).sum::<usize>()
+        + service.external_addresses.len()
+        + service.source_ranges.as_ref().map_or(0, Vec::len)
+        + service.problems.len()
+}
+
+/// A Service as the listing shows it, cut at [`SERVICE_ITEMS`].
+fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedService {
     let service = &extract.service;
-    let (mut ports, mut room, mut is_truncated) = (Vec::new(), SERVICE_ITEMS, false);
+    let mut ports = Vec::new();
+    let mut room = SERVICE_ITEMS;
+    let mut is_truncated = false;
     for mut used in extract.ports() {
         is_truncated = room <= used.endpoints.len();
         used.endpoints.truncate(room);
-        let port = port(&used);
+        let port = listed_port(&used);
         room = room.saturating_sub(port_items(&port));
         ports.push(port);
         if is_truncated {
@@ -111,8 +122,9 @@ fn service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedServ
     }
 }
 
-/// The first Service of a selection.
-fn first(selection: &Selection, compiler: &Compiler) -> Option<(Key, Extract)> {
+/// The first Service in the scope of a selection that follows `selection.after`.
+fn first_selected(selection: &Selection, compiler: &Compiler) -> Option<(Key, Extract)> {
+    // The scope is one Service, a namespace, or all. The keys in it are adjacent, and begin with `prefix`.
     let (prefix, is_exact) = match &selection.scope {
         Some(name) if name.contains('/') => (name.clone(), true),
         Some(namespace) => (format!("{namespace}/"), false),
@@ -127,11 +139,13 @@ fn first(selection: &Selection, compiler: &Compiler) -> Option<(Key, Extract)> {
         .range::<str, _>((start, Bound::Unbounded))
         .next()?;
     let rest = key.strip_prefix(&prefix)?;
-    let key = Some(key).filter(|_| !is_exact || rest.is_empty())?;
+    if is_exact && !rest.is_empty() {
+        return None;
+    }
     Some((key.clone(), compiler.extract(key)?))
 }
 
-fn port(used: &PortUse) -> ListedPort {
+fn listed_port(used: &PortUse) -> ListedPort {
     let frontends = used.routes.iter().map(|(frontend, route)| ListedFrontend {
         address: SocketAddr::new(frontend.address, frontend.port),
         kind: kind_name(route.kind).to_owned(),
@@ -144,7 +158,7 @@ fn port(used: &PortUse) -> ListedPort {
         .map(|(address, endpoint, unused)| ListedEndpoint {
             address: *address,
             node: endpoint.node.as_deref().map(str::to_owned),
-            state: state(endpoint),
+            state: endpoint_state(endpoint),
             unused: unused.map(|reason| reason.to_string()),
         });
     let port = &used.port.port;
@@ -157,6 +171,7 @@ fn port(used: &PortUse) -> ListedPort {
     }
 }
 
+/// How much a port counts towards the limits of a page and of a Service.
 fn port_items(port: &ListedPort) -> usize {
     1 + port.frontends.len() + port.endpoints.len()
 }
@@ -170,7 +185,7 @@ fn kind_name(kind: FrontendKind) -> &'static str {
     }
 }
 
-fn state(endpoint: &Endpoint) -> EndpointState {
+fn endpoint_state(endpoint: &Endpoint) -> EndpointState {
     if endpoint.is_ready {
         EndpointState::Ready
     } else if endpoint.is_terminating {

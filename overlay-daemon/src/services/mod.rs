@@ -6,7 +6,8 @@
 //!                                  └──▶ health, health_rules, conflicts
 //! ```
 //!
-//! `event_loop` and `health` each have their own thread. The compiler is the crate `services`.
+//! `event_loop` and `health` each have their own thread. The compiler is the crate `services`. The loop reaches the
+//! kernel only through its managed table and the trait in `kernel`.
 //!
 //! For diagnosis, `routes` serves `listing` and `names`, `statistics` has the figures, and `installed` reads the kernel's table.
 
@@ -14,10 +15,13 @@ mod conflicts;
 mod conntrack_limits;
 mod environment;
 mod event_loop;
+#[cfg(test)]
+mod fake;
 mod health;
 mod health_rules;
 mod inputs;
 mod installed;
+mod kernel;
 mod listing;
 mod names;
 mod outputs;
@@ -29,32 +33,39 @@ mod stale;
 mod statistics;
 mod writer;
 
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+
 use axum::Router;
 use netlink::nft::Table;
 use node_api::config::Config;
 use node_api::status::{About, ServicesState, Status, Warning};
 use node_api::{Problem, Severity, state_files};
 use node_host::tables::SERVICES_TABLE;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tracing::warn;
 
 use self::conflicts::Conflicts;
-use self::inputs::Inputs;
+use self::event_loop::ServiceLoop;
+use self::inputs::ClusterInputs;
 pub use self::installed::{Choice, InstalledTable, Origin, Treatment};
+use self::kernel::NetlinkKernel;
 pub use self::names::stored_service_names;
-use self::outputs::{BlockedPorts, Progress};
+use self::outputs::{BlockedPorts, TableProgress};
 pub use self::settings::service_settings;
 use self::statistics::Statistics;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::kube;
-use crate::nft::delete_table;
+use crate::nft::{Monitor, delete_table};
+use crate::system::addresses;
 
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("services");
 
-produces!(Services: BlockedPorts, Progress, Statistics, outputs::HealthAnswers, outputs::SharedCompiler);
+produces!(Services: BlockedPorts, TableProgress, Statistics, outputs::HealthAnswers, outputs::SharedCompiler);
 
 /// The entry point.
 #[derive(Debug)]
@@ -62,10 +73,11 @@ pub struct Services;
 
 impl Feature for Services {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let opens_health_ports = config.services && config.forward_rules;
-        if !opens_health_ports && let Err(error) = health_rules::remove() {
-            warn!(%error, "cannot remove the health check ports from the iptables chain INPUT");
+        if !opens_health_ports {
+            remove_health_rules();
         }
         if !config.services {
             delete_table(SERVICES_TABLE).map_err(Problem::from)?;
@@ -79,31 +91,34 @@ impl Feature for Services {
             );
             return Ok(());
         }
-        state.output().send_replace(Progress {
+        state.output().send_replace(TableProgress {
             is_enabled: true,
-            ..Progress::default()
+            ..TableProgress::default()
         });
-        context.track::<Progress>();
+        context.track::<TableProgress>();
         context.track::<BlockedPorts>();
-        let (sender, inputs) = oneshot::channel();
-        let (notices_out, notices) = watch::channel(Default::default());
-        let conflicts = Conflicts::new(&config, &state, notices_out);
+
+        let (inputs_sender, inputs) = oneshot::channel();
+        let (notices_sender, notices) = watch::channel(Default::default());
+        let conflicts = Conflicts::new(&config, &state, notices_sender);
         context.spawn_thread(
             "services",
-            event_loop::start(&config, &state, conflicts, inputs)?,
+            prepare_loop(&config, &state, conflicts, inputs)?,
         )?;
-        // Any host can keep these ports busy.
+        // Any host can keep the health ports busy, so they get a thread of their own.
         context.spawn_thread("health-checks", health::run(state.clone()))?;
         if opens_health_ports {
-            context.spawn_thread(
-                "health-rules",
-                health_rules::start(&state).map_err(Problem::from)?,
-            )?;
+            let task = health_rules::start(&state).map_err(Problem::from)?;
+            context.spawn_thread("health-rules", task)?;
         }
+        // The watches run on the thread that the features share.
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
-            // The thread ends only with the daemon.
-            let _ = sender.send(Inputs::new(config, state, &client));
+            let (addresses_sender, host_addresses) = watch::channel(Vec::new());
+            tokio::spawn(addresses::run(addresses_sender));
+            let inputs = ClusterInputs::new(config, state, &client, host_addresses);
+            // Sending fails only if the thread of the loop has ended, and the daemon with it.
+            let _ = inputs_sender.send(inputs);
             match kube::notices::run(client, notices).await {}
         });
         Ok(())
@@ -114,7 +129,7 @@ impl Feature for Services {
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
-        let progress = state.watch::<Progress>().borrow().clone();
+        let progress = state.watch::<TableProgress>().borrow().clone();
         let is_waiting = progress.is_enabled && !progress.is_written;
         if is_waiting {
             conditions.wait(Impact::NoNewPods);
@@ -123,22 +138,14 @@ impl Feature for Services {
         if is_waiting {
             conditions.fail(Impact::NoNewPods, progress.watch_problem);
         } else {
-            conditions.warn(progress.watch_problem.map(|problem| {
-                Warning::new(
-                    ABOUT,
-                    Severity::Error,
-                    format!("changes of Services are not applied: {}", problem.cause),
-                    problem
-                        .remedy
-                        .unwrap_or_else(|| "check the API server".into()),
-                )
-            }));
+            // The table has the last known Services, so the node stays ready.
+            conditions.warn(progress.watch_problem.map(outdated_warning));
         }
         conditions.warn(state.watch::<BlockedPorts>().borrow().warning());
     }
 
     fn status(&self, state: &State, status: &mut Status) {
-        let progress = state.watch::<Progress>().borrow().clone();
+        let progress = state.watch::<TableProgress>().borrow().clone();
         status.services = progress.is_enabled.then(|| ServicesState {
             in_force: progress.is_written && progress.write_problem.is_none(),
             ..state.watch::<Statistics>().borrow().counts.clone()
@@ -162,4 +169,41 @@ impl Feature for Services {
         );
         cleanup.record("rules in the iptables chain INPUT", health_rules::remove());
     }
+}
+
+/// Opens the sockets of the loop, and returns the task of its thread, which begins when it has received its inputs.
+fn prepare_loop(
+    config: &Config,
+    state: &State,
+    conflicts: Conflicts,
+    inputs: oneshot::Receiver<ClusterInputs>,
+) -> Result<impl Future<Output = Infallible> + use<>, Problem> {
+    let drift = Arc::new(Notify::new());
+    let notifier = Arc::clone(&drift);
+    let table = state
+        .shared::<Monitor>()
+        .manage(SERVICES_TABLE, move || notifier.notify_one())?;
+    let kernel = NetlinkKernel::new(config)?;
+    let service_loop = ServiceLoop::new(config, state, conflicts, table, drift, kernel);
+    Ok(async move {
+        match inputs.await {
+            Ok(inputs) => service_loop.run(inputs).await,
+            // The sender has failed to create the client, and its error ends the daemon.
+            Err(_) => pending().await,
+        }
+    })
+}
+
+/// Removes the rules of an earlier daemon for the health ports. A failure is logged.
+fn remove_health_rules() {
+    if let Err(error) = health_rules::remove() {
+        warn!(%error, "cannot remove the health check ports from the iptables chain INPUT");
+    }
+}
+
+/// The warning for a failing watch.
+fn outdated_warning(problem: Problem) -> Warning {
+    let text = format!("changes of Services are not applied: {}", problem.cause);
+    let remedy = problem.remedy.as_deref().unwrap_or("check the API server");
+    Warning::new(ABOUT, Severity::Error, text, remedy)
 }

@@ -10,6 +10,7 @@ use node_api::state_files;
 use node_host::state_file::{self, IfDamaged};
 use services::api::{ApiService, ApiServiceCidr};
 use services::{Compiler, Frontend, FrontendKind, Service};
+use tracing::debug;
 
 use super::environment;
 use super::settings::service_settings;
@@ -18,9 +19,9 @@ use crate::membership::kubernetes::facts::stored_node_facts;
 
 /// The names at an address, from the copies on disk, which lag by some seconds. Empty if there are none.
 pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
-    let stored = journals(config)
-        .or_else(|| FormerCopy::load(config))
-        .unwrap_or_default();
+    let Some(stored) = read_journals(config).or_else(|| FormerCopy::load(config)) else {
+        return names_at(&Compiler::default(), address);
+    };
     let mut compiler = service_settings(config).compiler();
     *compiler.next_environment_mut() = stored.environment;
     let owners_file = state_files::PROXY_OWNERS.path(&config.state_dir);
@@ -33,8 +34,9 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     names_at(&compiler, address)
 }
 
-/// The journal of the ServiceCIDRs exists only with `services`.
-fn journals(config: &Config) -> Option<FormerCopy> {
+/// The Services and their environment from the journals, without slices; `None` if a journal is missing or unreadable.
+/// The journal of the ServiceCIDRs exists only with the setting `services`.
+fn read_journals(config: &Config) -> Option<FormerCopy> {
     let ranges =
         stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
     let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
@@ -46,14 +48,9 @@ fn journals(config: &Config) -> Option<FormerCopy> {
         .flat_map(|(_, object)| object.into_ranges())
         .collect();
     environment::set_nodes(&mut environment, &stored_node_facts(config)?);
-    let addresses = netlink::Handle::new()
-        .and_then(|mut handle| handle.addresses(None))
-        .unwrap_or_default();
-    environment::set_host(
-        &mut environment,
-        config,
-        addresses.iter().map(|address| address.network),
-    );
+    let addresses = host_addresses();
+    let networks = addresses.iter().map(|address| address.network);
+    environment::set_host(&mut environment, config, networks);
     Some(FormerCopy {
         environment,
         services: services
@@ -63,7 +60,17 @@ fn journals(config: &Config) -> Option<FormerCopy> {
     })
 }
 
-/// Drops `compiler`, which can be a lock, before it searches the ports.
+/// The addresses of this host; none after a failure, which costs only the names of NodePorts at further addresses.
+fn host_addresses() -> Vec<netlink::Address> {
+    let read = netlink::Handle::new().and_then(|mut handle| handle.addresses(None));
+    read.unwrap_or_else(|error| {
+        debug!(%error, "cannot read the addresses of this host");
+        Vec::new()
+    })
+}
+
+/// The frontends at an address, each with `NAMESPACE/NAME[:PORT]`. `compiler` can be the guard of a lock, so it is
+/// dropped before the ports are searched.
 pub(super) fn names_at(
     compiler: impl std::ops::Deref<Target = Compiler>,
     address: IpAddr,
@@ -93,6 +100,7 @@ pub(super) fn names_at(
     }
 }
 
+/// The name of the Service's port to which a frontend belongs; empty if it has none.
 fn port_name(service: &Service, frontend: Frontend, kind: FrontendKind) -> &str {
     let port = service.ports.iter().find(|port| {
         let number = if kind == FrontendKind::NodePort {
@@ -100,7 +108,7 @@ fn port_name(service: &Service, frontend: Frontend, kind: FrontendKind) -> &str 
         } else {
             Some(port.port.number)
         };
-        (port.port.protocol, number) == (frontend.protocol, Some(frontend.port))
+        port.port.protocol == frontend.protocol && number == Some(frontend.port)
     });
     port.map_or("", |port| &port.port.name)
 }

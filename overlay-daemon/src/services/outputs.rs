@@ -12,21 +12,31 @@ use node_api::{Problem, Severity};
 use services::{Compiler, HealthCheck};
 
 use super::ABOUT;
+use crate::core::State;
 
 /// The number of ports that a warning lists.
 const LISTED_PORTS: usize = 5;
 
 /// Whether the table is in force.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Progress {
+pub(super) struct TableProgress {
     pub is_enabled: bool,
     /// Whether this daemon has written or verified the table.
     pub is_written: bool,
+    /// Why the last write has failed.
     pub write_problem: Option<Problem>,
+    /// Why changes do not arrive from the API server.
     pub watch_problem: Option<Problem>,
 }
 
-/// What the health ports answer besides the [`Progress`].
+/// Returns when this daemon has written or verified the table.
+pub(super) async fn wait_until_written(state: &State) {
+    let mut progress = state.watch::<TableProgress>();
+    // The state has the sender, so the wait does not fail.
+    drop(progress.wait_for(|progress| progress.is_written).await);
+}
+
+/// What the health ports answer besides the [`TableProgress`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct HealthAnswers {
     pub last_update: Timestamp,
@@ -40,6 +50,7 @@ pub(super) struct HealthAnswers {
 pub(super) struct BlockedPorts(pub BTreeMap<u16, Errno>);
 
 impl BlockedPorts {
+    /// A warning about the lowest port, and about the others that have the same error.
     pub fn warning(&self) -> Option<Warning> {
         let (first, error) = self.0.first_key_value()?;
         let ports = self
@@ -49,22 +60,18 @@ impl BlockedPorts {
             .map(|(port, _)| port)
             .take(LISTED_PORTS)
             .join(", ");
-        let (text, remedy) = if *error == Errno::EADDRINUSE {
-            (
-                format!(
-                    "another process, such as kube-proxy, answers health checks at TCP port {ports}"
-                ),
-                format!("stop it; `ss -ltnp sport = {first}` shows its name"),
-            )
+        let text;
+        let remedy;
+        if *error == Errno::EADDRINUSE {
+            text = format!(
+                "another process, such as kube-proxy, answers health checks at TCP port {ports}"
+            );
+            remedy = format!("stop it; `ss -ltnp sport = {first}` shows its name");
         } else {
-            (
-                format!(
-                    "cannot open TCP port {ports} for health checks: {}",
-                    error.desc()
-                ),
-                "check the limits and the capabilities of the daemon; it tries again".into(),
-            )
-        };
+            let cause = error.desc();
+            text = format!("cannot open TCP port {ports} for health checks: {cause}");
+            remedy = "check the limits and the capabilities of the daemon; it tries again".into();
+        }
         Some(Warning::new(ABOUT, Severity::Warning, text, remedy))
     }
 }

@@ -9,10 +9,11 @@ use axum::{Json, Router};
 use node_api::socket::services::{Selection, ServiceNames};
 use node_api::status::ServicePage;
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use super::listing::{self, Announcers};
 use super::names::names_at;
-use super::outputs::{Progress, SharedCompiler};
+use super::outputs::{SharedCompiler, TableProgress};
 use crate::core::State;
 use crate::load_balancer::holders::Holders;
 
@@ -22,6 +23,7 @@ pub(super) fn router() -> Router<State> {
         .route("/services/at/{address}", get(names))
 }
 
+/// One page of the Services that the query selects. Without a query, it is the first page of all.
 async fn list(
     extract::State(state): extract::State<State>,
     RawQuery(query): RawQuery,
@@ -35,6 +37,7 @@ async fn list(
     .await
 }
 
+/// The names of the Services at an address.
 async fn names(
     extract::State(state): extract::State<State>,
     Path(address): Path<IpAddr>,
@@ -42,12 +45,12 @@ async fn names(
     respond(&state, move |compiler| names_at(compiler.lock(), address)).await
 }
 
-/// Fails with 404 if the feature is off, and with 503 until the objects are complete.
+/// Answers with the result of `read`. Fails with 404 if the feature is off, and with 503 until the objects are complete.
 async fn respond<T: Send + 'static>(
     state: &State,
     read: impl FnOnce(&SharedCompiler) -> T + Send + 'static,
 ) -> Result<Json<T>, StatusCode> {
-    let progress = state.watch::<Progress>().borrow().clone();
+    let progress = state.watch::<TableProgress>().borrow().clone();
     if !progress.is_enabled {
         return Err(StatusCode::NOT_FOUND);
     }
@@ -57,5 +60,8 @@ async fn respond<T: Send + 'static>(
     let compiler = state.shared::<SharedCompiler>();
     spawn_blocking(move || Json(read(&compiler)))
         .await
-        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+        .map_err(|error| {
+            warn!(%error, "cannot read the Services for a request");
+            StatusCode::INTERNAL_SERVER_ERROR
+        })
 }

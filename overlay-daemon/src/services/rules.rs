@@ -1,8 +1,8 @@
-//! The rules of the table. They contain no Service: all that differs between Services is in the sets.
+//! The rules of the table. No rule contains a Service: all that differs between Services is in the sets.
 //!
 //! nftables takes the modulus of a random number only from the rule, and validates all elements of a verdict map whenever one is added. So
 //! there is no chain for each number of endpoints. Instead, a frontend has its number rounded up to a power of two, and the chain for that
-//! size draws slots until one is occupied. More than half of them are.
+//! size draws slots until one is occupied. More than half of the slots are occupied.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -37,7 +37,7 @@ const LOCAL_POD: &str = "local-pod";
 const INPUT: &str = "input";
 const FORWARD: &str = "forward";
 
-/// The first translation wins, so these precede those of kube-proxy.
+/// The base chains for new connections. The first translation wins, so they precede the chains of kube-proxy.
 const ENTRIES: [(&str, Hook); 2] = [
     ("prerouting", Hook::DNAT_PREROUTING.shifted(-5)),
     ("output", Hook::DNAT_OUTPUT.shifted(-5)),
@@ -71,6 +71,7 @@ pub(super) const REQUIRED_CHAINS: [&str; 5] = [
     choice_chain(Group::Main),
 ];
 
+/// Rules, each with the name of its chain. Those of one chain are in the order of their evaluation.
 type Rules = Vec<(&'static str, Expr)>;
 
 /// What the rules depend on.
@@ -81,6 +82,7 @@ pub(super) struct Layout {
     cluster_cidrs: Vec<IpNetwork>,
     /// Whether BGP attracts packets to external addresses.
     has_announced: bool,
+    /// The netmasks of source ranges and the timeouts of affinities, which nftables takes only from rules.
     parameters: Vec<Parameter>,
 }
 
@@ -131,7 +133,7 @@ impl Layout {
         }
     }
 
-    /// For the first packet of a connection, before routing.
+    /// The rules for the first packet of a connection, before routing: they translate, refuse or drop it.
     fn destination_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for family in IpFamily::ALL {
@@ -166,13 +168,16 @@ impl Layout {
         for inside in self.inside_clients() {
             rules.push((LOCAL_POLICY, inside.then(Expr::return_from_chain())));
         }
-        for family in IpFamily::ALL.into_iter().filter(|_| self.has_announced) {
-            let from_router = Concatenation::new(family, &[Destination])
-                .in_set(&Set::Announced.name(family))
-                .then(Expr::input_interface(&self.bridge, Op::NotEqual))
-                .then(Expr::source_is_local(Op::NotEqual))
-                .then(Expr::destination_is_remote(Op::Equal));
-            rules.push((SERVICES, from_router.then(Expr::goto(REFUSE))));
+        if self.has_announced {
+            // A packet to a port without a frontend would loop between this node and the router that has sent it.
+            for family in IpFamily::ALL {
+                let from_router = Concatenation::new(family, &[Destination])
+                    .in_set(&Set::Announced.name(family))
+                    .then(Expr::input_interface(&self.bridge, Op::NotEqual))
+                    .then(Expr::source_is_local(Op::NotEqual))
+                    .then(Expr::destination_is_remote(Op::Equal));
+                rules.push((SERVICES, from_router.then(Expr::goto(REFUSE))));
+            }
         }
         rules.extend([
             (FRONTEND, Expr::goto(choice_chain(Group::Main))),
@@ -186,7 +191,8 @@ impl Layout {
         rules
     }
 
-    /// For the same packet after its translation. They need no mark, because they look up the original destination again.
+    /// The rules for the first packet after its translation: they record affinities, and masquerade. They need no mark,
+    /// because they look up the original destination again.
     fn source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for (family, protocol) in families_and_protocols() {
@@ -215,27 +221,14 @@ impl Layout {
                     is_in(Set::Masqueraded).then(Expr::masquerade_randomly()),
                 ),
             ]);
-            for parameter in &self.parameters {
-                if let Parameter::Timeout(of, seconds) = *parameter
-                    && of == family
-                {
-                    let key = original(family);
-                    let has_timeout = key.and(Number(seconds)).in_set(&Set::Timeouts.name(family));
-                    let record = key.and(OriginalSource).record_destination(
-                        &Set::Affinity.name(family),
-                        Duration::from_secs(seconds.into()),
-                    );
-                    let rule = protocol.clone().then(has_timeout).then(record);
-                    rules.push((AFFINITY, rule.then(Expr::return_from_chain())));
-                }
-            }
+            rules.extend(self.affinity_rules(family, &protocol));
         }
         for family in IpFamily::ALL {
             let is_hairpin = Concatenation::new(family, &[Source, Destination])
                 .in_set(&Set::Hairpins.name(family));
             rules.push((LOCAL_POD, is_hairpin.then(Expr::masquerade_randomly())));
         }
-        // Replies to these clients pass this node in any case.
+        // Replies to this node's pods pass this node in any case, so they are masqueraded only when they reach themselves.
         for cidr in &self.pod_cidrs {
             let rule = Expr::source(*cidr, Op::Equal).then(Expr::goto(LOCAL_POD));
             rules.extend([(MASQUERADE, rule.clone()), (SPECIAL_MASQUERADE, rule)]);
@@ -250,6 +243,26 @@ impl Layout {
         rules.extend(
             [MASQUERADE, SPECIAL_MASQUERADE].map(|chain| (chain, Expr::masquerade_randomly())),
         );
+        rules
+    }
+
+    /// The rules that record the endpoint of a client: one for each timeout that the family has.
+    fn affinity_rules(&self, family: IpFamily, protocol: &Expr) -> Rules {
+        let mut rules = Rules::new();
+        for parameter in &self.parameters {
+            if let Parameter::Timeout(timeout_family, seconds) = *parameter
+                && timeout_family == family
+            {
+                let key = original(family);
+                let has_timeout = key.and(Number(seconds)).in_set(&Set::Timeouts.name(family));
+                let record = key.and(OriginalSource).record_destination(
+                    &Set::Affinity.name(family),
+                    Duration::from_secs(seconds.into()),
+                );
+                let rule = protocol.clone().then(has_timeout).then(record);
+                rules.push((AFFINITY, rule.then(Expr::return_from_chain())));
+            }
+        }
         rules
     }
 
@@ -275,7 +288,7 @@ impl Layout {
         rules
     }
 
-    /// Pods and this node.
+    /// The conditions for clients inside the cluster, one of which has to match: a pod, or this node.
     fn inside_clients(&self) -> impl Iterator<Item = Expr> {
         let pods = self
             .cluster_cidrs
@@ -285,15 +298,18 @@ impl Layout {
     }
 }
 
+/// The key of the frontend to which a packet goes, before its translation.
 fn requested(family: IpFamily) -> Concatenation {
     Concatenation::new(family, &[Destination, Protocol, Port])
 }
 
+/// The key of the frontend to which a translated packet was sent, from its conntrack entry.
 fn original(family: IpFamily) -> Concatenation {
     Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort])
 }
 
-/// A rule with [`original`] exists for each protocol, because otherwise `nft` could not load its listing of the ruleset again.
+/// Each family with the condition for each protocol. A rule with [`original`] exists for each protocol, because
+/// otherwise `nft` could not load its listing of the ruleset again.
 fn families_and_protocols() -> impl Iterator<Item = (IpFamily, Expr)> {
     use services::Protocol::{Sctp, Tcp, Udp};
     [Tcp, Udp, Sctp]
@@ -301,21 +317,23 @@ fn families_and_protocols() -> impl Iterator<Item = (IpFamily, Expr)> {
         .flat_map(|protocol| IpFamily::ALL.map(|family| (family, has_protocol(protocol))))
 }
 
+/// Matches a protocol, with any destination port.
 fn has_protocol(protocol: services::Protocol) -> Expr {
     Expr::destination_ports(protocol.number(), 0, u16::MAX)
 }
 
+/// Matches a client that is in a source range of its frontend with this netmask.
 fn allowed_source(mask: IpAddr) -> Expr {
-    let (family, prefix) = (
-        IpFamily::of(mask),
-        ip_mask_to_prefix(mask).unwrap_or_default(),
-    );
+    let family = IpFamily::of(mask);
+    // The mask is that of a network, so it always has a prefix length.
+    let prefix = ip_mask_to_prefix(mask).unwrap_or_default();
     requested(family)
         .and(MaskedSource(mask))
         .and(Number(prefix.into()))
         .in_set(&Set::Sources.name(family))
 }
 
+/// The name of the chain that chooses an endpoint of a group.
 const fn choice_chain(group: Group) -> &'static str {
     match group {
         Group::Main => "choose",
@@ -323,7 +341,7 @@ const fn choice_chain(group: Group) -> &'static str {
     }
 }
 
-/// The chains that translate to an endpoint of a group. Slot 0 serves a packet that meets a transaction between two lookups.
+/// Adds the chains that translate to an endpoint of a group: one for each size, and the entry that selects it.
 fn add_choice(transaction: &mut Transaction, group: Group) {
     let entry = choice_chain(group);
     let translate = |family, slot| {
@@ -336,13 +354,7 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
         let name = format!("{entry}-{size}");
         transaction.add_regular_chain(&name);
         for family in IpFamily::ALL {
-            // Only the larger sizes have empty slots.
-            let moduli = if size > 2 {
-                [vec![size; DRAWS], vec![size / 2]].concat()
-            } else {
-                vec![size]
-            };
-            for modulus in moduli {
+            for modulus in moduli(size) {
                 transaction.add_rule(&name, translate(family, Random(modulus)), None);
             }
             let has_size = requested(family)
@@ -351,8 +363,21 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
             transaction.add_rule(entry, has_size.then(Expr::jump(&name)), None);
         }
     }
+    // Slot 0 serves a packet that meets a transaction between two lookups.
     for family in IpFamily::ALL {
         transaction.add_rule(entry, translate(family, Random(1)), None);
     }
     transaction.add_rule(entry, Expr::goto(UNSERVED), None);
+}
+
+/// The modulus of each successive draw of a slot, for a frontend whose number of endpoints is rounded up to `size`.
+fn moduli(size: u32) -> Vec<u32> {
+    // The sizes 1 and 2 have no empty slots.
+    if size <= 2 {
+        return vec![size];
+    }
+    let mut moduli = vec![size; DRAWS];
+    // The lower half of the slots is always occupied.
+    moduli.push(size / 2);
+    moduli
 }

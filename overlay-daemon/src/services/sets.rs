@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use netlink::nft::{self, DataMap, DynamicMap, IpFamily, Key, Transaction, Type, Value};
 use services::{Element, Frontend, Group, Protocol};
 
-/// When the map is full, further clients have no affinity.
+/// The size of the map of affinities. When it is full, further clients have no affinity.
 const MAX_AFFINITIES: u32 = 262_144;
 /// The number of elements that are encoded together.
 const BATCH: usize = 1000;
@@ -40,7 +40,7 @@ pub(super) enum Operation {
 }
 
 impl Set {
-    /// Those with the compiler's elements.
+    /// The sets that have the compiler's elements: all but [`Set::Affinity`].
     pub const COMPILED: [Self; 16] = [
         Self::Frontends,
         Self::Slots(Group::Main),
@@ -83,7 +83,7 @@ impl Set {
         format!("{base}{}", family.choose(4, 6))
     }
 
-    fn key(self, family: IpFamily) -> Type {
+    fn key_type(self, family: IpFamily) -> Type {
         match self {
             Self::Slots(_) => family.choose(Type::Ipv4ServiceSlot, Type::Ipv6ServiceSlot),
             Self::Sizes(_) | Self::Timeouts => {
@@ -106,7 +106,8 @@ pub(super) fn declare(transaction: &mut Transaction) {
     for family in IpFamily::ALL {
         let value = family.choose(Type::Ipv4AddressPort, Type::Ipv6AddressPort);
         for set in Set::COMPILED.into_iter().chain([Set::Affinity]) {
-            let (name, key) = (&set.name(family), set.key(family));
+            let name = &set.name(family);
+            let key = set.key_type(family);
             let map = DataMap { name, key, value };
             match set {
                 Set::Slots(_) => transaction.add_map(&map),
@@ -123,6 +124,7 @@ pub(super) fn declare(transaction: &mut Transaction) {
 /// An element in the kernel's encoding, with its set.
 pub(super) type Encoded = ((Set, IpFamily), nft::Element);
 
+/// Adds or deletes elements, in batches for each set.
 pub(super) fn change(
     transaction: &mut Transaction,
     operation: Operation,
@@ -134,7 +136,10 @@ pub(super) fn change(
     };
     let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (set, mut element) in elements {
-        element.value.take_if(|_| operation == Operation::Delete);
+        if operation == Operation::Delete {
+            // A deletion names only the key.
+            element.value = None;
+        }
         let batch = batches.entry(set).or_default();
         batch.push(element);
         if batch.len() == BATCH {
@@ -146,56 +151,59 @@ pub(super) fn change(
     }
 }
 
-/// `None` for a parameter, which is part of the rules.
+/// Encodes elements, and leaves out the parameters.
+pub(super) fn encode_all(
+    elements: impl IntoIterator<Item = Element>,
+) -> impl Iterator<Item = Encoded> {
+    elements.into_iter().filter_map(encode)
+}
+
+/// The kernel's form of an element; `None` for a parameter, which is part of the rules. The parts of a key have the
+/// order of the set's type.
 pub(super) fn encode(element: Element) -> Option<Encoded> {
-    let of = |set, frontend: Frontend| {
-        (
+    // An element without a value, in the set for the family of `address`.
+    let entry = |set: Set, address: IpAddr, key: Key| -> Encoded {
+        ((set, IpFamily::of(address)), key.into())
+    };
+    let plain = |set: Set, frontend: Frontend| entry(set, frontend.address, frontend_key(frontend));
+    let numbered = |set: Set, frontend: Frontend, number: u32| {
+        entry(
             set,
             frontend.address,
-            Key::service_at(frontend.address, frontend.protocol.number(), frontend.port),
+            frontend_key(frontend).numbered(number),
         )
     };
-    let numbered =
-        |(set, address, key): (Set, IpAddr, Key), number| (set, address, key.numbered(number));
-    let (set, address, key) = match element {
-        Element::Frontend(frontend) => of(Set::Frontends, frontend),
-        Element::Slot(group, frontend, index, _) => {
-            numbered(of(Set::Slots(group), frontend), index)
+    Some(match element {
+        Element::Frontend(frontend) => plain(Set::Frontends, frontend),
+        Element::Slot(group, frontend, index, endpoint) => {
+            let (set, mut slot) = numbered(Set::Slots(group), frontend, index);
+            slot.value = Some(Value::AddressPort(endpoint.ip(), endpoint.port()));
+            (set, slot)
         }
-        Element::Size(group, frontend, size) => numbered(of(Set::Sizes(group), frontend), size),
-        Element::Rejected(frontend) => of(Set::Rejected, frontend),
-        Element::Special(frontend) => of(Set::Special, frontend),
-        Element::LocalPolicy(frontend) => of(Set::LocalPolicy, frontend),
-        Element::Masqueraded(frontend) => of(Set::Masqueraded, frontend),
-        Element::Sticky(frontend) => of(Set::Sticky, frontend),
-        Element::Timeout(frontend, seconds) => numbered(of(Set::Timeouts, frontend), seconds),
-        Element::Restricted(frontend) => of(Set::Restricted, frontend),
+        Element::Size(group, frontend, size) => numbered(Set::Sizes(group), frontend, size),
+        Element::Rejected(frontend) => plain(Set::Rejected, frontend),
+        Element::Special(frontend) => plain(Set::Special, frontend),
+        Element::LocalPolicy(frontend) => plain(Set::LocalPolicy, frontend),
+        Element::Masqueraded(frontend) => plain(Set::Masqueraded, frontend),
+        Element::Sticky(frontend) => plain(Set::Sticky, frontend),
+        Element::Timeout(frontend, seconds) => numbered(Set::Timeouts, frontend, seconds),
+        Element::Restricted(frontend) => plain(Set::Restricted, frontend),
         Element::Source(frontend, range) => {
-            let (set, address, key) = of(Set::Sources, frontend);
-            (
-                set,
-                address,
-                key.with_address(range.network())
-                    .numbered(range.prefix().into()),
-            )
+            let key = frontend_key(frontend)
+                .with_address(range.network())
+                .numbered(range.prefix().into());
+            entry(Set::Sources, frontend.address, key)
         }
-        Element::Address(address) => (Set::Addresses, address, address.into()),
-        Element::Announced(address) => (Set::Announced, address, address.into()),
-        Element::Hairpin(address) => (Set::Hairpins, address, Key::pair(address)),
+        Element::Address(address) => entry(Set::Addresses, address, address.into()),
+        Element::Announced(address) => entry(Set::Announced, address, address.into()),
+        Element::Hairpin(address) => entry(Set::Hairpins, address, Key::pair(address)),
         Element::Parameter(_) => return None,
-    };
-    let value = match element {
-        Element::Slot(.., endpoint) => Some(Value::AddressPort(endpoint.ip(), endpoint.port())),
-        _ => None,
-    };
-    Some((
-        (set, IpFamily::of(address)),
-        nft::Element {
-            key,
-            value,
-            comment: None,
-        },
-    ))
+    })
+}
+
+/// The address, protocol and port of a frontend, with which the keys of most sets begin.
+pub(super) fn frontend_key(frontend: Frontend) -> Key {
+    Key::service_at(frontend.address, frontend.protocol.number(), frontend.port)
 }
 
 /// The frontend of a key that has no other parts.
@@ -208,18 +216,27 @@ pub(super) fn decode_frontend(key: &Key) -> Option<Frontend> {
     })
 }
 
-/// The frontend, the client and the endpoint of an element of [`Set::Affinity`].
-pub(super) fn decode_affinity(
-    element: &nft::Element,
-    family: IpFamily,
-) -> Option<(Frontend, IpAddr, SocketAddr)> {
+/// An element of [`Set::Affinity`]: the endpoint with which a client of a frontend stays.
+pub(super) struct Affinity {
+    pub frontend: Frontend,
+    pub client: IpAddr,
+    pub endpoint: SocketAddr,
+}
+
+/// `None` if the element does not have the form of an affinity.
+pub(super) fn decode_affinity(element: &nft::Element, family: IpFamily) -> Option<Affinity> {
     let (key, client) = element.key.split_address(family)?;
-    let Some(Value::AddressPort(address, port)) = element.value else {
-        return None;
-    };
-    Some((
-        decode_frontend(&key)?,
+    Some(Affinity {
+        frontend: decode_frontend(&key)?,
         client,
-        SocketAddr::new(address, port),
-    ))
+        endpoint: decode_endpoint(element)?,
+    })
+}
+
+/// The value of a slot or of an affinity.
+pub(super) fn decode_endpoint(element: &nft::Element) -> Option<SocketAddr> {
+    match element.value {
+        Some(Value::AddressPort(address, port)) => Some(SocketAddr::new(address, port)),
+        _ => None,
+    }
 }

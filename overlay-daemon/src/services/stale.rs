@@ -1,147 +1,144 @@
-//! Deletes what the kernel remembers of former endpoints: UDP flows, which never end by themselves, and affinities. Both are compared with
-//! the current routes, so it does not matter which events have led to these. It also deletes TCP handshakes that began
-//! before their frontend: their retransmissions, and later connections from their ports, would never be translated.
+//! Deletes what the kernel remembers of former endpoints: UDP flows, which never end by themselves, and affinities.
+//!
+//! Changes only note where to look. Flows and affinities are then compared with the current routes, so it does not
+//! matter which events have led to these routes.
+//!
+//! TCP handshakes that began before their frontend are deleted too: their retransmissions, and later connections from
+//! their ports, would never be translated.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use netlink::conntrack::{self, Connection};
+use netlink::conntrack::{Addresses, Connection};
 use netlink::nft::{self, IpFamily};
-use node_host::tables::SERVICES_TABLE;
 use services::{Changes, Compiler, Frontend, FrontendKind, Protocol, Route};
 
-use super::sets::{self, Operation, Set};
+use super::kernel::ServiceKernel;
+use super::sets;
 
+/// What the next [`StaleState::delete`] has to search.
+#[derive(Default)]
 pub(super) struct StaleState {
-    conntrack: conntrack::Handle,
-    nft: nft::Handle,
-    /// The UDP frontends whose flows have to be checked. They may no longer exist.
-    flows: BTreeSet<Frontend>,
+    /// The UDP frontends whose flows have to be checked, including those that have been removed.
+    udp_frontends: BTreeSet<Frontend>,
     /// The families whose affinities have to be checked.
-    affinities: BTreeSet<IpFamily>,
+    affinity_families: BTreeSet<IpFamily>,
     /// Whether handshakes may have passed untranslated.
-    handshakes: bool,
+    has_handshakes: bool,
 }
 
 impl StaleState {
-    pub fn new() -> netlink::Result<Self> {
-        Ok(Self {
-            conntrack: conntrack::Handle::new()?,
-            nft: nft::Handle::new()?,
-            flows: BTreeSet::new(),
-            affinities: BTreeSet::new(),
-            handshakes: false,
-        })
-    }
-
     pub fn is_pending(&self) -> bool {
-        !self.flows.is_empty() || !self.affinities.is_empty() || self.handshakes
+        !self.udp_frontends.is_empty() || !self.affinity_families.is_empty() || self.has_handshakes
     }
 
+    /// Notes what may have become stale by the changes of an update.
     pub fn note_changes(&mut self, changes: &Changes) {
         for (frontend, [old, new]) in &changes.routes {
-            let only_gains = old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| {
-                old.serving.iter().all(|endpoint| new.is_serving(*endpoint))
-            });
-            if frontend.protocol == Protocol::Udp && !only_gains {
-                self.flows.insert(*frontend);
+            let keeps_all_flows = match (old, new) {
+                (Some(old), Some(new)) => keeps_endpoints(old, new),
+                _ => false,
+            };
+            if frontend.protocol == Protocol::Udp && !keeps_all_flows {
+                self.udp_frontends.insert(*frontend);
             }
-            // Those to a NodePort were refused.
-            self.handshakes |= old.is_none()
-                && new
-                    .as_ref()
-                    .is_some_and(|route| route.kind != FrontendKind::NodePort);
-            if old.as_ref().is_some_and(|old| old.affinity.is_some()) {
-                self.affinities.insert(IpFamily::of(frontend.address));
-            }
-        }
-    }
-
-    pub fn note_everything(&mut self, compiler: &Compiler, removed: Vec<Frontend>) {
-        let frontends = compiler
-            .routes()
-            .map(|(frontend, ..)| frontend)
-            .chain(removed);
-        self.flows
-            .extend(frontends.filter(|frontend| frontend.protocol == Protocol::Udp));
-        self.affinities.extend(IpFamily::ALL);
-        self.handshakes = true;
-    }
-
-    /// Returns the number of deleted flows. What fails stays pending.
-    /// Affinities come first, because they would lead a flow back to its endpoint.
-    pub fn delete(&mut self, compiler: &Compiler) -> netlink::Result<u64> {
-        let mut count = 0;
-        while let Some(family) = self.affinities.first().copied() {
-            self.delete_affinities(compiler, family)?;
-            self.affinities.remove(&family);
-        }
-        for family in IpFamily::ALL {
-            if self
-                .flows
-                .iter()
-                .any(|frontend| IpFamily::of(frontend.address) == family)
+            // The node itself has refused earlier handshakes to a NodePort, so none of them is waiting.
+            if let (None, Some(new)) = (old, new)
+                && new.kind != FrontendKind::NodePort
             {
-                let mut flows = self
-                    .conntrack
-                    .connections(family, Protocol::Udp.number(), None)?;
-                flows.retain(|flow| self.is_stale(compiler, flow));
-                self.conntrack.delete(&flows)?;
-                count += flows.len() as u64;
+                self.has_handshakes = true;
+            }
+            if old.as_ref().is_some_and(|old| old.affinity.is_some()) {
+                self.affinity_families
+                    .insert(IpFamily::of(frontend.address));
             }
         }
-        self.flows.clear();
-        if self.handshakes {
-            self.delete_handshakes(compiler)?;
-            self.handshakes = false;
+    }
+
+    /// Notes that anything may be stale, because the table had unknown content, including the frontends in `removed`.
+    pub fn note_everything(&mut self, compiler: &Compiler, removed: Vec<Frontend>) {
+        let current = compiler.routes().map(|(frontend, ..)| frontend);
+        let frontends = current.chain(removed);
+        self.udp_frontends
+            .extend(frontends.filter(|frontend| frontend.protocol == Protocol::Udp));
+        self.affinity_families.extend(IpFamily::ALL);
+        self.has_handshakes = true;
+    }
+
+    /// Deletes what is stale, and returns the number of deleted UDP flows. What fails stays pending.
+    pub fn delete(
+        &mut self,
+        kernel: &mut impl ServiceKernel,
+        compiler: &Compiler,
+    ) -> netlink::Result<u64> {
+        // Affinities come first, because they would lead a flow back to its endpoint.
+        while let Some(family) = self.affinity_families.first().copied() {
+            kernel.delete_affinities(family, |element| {
+                is_stale_affinity(compiler, element, family)
+            })?;
+            self.affinity_families.remove(&family);
         }
-        Ok(count)
+
+        let mut count = 0;
+        for family in IpFamily::ALL {
+            let is_of_family = |frontend: &Frontend| IpFamily::of(frontend.address) == family;
+            if self.udp_frontends.iter().any(is_of_family) {
+                count +=
+                    kernel.delete_udp_flows(family, |flow| self.is_stale_flow(compiler, flow))?;
+            }
+        }
+        self.udp_frontends.clear();
+
+        if self.has_handshakes {
+            kernel.delete_handshakes(|entry| is_stale_handshake(compiler, entry))?;
+            self.has_handshakes = false;
+        }
+        Ok(count as u64)
     }
 
-    fn delete_handshakes(&mut self, compiler: &Compiler) -> netlink::Result<()> {
-        let handshakes = self.conntrack.unanswered(|entry| {
-            entry.responder == entry.destination && compiler.has_address(entry.destination)
-        })?;
-        self.conntrack.delete_entries(handshakes)
-    }
-
-    /// A flow from before its Service is not translated, so its replies are expected from the frontend, which is no endpoint either.
-    fn is_stale(&self, compiler: &Compiler, flow: &Connection) -> bool {
+    /// Whether a UDP flow to a noted frontend leads to anything but a serving endpoint. A flow from before its Service
+    /// is not translated, so its replies are expected from the frontend, which is no endpoint either.
+    fn is_stale_flow(&self, compiler: &Compiler, flow: &Connection) -> bool {
         let frontend = Frontend {
             address: flow.original.destination,
             protocol: Protocol::Udp,
             port: flow.original.destination_port,
         };
+        if !self.udp_frontends.contains(&frontend) {
+            return false;
+        }
         let endpoint = SocketAddr::new(flow.reply.source, flow.reply.source_port);
-        self.flows.contains(&frontend)
-            && !compiler
-                .route(&frontend)
-                .is_some_and(|(_, route)| route.is_serving(endpoint))
-    }
-
-    /// The transaction is repeated if an element expires before it.
-    fn delete_affinities(&mut self, compiler: &Compiler, family: IpFamily) -> netlink::Result<()> {
-        let is_stale = |element: &nft::Element| {
-            sets::decode_affinity(element, family).is_some_and(|(frontend, client, endpoint)| {
-                let is_inside = compiler.environment().is_inside(client);
-                let keeps = |route: &Route| {
-                    route.affinity.is_some()
-                        && route.choices(is_inside).binary_search(&endpoint).is_ok()
-                };
-                !compiler
-                    .route(&frontend)
-                    .is_some_and(|(_, route)| keeps(route))
-            })
-        };
-        self.nft
-            .commit_with_retry(SERVICES_TABLE, |handle, transaction| {
-                let elements = handle.elements(SERVICES_TABLE, &Set::Affinity.name(family))?;
-                let stale = elements
-                    .into_iter()
-                    .filter(is_stale)
-                    .map(|element| ((Set::Affinity, family), element));
-                sets::change(transaction, Operation::Delete, stale);
-                Ok(())
-            })
+        match compiler.route(&frontend) {
+            Some((_, route)) => !route.is_serving(endpoint),
+            None => true,
+        }
     }
 }
+
+/// Whether each serving endpoint of the old route still serves in the new one.
+fn keeps_endpoints(old: &Route, new: &Route) -> bool {
+    old.serving.iter().all(|endpoint| new.is_serving(*endpoint))
+}
+
+/// Whether an affinity leads to an endpoint that a new connection of its client could not get, or belongs to a
+/// frontend without affinity. An element that cannot be decoded is kept.
+fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFamily) -> bool {
+    let Some(affinity) = sets::decode_affinity(element, family) else {
+        return false;
+    };
+    let Some((_, route)) = compiler.route(&affinity.frontend) else {
+        return true;
+    };
+    let is_inside = compiler.environment().is_inside(affinity.client);
+    let choices = route.choices(is_inside);
+    let may_be_chosen = choices.binary_search(&affinity.endpoint).is_ok();
+    route.affinity.is_none() || !may_be_chosen
+}
+
+/// Whether a handshake goes to the address of a Service without having been translated.
+fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
+    entry.responder == entry.destination && compiler.has_address(entry.destination)
+}
+
+#[cfg(test)]
+mod tests;

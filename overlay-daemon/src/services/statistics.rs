@@ -1,13 +1,15 @@
-//! The figures for the status and the metrics. They follow the changes, so reading them needs neither a walk nor the compiler's lock.
+//! The figures for the status and the metrics. The figures follow the changes, so reading them needs neither a walk nor
+//! the compiler's lock.
 
 use std::time::Duration;
 
 use node_api::status::ServicesState;
 use prometheus_client::metrics::histogram::Histogram;
-use services::{Changes, Compiler, FrontendKind};
+use services::{Changes, Compiler, FrontendKind, Route};
 
 use crate::core::Metrics;
 
+/// The buckets for the duration of an update, in seconds.
 const UPDATE_BUCKETS: [f64; 9] = [0.000_3, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 
 #[derive(Debug)]
@@ -28,7 +30,7 @@ impl Default for Statistics {
 }
 
 impl Statistics {
-    /// `duration` is the time for compiling and writing the changes.
+    /// Updates the figures after an update. `duration` is the time for compiling and writing the changes.
     pub fn record(&mut self, compiler: &Compiler, changes: &Changes, duration: Duration) {
         if changes.has_new_inputs {
             self.durations.observe(duration.as_secs_f64());
@@ -36,22 +38,13 @@ impl Statistics {
         let counts = &mut self.counts;
         counts.services = compiler.services().len();
         counts.problems = compiler.problem_count();
-        for (_, routes) in &changes.routes {
-            let [old, new] = routes.each_ref().map(|route| {
-                route.as_ref().map_or([0; 3], |route| {
-                    let is_counted = route.kind == FrontendKind::ClusterIp;
-                    let endpoints = if is_counted { route.serving.len() } else { 0 };
-                    [1, usize::from(route.endpoints.is_empty()), endpoints]
-                })
-            });
-            let totals = [
-                &mut counts.frontends,
-                &mut counts.frontends_without_endpoints,
-                &mut counts.endpoints,
-            ];
-            for ((total, old), new) in totals.into_iter().zip(old).zip(new) {
-                *total = *total + new - old;
-            }
+        for (_, [old, new]) in &changes.routes {
+            let old = Contribution::of(old.as_ref());
+            let new = Contribution::of(new.as_ref());
+            counts.frontends = counts.frontends + new.frontends - old.frontends;
+            counts.frontends_without_endpoints =
+                counts.frontends_without_endpoints + new.without_endpoints - old.without_endpoints;
+            counts.endpoints = counts.endpoints + new.endpoints - old.endpoints;
         }
     }
 
@@ -77,5 +70,29 @@ impl Statistics {
         metrics.add("service_update_seconds", help, self.durations.clone());
         let help = "UDP flows that were deleted because they led to no serving endpoint";
         metrics.counter("service_deleted_flows", help, self.deleted_flows);
+    }
+}
+
+/// What one frontend adds to the counts.
+#[derive(Default)]
+struct Contribution {
+    frontends: usize,
+    without_endpoints: usize,
+    endpoints: usize,
+}
+
+impl Contribution {
+    /// The contribution of a frontend with this route; nothing without one.
+    fn of(route: Option<&Route>) -> Self {
+        let Some(route) = route else {
+            return Self::default();
+        };
+        // All frontends of a port and family have the same endpoints, which count once: for the ClusterIP.
+        let is_counted = route.kind == FrontendKind::ClusterIp;
+        Self {
+            frontends: 1,
+            without_endpoints: usize::from(route.endpoints.is_empty()),
+            endpoints: if is_counted { route.serving.len() } else { 0 },
+        }
     }
 }

@@ -1,25 +1,28 @@
-//! Keeps the kernel's table equal to the compiler's elements. The table is replaced only if its rules are wrong, because that would lose
-//! the affinities.
+//! Keeps the kernel's table equal to the compiler's elements.
+//!
+//! An intact table is patched with the changes. Any other one is compared with what it should be, and left alone if it
+//! is equal. Replacing it would lose the affinities, so a table that has some first gets a patch with the differences.
 
 use std::collections::HashMap;
 
-use netlink::nft::{Handle, IpFamily, Transaction};
-use node_host::tables::SERVICES_TABLE;
+use netlink::nft::{IpFamily, Transaction};
 use services::{Changes, Compiler, Frontend};
+use tracing::debug;
 
+use super::kernel::ServiceKernel;
 use super::rules::Layout;
-use super::sets::{self, Operation, Set};
-use crate::nft::{KernelTable, ManagedTable};
+use super::sets::{self, Encoded, Operation, Set};
+use crate::nft::ManagedTable;
 
-pub(super) struct Writer {
-    table: KernelTable,
-    reader: Handle,
+pub(super) struct ServiceWriter<T> {
+    table: T,
     bridge: String,
-    /// That of the table, while it is intact.
+    /// The layout of the last write, which the table has while it is intact.
     layout: Option<Layout>,
 }
 
 /// How much a write has compared.
+#[derive(Debug, PartialEq)]
 pub(super) enum Written {
     /// Only the changes.
     Changes,
@@ -27,66 +30,82 @@ pub(super) enum Written {
     Everything(Vec<Frontend>),
 }
 
-impl Writer {
-    pub fn new(table: KernelTable, bridge: String) -> netlink::Result<Self> {
-        Ok(Self {
+/// How the elements in the kernel differ from the compiler's.
+struct Differences {
+    /// The elements that only the kernel has, or has with another value.
+    surplus: Vec<Encoded>,
+    missing: Vec<Encoded>,
+}
+
+impl<T: ManagedTable> ServiceWriter<T> {
+    pub fn new(table: T, bridge: String) -> Self {
+        Self {
             table,
-            reader: Handle::new()?,
             bridge,
             layout: None,
-        })
+        }
     }
 
-    pub fn write(&mut self, compiler: &Compiler, changes: &Changes) -> netlink::Result<Written> {
+    /// Makes the table equal to the compiler's results, of which `changes` are new since the previous call.
+    pub fn write(
+        &mut self,
+        kernel: &mut impl ServiceKernel,
+        compiler: &Compiler,
+        changes: &Changes,
+    ) -> netlink::Result<Written> {
         let layout = Layout::new(&self.bridge, compiler);
-        let is_same = self.layout.replace(layout.clone()).as_ref() == Some(&layout);
+        let has_new_layout = self.layout.as_ref() != Some(&layout);
+        self.layout = Some(layout.clone());
         let is_patched = self.table.try_patch(|transaction| {
-            let [deleted, added] = changes
-                .elements()
-                .map(|list| list.into_iter().filter_map(sets::encode));
-            sets::change(transaction, Operation::Delete, deleted);
-            sets::change(transaction, Operation::Add, added);
-            if !is_same {
+            let [deleted, added] = changes.elements();
+            sets::change(transaction, Operation::Delete, sets::encode_all(deleted));
+            sets::change(transaction, Operation::Add, sets::encode_all(added));
+            if has_new_layout {
                 layout.rewrite(transaction);
             }
         });
         if is_patched {
             return Ok(Written::Changes);
         }
-        self.repair(compiler, &layout).map(Written::Everything)
+        let removed = self.repair(kernel, compiler, &layout)?;
+        Ok(Written::Everything(removed))
     }
 
-    fn repair(&mut self, compiler: &Compiler, layout: &Layout) -> netlink::Result<Vec<Frontend>> {
+    /// Corrects a table of unknown content. Returns the frontends that it had, and that were removed.
+    fn repair(
+        &mut self,
+        kernel: &mut impl ServiceKernel,
+        compiler: &Compiler,
+        layout: &Layout,
+    ) -> netlink::Result<Vec<Frontend>> {
         let fill = |transaction: &mut Transaction| {
             sets::declare(transaction);
             layout.fill(transaction);
-            sets::change(
-                transaction,
-                Operation::Add,
-                compiler.elements().filter_map(sets::encode),
-            );
+            let elements = sets::encode_all(compiler.elements());
+            sets::change(transaction, Operation::Add, elements);
         };
-        if self.table.verify(fill)? {
+        let is_equal = self.table.verify(fill)?;
+        if is_equal {
             return Ok(Vec::new());
         }
         let mut removed = Vec::new();
-        // Comparing the elements takes longer than writing them all.
-        let is_repaired = self.has_affinities()?
-            && self
-                .write_differences(compiler, layout, &mut removed)
-                .is_ok()
-            && self.table.verify(fill)?;
-        if !is_repaired {
-            for family in IpFamily::ALL {
-                let keys = self.table.keys(&Set::Frontends.name(family))?;
-                removed.extend(
-                    keys.iter()
-                        .filter_map(sets::decode_frontend)
-                        .filter(|frontend| compiler.route(frontend).is_none()),
-                );
+        // Comparing the elements takes longer than writing them all, so it is done only to keep affinities.
+        if self.has_affinities()? {
+            match self.patch_differences(kernel, compiler, layout) {
+                Ok(frontends) => {
+                    removed = frontends;
+                    let is_repaired = self.table.verify(fill)?;
+                    if is_repaired {
+                        return Ok(removed);
+                    }
+                }
+                Err(error) => {
+                    debug!(%error, "cannot patch the table of the Services, so its affinities are lost")
+                }
             }
-            self.table.replace(fill)?;
         }
+        removed.extend(self.former_frontends(compiler)?);
+        self.table.replace(fill)?;
         Ok(removed)
     }
 
@@ -99,41 +118,68 @@ impl Writer {
         Ok(false)
     }
 
-    fn write_differences(
+    /// The frontends that the table has, and the compiler has not.
+    fn former_frontends(&mut self, compiler: &Compiler) -> netlink::Result<Vec<Frontend>> {
+        let mut former = Vec::new();
+        for family in IpFamily::ALL {
+            let keys = self.table.keys(&Set::Frontends.name(family))?;
+            let frontends = keys.iter().filter_map(sets::decode_frontend);
+            former.extend(frontends.filter(|frontend| compiler.route(frontend).is_none()));
+        }
+        Ok(former)
+    }
+
+    /// Writes the elements that differ, and the rules that depend on the layout. Returns the removed frontends.
+    fn patch_differences(
         &mut self,
+        kernel: &mut impl ServiceKernel,
         compiler: &Compiler,
         layout: &Layout,
-        removed: &mut Vec<Frontend>,
-    ) -> netlink::Result<()> {
-        let mut stale = HashMap::new();
-        for family in IpFamily::ALL {
-            for set in Set::COMPILED {
-                let elements = self.reader.elements(SERVICES_TABLE, &set.name(family))?;
-                stale.extend(
-                    elements
-                        .into_iter()
-                        .map(|element| ((set, family, element.key.clone()), element)),
-                );
-            }
-        }
-        let mut missing = Vec::new();
-        for ((set, family), element) in compiler.elements().filter_map(sets::encode) {
-            let key = (set, family, element.key.clone());
-            if stale.get(&key) == Some(&element) {
-                stale.remove(&key);
-            } else {
-                missing.push(((set, family), element));
-            }
-        }
-        let frontends = stale.keys().filter(|(set, ..)| *set == Set::Frontends);
-        removed.extend(frontends.filter_map(|(.., key)| sets::decode_frontend(key)));
+    ) -> netlink::Result<Vec<Frontend>> {
+        let Differences { surplus, missing } = find_differences(kernel, compiler)?;
+        let removed = surplus
+            .iter()
+            .filter(|((set, _), _)| *set == Set::Frontends)
+            .filter_map(|(_, element)| sets::decode_frontend(&element.key))
+            .collect();
         self.table.patch(|transaction| {
-            let stale = stale
-                .into_iter()
-                .map(|((set, family, _), element)| ((set, family), element));
-            sets::change(transaction, Operation::Delete, stale);
+            sets::change(transaction, Operation::Delete, surplus);
             sets::change(transaction, Operation::Add, missing);
             layout.rewrite(transaction);
-        })
+        })?;
+        Ok(removed)
     }
 }
+
+/// Reads all compiled sets from the kernel, and compares them with the compiler's elements.
+fn find_differences(
+    kernel: &mut impl ServiceKernel,
+    compiler: &Compiler,
+) -> netlink::Result<Differences> {
+    // The kernel's elements that no element of the compiler has matched yet, by set and key.
+    let mut unmatched = HashMap::new();
+    for family in IpFamily::ALL {
+        for set in Set::COMPILED {
+            for element in kernel.elements(&set.name(family))? {
+                unmatched.insert(((set, family), element.key.clone()), element);
+            }
+        }
+    }
+    let mut missing = Vec::new();
+    for (set, element) in sets::encode_all(compiler.elements()) {
+        let key = (set, element.key.clone());
+        if unmatched.get(&key) == Some(&element) {
+            unmatched.remove(&key);
+        } else {
+            missing.push((set, element));
+        }
+    }
+    let surplus = unmatched
+        .into_iter()
+        .map(|((set, _), element)| (set, element))
+        .collect();
+    Ok(Differences { surplus, missing })
+}
+
+#[cfg(test)]
+mod tests;
