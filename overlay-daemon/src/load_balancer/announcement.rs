@@ -5,6 +5,7 @@
 //! Documentation/bpf/bpf_prog_run.rst) of `bpf/send_frame.c`, which transmits it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, TestRun, TestRunOptions, include_bytes_aligned};
@@ -19,6 +20,13 @@ const PROGRAM: &str = "heddle_announce";
 /// The offset of `mark` in `struct __sk_buff` (include/uapi/linux/bpf.h).
 const MARK_OFFSET: usize = 8;
 const MIN_FRAME_LENGTH: usize = 60;
+// The operations of ARP (RFC 826).
+const ARP_REQUEST: u8 = 1;
+const ARP_REPLY: u8 = 2;
+// The values of the field EtherType.
+const TYPE_IPV4: [u8; 2] = [0x08, 0x00];
+const TYPE_ARP: [u8; 2] = [0x08, 0x06];
+const TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 
 /// The loaded program.
 pub(super) struct Announcer(Ebpf);
@@ -37,16 +45,18 @@ impl Announcer {
         Ok(Self(loaded))
     }
 
-    /// Tells the segment of a link that `address` is at `mac`. A failure is like a lost frame.
+    /// Tells the segment of a link that `address` is at `mac`. A failure counts as a lost frame.
     pub fn announce(&self, link: u32, mac: Mac, address: IpAddr) {
+        // The object file has the program, and `load` has checked its type.
         let Some(Ok(program)) = self.0.program(PROGRAM).map(<&SchedClassifier>::try_from) else {
             return;
         };
         let frames = match address {
             // Some routers accept only requests, others only replies.
-            IpAddr::V4(v4) => vec![arp(1, mac, v4), arp(2, mac, v4)],
+            IpAddr::V4(v4) => vec![arp(ARP_REQUEST, mac, v4), arp(ARP_REPLY, mac, v4)],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
+        // The program takes the index of the link from the mark.
         let context = [&[0; MARK_OFFSET][..], &link.to_ne_bytes()].concat();
         for frame in frames {
             let options = TestRunOptions {
@@ -62,6 +72,7 @@ impl Announcer {
     }
 }
 
+/// Describes a failure to load the program in one sentence. The details go to the debug log.
 fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     debug!(
         error = error_chain(error),
@@ -75,51 +86,76 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     .with_remedy("give the daemon CAP_BPF, which exists since Linux 5.8")
 }
 
-/// RFC 5227, section 3; RFC 5944, section 4.6.
+/// The frame of a gratuitous ARP request or reply (RFC 5227, section 3; RFC 5944, section 4.6).
 fn arp(operation: u8, mac: Mac, address: Ipv4Addr) -> Vec<u8> {
-    let (mac, address) = (mac.bytes(), address.octets());
-    let ethernet = [&[0xff; 6][..], &mac, &[0x08, 0x06]].concat();
-    let header = [0, 1, 0x08, 0, 6, 4, 0, operation];
-    let mut frame = [&ethernet[..], &header, &mac, &address, &mac, &address].concat();
+    const BROADCAST: [u8; 6] = [0xff; 6];
+    const HARDWARE_ETHERNET: [u8; 2] = [0, 1];
+    /// The lengths of a MAC address and of an IPv4 address.
+    const ADDRESS_LENGTHS: [u8; 2] = [6, 4];
+    let mac = mac.bytes();
+    let address = address.octets();
+    let ethernet = [&BROADCAST[..], &mac, &TYPE_ARP].concat();
+    let header = [
+        HARDWARE_ETHERNET,
+        TYPE_IPV4,
+        ADDRESS_LENGTHS,
+        [0, operation],
+    ]
+    .concat();
+    // Sender and target are the same.
+    let host = [&mac[..], &address].concat();
+    let mut frame = [&ethernet[..], &header, &host, &host].concat();
     frame.resize(MIN_FRAME_LENGTH, 0);
     frame
 }
 
-/// RFC 4861, sections 4.4 and 7.2.6.
+/// The frame of an unsolicited neighbour advertisement to all nodes (RFC 4861, sections 4.4 and 7.2.6).
 fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
     const ICMPV6: u8 = 58;
+    const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+    /// The length of the ICMPv6 message.
     const LENGTH: u8 = 32;
-    /// As in the answers of the kernel, which forwards packets.
+    const CHECKSUM: Range<usize> = 2..4;
+    /// The flags of the kernel's own answers, because it forwards packets.
     const ROUTER_AND_OVERRIDE: u8 = 0xa0;
-    let (mac, address) = (mac.bytes(), address.octets());
+    /// The type of the option "target link-layer address", and its length in units of eight bytes.
+    const MAC_OPTION: [u8; 2] = [2, 1];
+    const VERSION_6: u8 = 0x60;
+    /// Receivers accept no other hop limit.
+    const HOP_LIMIT: u8 = 255;
+    const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
-    let mut message = [
-        &[136, 0, 0, 0, ROUTER_AND_OVERRIDE, 0, 0, 0][..],
-        &address,
-        &[2, 1],
-        &mac,
-    ]
-    .concat();
-    let sum = checksum(&[&address[..], &all_nodes, &[0, LENGTH, 0, ICMPV6], &message].concat());
-    message[2..4].copy_from_slice(&sum.to_be_bytes());
-    let ethernet = [&[0x33, 0x33, 0, 0, 0, 1][..], &mac, &[0x86, 0xdd]].concat();
-    [
-        &ethernet[..],
-        &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255],
-        &address,
-        &all_nodes,
-        &message,
-    ]
-    .concat()
+    let mac = mac.bytes();
+    let address = address.octets();
+
+    let icmp_header = [
+        NEIGHBOUR_ADVERTISEMENT,
+        0,
+        0,
+        0,
+        ROUTER_AND_OVERRIDE,
+        0,
+        0,
+        0,
+    ];
+    let mut message = [&icmp_header[..], &address, &MAC_OPTION, &mac].concat();
+    // The pseudo-header lacks some of its zeros, which do not change the sum.
+    let pseudo_header = [&address[..], &all_nodes, &[0, LENGTH, 0, ICMPV6]].concat();
+    let sum = checksum(&[&pseudo_header[..], &message].concat());
+    message[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
+
+    let ethernet = [&ALL_NODES_MAC[..], &mac, &TYPE_IPV6].concat();
+    let ip_start = [VERSION_6, 0, 0, 0, 0, LENGTH, ICMPV6, HOP_LIMIT];
+    [&ethernet[..], &ip_start, &address, &all_nodes, &message].concat()
 }
 
-/// RFC 1071, for an even number of bytes.
+/// The Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes
-        .chunks_exact(2)
-        .map(|word| u16::from_be_bytes([word[0], word[1]]));
-    !words.fold(0, |sum: u16, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    })
+    let mut sum: u16 = 0;
+    for pair in bytes.chunks_exact(2) {
+        let word = u16::from_be_bytes([pair[0], pair[1]]);
+        let (low_bits, has_carry) = sum.overflowing_add(word);
+        sum = low_bits + u16::from(has_carry);
+    }
+    !sum
 }

@@ -28,11 +28,13 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 const BEAT: u64 = 2;
 /// Ticks after which a claim that is not repeated has ended.
 const SILENCE: u64 = 3 * BEAT;
-/// The longest back-off in ticks. Each earlier tick is that of an eighth as many nodes, so only a few of a thousand bid.
+/// The longest back-off in ticks. Each shorter one applies to an eighth as many nodes, so only a few of a thousand bid.
 const MAX_BACKOFF: u32 = 3;
+/// The leading ones of a rank that shorten the back-off by a tick. One of eight ranks begins with three.
+const RANK_BITS_PER_TICK: u32 = 3;
 /// Unanswered probes after which an address is taken.
 const MISSES: u8 = 4;
-/// Probed addresses in each tick. They occupy the neighbour table.
+/// The most addresses that are probed in one tick. Probes occupy the neighbour table.
 const MAX_PROBES: usize = 64;
 /// Ticks for which a holder that is no longer eligible waits for a successor.
 const HANDOVER: u64 = 15;
@@ -51,24 +53,30 @@ const ADOPTED_TERM: u32 = 1;
 /// What this node may do with an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It must not hold it.
+    /// The node must not hold the address.
     Observer,
-    /// It may keep it, but not take it.
+    /// The node may keep the address, but not take it.
     Keeper,
+    /// The node may take the address.
     Candidate,
 }
 
-/// The state of a node's claim.
+/// The state of a node's claim. The order of the variants is a wire format: heartbeats carry their position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Phase {
+    /// The node probes the address, and takes it if nobody answers.
     Bidding,
+    /// The node would take the address, but some host answers its probes.
     Standby,
+    /// The node answers for the address.
     Holding,
+    /// The node still answers, and asks for a successor.
     Leaving,
+    /// The node has given way to another holder, which has to announce the address again.
     Yielding,
 }
 
-/// What a heartbeat says about one address.
+/// What a heartbeat says about one address. The order of the fields is a wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub address: IpAddr,
@@ -79,6 +87,7 @@ pub(super) struct Claim {
 /// The results of the probes of the previous tick.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
+    /// The probed addresses for which a host has answered.
     pub addresses: BTreeSet<IpAddr>,
     /// Whether a router or another node has answered, so that this node is not cut off.
     pub is_witnessed: bool,
@@ -90,6 +99,7 @@ pub(super) struct Actions {
     pub heartbeat: Vec<Claim>,
     pub announcements: Vec<IpAddr>,
     pub probes: BTreeSet<IpAddr>,
+    /// Whether routers and other nodes have to be probed too, to learn if this node is cut off.
     pub needs_witness: bool,
 }
 
@@ -98,8 +108,10 @@ pub(super) struct Actions {
 pub(super) struct Election {
     pub standing: Standing,
     node: String,
+    /// The number of ticks so far.
     now: u64,
     seats: BTreeMap<IpAddr, Seat>,
+    /// The claims of the previous tick. A change is sent at once.
     last_claims: Vec<Claim>,
 }
 
@@ -107,34 +119,41 @@ pub(super) struct Election {
 #[derive(Debug)]
 struct Seat {
     role: Role,
+    /// The [`rank`] of this node for the address.
     rank: u64,
     /// `None` while idle.
     phase: Option<Phase>,
     /// The start of the phase, or of the announcements.
     since: u64,
+    /// The term of this node's claim.
     term: u32,
+    /// The highest term of any holder so far.
     highest_term: u32,
-    /// The last other node that held it.
+    /// The last other node that held the address.
     holder: Option<String>,
     /// The last sign of any holder, or the creation of the seat.
     seen: u64,
+    /// Whether `seen` is the sign of another holder.
     is_ever_seen: bool,
     /// When the claims of others have ended.
     vacant_from: u64,
     /// Until when the holder asks for a successor.
     offered_until: u64,
-    probe: Probe,
+    probe: SeatProbe,
 }
 
+/// The probes of one bid.
 #[derive(Debug, Default)]
-struct Probe {
+struct SeatProbe {
     /// The address whose answer counts for this one in the next tick.
     target: Option<IpAddr>,
     /// When this address itself was probed.
     sent: u64,
     /// Whether that probe had no answer.
     has_failed: bool,
+    /// The unanswered probes in a row.
     misses: u8,
+    /// Whether another host was reached during these misses.
     is_witnessed: bool,
 }
 
@@ -165,7 +184,7 @@ impl Election {
                 is_ever_seen: false,
                 vacant_from: self.now + SILENCE,
                 offered_until: 0,
-                probe: Probe::default(),
+                probe: SeatProbe::default(),
             });
             seat.role = *role;
         }
@@ -173,36 +192,38 @@ impl Election {
 
     /// Handles a claim in the heartbeat of another node.
     pub fn receive(&mut self, sender: &str, handicap: Handicap, mut claim: Claim) {
-        if let Some(seat) = self.seats.get_mut(&claim.address) {
-            // The successor gets a higher term, to which the holder yields.
-            if claim.phase == Phase::Holding
-                && handicap > self.standing.as_successor
-                && !seat.is_answering()
-            {
-                claim.phase = Phase::Leaving;
-            }
-            seat.receive(sender, claim, self.now);
+        let Some(seat) = self.seats.get_mut(&claim.address) else {
+            return;
+        };
+        // A less suited holder counts as leaving. Its successor gets a higher term, to which the holder yields.
+        let is_less_suited = handicap > self.standing.as_successor;
+        if claim.phase == Phase::Holding && is_less_suited && !seat.is_answering() {
+            claim.phase = Phase::Leaving;
         }
+        seat.receive(sender, claim, self.now);
     }
 
+    /// Advances the clock and all seats by one tick, and returns what has to be sent.
     pub fn tick(&mut self, answers: &Answers) -> Actions {
         self.now += 1;
         let now = self.now;
         let mut actions = Actions::default();
         let mut claims = Vec::new();
-        for (address, seat) in &mut self.seats {
-            seat.advance(*address, answers, now);
-            claims.extend(seat.phase.map(|phase| Claim {
-                address: *address,
+        for (&address, seat) in &mut self.seats {
+            seat.advance(address, answers, now);
+            let Some(phase) = seat.phase else { continue };
+            claims.push(Claim {
+                address,
                 phase,
                 term: seat.term,
-            }));
-            actions.needs_witness |= seat.phase == Some(Phase::Bidding);
+            });
+            if phase == Phase::Bidding {
+                actions.needs_witness = true;
+            }
             let age = now.saturating_sub(seat.since);
-            if seat.phase == Some(Phase::Holding)
-                && (age.is_multiple_of(ANNOUNCEMENT_PERIOD) || REPETITIONS.contains(&age))
-            {
-                actions.announcements.push(*address);
+            let is_due = age.is_multiple_of(ANNOUNCEMENT_PERIOD) || REPETITIONS.contains(&age);
+            if phase == Phase::Holding && is_due {
+                actions.announcements.push(address);
             }
         }
         if now.is_multiple_of(BEAT) || claims != self.last_claims {
@@ -229,6 +250,7 @@ impl Election {
             .map(|(address, _)| *address)
     }
 
+    /// Who holds each address, as far as this node can tell.
     pub fn holders(&self) -> impl Iterator<Item = (IpAddr, Holder)> {
         self.seats.iter().map(|(address, seat)| {
             let holder = if seat.is_answering() {
@@ -244,79 +266,112 @@ impl Election {
         })
     }
 
-    /// The addresses of one holder are lost together, so one of them is probed for all, in turn.
+    /// Chooses the addresses to probe in this tick, and tells each bidding seat whose answer counts for it. The
+    /// addresses of one holder are lost together, so one of them is probed for all, in turn.
     fn choose_probes(&mut self) -> BTreeSet<IpAddr> {
         let mut probes = BTreeSet::new();
-        let mut by_holder = BTreeMap::new();
+        let mut probe_by_holder: BTreeMap<String, IpAddr> = BTreeMap::new();
         let bids = self.seats.iter_mut().filter(|(_, seat)| seat.is_bidding());
-        for (address, seat) in bids.sorted_by_key(|(_, seat)| seat.probe.sent) {
-            let holder = seat.holder.as_ref().filter(|_| !seat.probe.has_failed);
-            seat.probe.target = holder.and_then(|holder| by_holder.get(holder)).copied();
-            if seat.probe.target.is_none() && probes.len() < MAX_PROBES {
-                probes.insert(*address);
-                by_holder.extend(holder.map(|holder| (holder.clone(), *address)));
-                seat.probe.target = Some(*address);
-                seat.probe.sent = self.now;
+        // The address that has waited longest for a probe of its own comes first.
+        for (&address, seat) in bids.sorted_by_key(|(_, seat)| seat.probe.sent) {
+            // An address whose own probe has failed may have been lost alone, so it shares no probe.
+            let holder = if seat.probe.has_failed {
+                None
+            } else {
+                seat.holder.as_ref()
+            };
+            seat.probe.target = holder
+                .and_then(|holder| probe_by_holder.get(holder))
+                .copied();
+            if seat.probe.target.is_some() || probes.len() >= MAX_PROBES {
+                continue;
             }
+            probes.insert(address);
+            if let Some(holder) = holder {
+                probe_by_holder.insert(holder.clone(), address);
+            }
+            seat.probe.target = Some(address);
+            seat.probe.sent = self.now;
         }
         probes
     }
 }
 
 impl Seat {
+    /// Handles the claim of another node for this address.
     fn receive(&mut self, sender: &str, claim: Claim, now: u64) {
-        let sender_rank = || rank(sender, claim.address);
-        match (claim.phase, self.phase) {
-            // The other node has announced the address too, so the caches of the clients have to be corrected.
-            (Phase::Leaving | Phase::Yielding, Some(Phase::Holding)) => self.since = now + 1,
-            (Phase::Holding, Some(Phase::Holding))
-                if (claim.term, sender_rank()) < (self.term, self.rank) =>
-            {
-                self.since = now + 1
-            }
-            (Phase::Holding, phase) => {
-                match phase {
-                    Some(Phase::Holding) => self.enter(Phase::Yielding, now),
-                    Some(Phase::Yielding) => {}
-                    _ => self.phase = None,
-                }
-                self.note_holder(sender, claim.term, now);
-                self.vacant_from = now + SILENCE;
-                self.offered_until = 0;
-            }
-            (Phase::Leaving, _) => {
-                self.note_holder(sender, claim.term, now);
-                if self.offered_until <= now {
-                    self.vacant_from = now;
-                }
-                self.offered_until = now + SILENCE;
-            }
-            (Phase::Bidding | Phase::Standby, _) => {
-                if claim.phase == Phase::Standby {
-                    self.note_answer(now);
-                }
-                // The rank decides, not who is first, so that the addresses spread over the nodes.
-                let is_better = sender_rank() > self.rank;
-                if is_better && self.is_bidding() {
-                    self.phase = None;
-                }
-                if is_better || claim.phase == Phase::Standby {
-                    self.vacant_from = now + SILENCE;
-                }
-            }
-            (Phase::Yielding, _) => {}
+        if self.phase == Some(Phase::Holding) && self.prevails_over(sender, claim) {
+            // The other node has announced the address too, so the announcements start again in the next tick, to
+            // correct the caches of the clients.
+            self.since = now + 1;
+            return;
+        }
+        match claim.phase {
+            Phase::Holding => self.give_way(sender, claim.term, now),
+            Phase::Leaving => self.receive_offer(sender, claim.term, now),
+            Phase::Bidding | Phase::Standby => self.receive_bid(sender, claim, now),
+            Phase::Yielding => {}
         }
     }
 
+    /// Whether a claim is that of a former or a weaker holder, if this node holds the address.
+    fn prevails_over(&self, sender: &str, claim: Claim) -> bool {
+        match claim.phase {
+            Phase::Leaving | Phase::Yielding => true,
+            // The higher term wins, and among equal terms the higher rank.
+            Phase::Holding => (claim.term, rank(sender, claim.address)) < (self.term, self.rank),
+            Phase::Bidding | Phase::Standby => false,
+        }
+    }
+
+    /// Accepts another node as the holder, and ends the claim of this one.
+    fn give_way(&mut self, holder: &str, term: u32, now: u64) {
+        match self.phase {
+            Some(Phase::Holding) => self.enter(Phase::Yielding, now),
+            Some(Phase::Yielding) => {}
+            _ => self.phase = None,
+        }
+        self.note_holder(holder, term, now);
+        self.vacant_from = now + SILENCE;
+        self.offered_until = 0;
+    }
+
+    /// Notes that the holder asks for a successor. The back-off starts with its first request.
+    fn receive_offer(&mut self, holder: &str, term: u32, now: u64) {
+        self.note_holder(holder, term, now);
+        let is_new_offer = self.offered_until <= now;
+        if is_new_offer {
+            self.vacant_from = now;
+        }
+        self.offered_until = now + SILENCE;
+    }
+
+    /// Handles a node that wants the address too. This one starts no bid while a better node bids, or any stands by.
+    fn receive_bid(&mut self, sender: &str, claim: Claim, now: u64) {
+        let is_answered = claim.phase == Phase::Standby;
+        if is_answered {
+            self.note_answer(now);
+        }
+        // The rank decides, not who is first, so that the addresses spread over the nodes.
+        let is_better = rank(sender, claim.address) > self.rank;
+        if is_better && self.is_bidding() {
+            self.phase = None;
+        }
+        if is_better || is_answered {
+            self.vacant_from = now + SILENCE;
+        }
+    }
+
+    /// Takes the step of the diagram that the time, the role and the answers to the probes ask for.
     fn advance(&mut self, address: IpAddr, answers: &Answers, now: u64) {
         let age = now.saturating_sub(self.since);
         match (self.phase, self.role) {
             (None, Role::Candidate) if now >= self.vacant_from + self.backoff() => {
-                self.probe = Probe::default();
+                self.probe = SeatProbe::default();
                 self.enter(Phase::Bidding, now);
             }
             (Some(Phase::Bidding | Phase::Standby), Role::Candidate) => {
-                self.bid(address, answers, now)
+                self.continue_bid(address, answers, now)
             }
             (Some(Phase::Bidding | Phase::Standby), _) => self.phase = None,
             (Some(Phase::Holding), Role::Observer) => self.enter(Phase::Leaving, now),
@@ -325,6 +380,7 @@ impl Seat {
             (Some(Phase::Yielding), _) if age > SILENCE => self.phase = None,
             _ => {}
         }
+        // While this node answers, what it knew of other holders is void.
         if self.is_answering() {
             self.holder = None;
             self.is_ever_seen = false;
@@ -332,7 +388,9 @@ impl Seat {
         }
     }
 
-    fn bid(&mut self, address: IpAddr, answers: &Answers, now: u64) {
+    /// Evaluates the last probe: stands by if it was answered, and takes the address after [`MISSES`] misses.
+    fn continue_bid(&mut self, address: IpAddr, answers: &Answers, now: u64) {
+        // An offer proves that this node is not cut off. The answers of the leaving holder do not count.
         let is_offered = now < self.offered_until;
         self.probe.is_witnessed |= answers.is_witnessed || is_offered;
         let Some(target) = self.probe.target.take() else {
@@ -367,6 +425,7 @@ impl Seat {
         self.since = now;
     }
 
+    /// Notes the heartbeat of another node that answers for the address.
     fn note_holder(&mut self, node: &str, term: u32, now: u64) {
         if self.holder.as_deref() != Some(node) {
             self.holder = Some(node.to_owned());
@@ -375,34 +434,37 @@ impl Seat {
         self.note_answer(now);
     }
 
+    /// Notes a sign that some other host answers for the address.
     fn note_answer(&mut self, now: u64) {
         self.seen = now;
         self.is_ever_seen = true;
     }
 
+    /// The ticks that this node waits before it bids for a vacant address; fewer with a higher rank.
     fn backoff(&self) -> u64 {
-        MAX_BACKOFF
-            .saturating_sub(self.rank.leading_ones() / 3)
-            .into()
+        let head_start = self.rank.leading_ones() / RANK_BITS_PER_TICK;
+        MAX_BACKOFF.saturating_sub(head_start).into()
     }
 
     fn is_bidding(&self) -> bool {
         matches!(self.phase, Some(Phase::Bidding | Phase::Standby))
     }
 
+    /// Whether this node's kernel has to answer for the address.
     fn is_answering(&self) -> bool {
         matches!(self.phase, Some(Phase::Holding | Phase::Leaving))
     }
 }
 
-/// The node with the highest rank is preferred for a vacant address.
+/// The rank of a node for an address; the highest one is preferred for a vacant address. All nodes must compute the
+/// same value, so the formula is part of the protocol: the first eight bytes of a hash, as a big-endian number.
 fn rank(node: &str, address: IpAddr) -> u64 {
-    let [.., last] = match address {
+    let [.., last_byte] = match address {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
         IpAddr::V6(v6) => v6.octets(),
     };
     let digest = Sha256::new()
-        .chain_update([last % ORDERS])
+        .chain_update([last_byte % ORDERS])
         .chain_update(node)
         .finalize();
     digest

@@ -1,4 +1,7 @@
 //! The thread that runs the elections of all segments and writes their result.
+//!
+//! In each tick, it reads the segments if the links have changed, gives each wanted address to the election of its
+//! segment, advances the elections, writes the held addresses to the kernel, sends, and publishes a report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -17,10 +20,10 @@ use super::election::{Role, TICK};
 use super::holders::{Holder, Holders};
 use super::interfaces;
 use super::leases::{self, LIFETIME, Leases, SOLE_LIFETIME};
-use super::report::{self, Report};
+use super::report::{self, BalancerReport};
 use super::segment::Segment;
 use super::standing::{Contact, ContactHistory, Handicap, Standing};
-use super::wanted::Wanted;
+use super::wanted::{Wanted, WantedAddresses};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
 use crate::membership::{Membership, NodeFacts};
@@ -30,7 +33,8 @@ const RENEWAL: u64 = 50;
 /// Ticks after which a failed step is repeated.
 const RETRY: u64 = 10;
 
-pub(super) struct EventLoop {
+/// The state of the loop.
+pub(super) struct BalancerLoop {
     config: Config,
     state: State,
     pools: Vec<IpNetwork>,
@@ -40,6 +44,7 @@ pub(super) struct EventLoop {
     nodes: Receiver<NodeFacts>,
     contact: ContactHistory,
     handle: Handle,
+    /// The events of links, and those of addresses.
     monitors: [Monitor; 2],
     leases: Leases,
     segments: Vec<Segment>,
@@ -47,11 +52,14 @@ pub(super) struct EventLoop {
     inherited: BTreeSet<LeasedAddress>,
     /// The wanted addresses that are in none of the segments.
     elsewhere: Vec<IpAddr>,
+    /// Whether another node may be in a segment that this one is not in.
     has_remote_peers: bool,
+    /// The failures since the segments were last read.
     problems: Vec<Problem>,
 }
 
-impl EventLoop {
+impl BalancerLoop {
+    /// Opens the sockets, and reads which addresses of the pools an earlier daemon has left in the kernel.
     pub fn new(config: &Config, state: &State, pools: Vec<IpNetwork>) -> netlink::Result<Self> {
         let mut handle = Handle::new()?;
         let mut inherited = leases::existing(&mut handle)?;
@@ -77,6 +85,7 @@ impl EventLoop {
     }
 
     pub async fn run(mut self) -> Infallible {
+        // Without the announcer, the elections still work. Its problem is part of each report.
         let announcer = Announcer::load();
         let mut ticks = interval(TICK);
         // Ticks in quick succession would leave others no time to answer.
@@ -88,17 +97,19 @@ impl EventLoop {
                 self.problems.push(error.into());
                 self.problems.dedup();
             }
-            self.report(announcer.as_ref().err());
+            self.publish_report(announcer.as_ref().err());
             count += 1;
         }
     }
 
+    /// Does the work of the tick with this number.
     fn tick(&mut self, count: u64, announcer: Option<&Announcer>) -> netlink::Result<()> {
-        let mut must_read = count.is_multiple_of(if self.problems.is_empty() {
+        let read_interval = if self.problems.is_empty() {
             RENEWAL
         } else {
             RETRY
-        });
+        };
+        let mut must_read = count.is_multiple_of(read_interval);
         for monitor in &mut self.monitors {
             monitor.drain(|_| must_read = true)?;
         }
@@ -106,23 +117,17 @@ impl EventLoop {
             self.problems.clear();
             self.read_segments()?;
         }
-        let changes = [
-            self.wanted.has_changed(),
-            self.membership.has_changed(),
-            self.health.has_changed(),
-            self.nodes.has_changed(),
-        ];
-        if must_read || changes.into_iter().flatten().any(|has_changed| has_changed) {
-            self.configure();
+        if must_read || self.have_inputs_changed() {
+            self.configure_elections();
         }
-        let standing = self.standing();
-        let actions: Vec<_> = self
-            .segments
-            .iter_mut()
-            .map(|segment| segment.tick(&mut self.handle, standing))
-            .collect();
+        let standing = self.update_standing();
+        let mut actions = Vec::new();
+        for segment in &mut self.segments {
+            actions.push(segment.tick(&mut self.handle, standing));
+        }
+        // The kernel has to answer before clients are told. A failed write must not stop the heartbeats, so its error
+        // is returned last.
         let held = self.held();
-        // The kernel has to answer before clients are told.
         let written = if must_read || !self.leases.is_current(&held) {
             self.leases.write(&mut self.handle, held)
         } else {
@@ -132,13 +137,27 @@ impl EventLoop {
             segment.send(&mut self.handle, announcer, actions);
         }
         if count.is_multiple_of(RENEWAL) {
+            // This error may hide that of the write, but any problem has the write repeated after `RETRY` ticks.
             self.leases.renew(&mut self.handle)?;
         }
         written
     }
 
-    fn standing(&mut self) -> Standing {
-        let (wanted, membership) = (self.wanted.borrow(), self.membership.borrow());
+    fn have_inputs_changed(&self) -> bool {
+        let changes = [
+            self.wanted.has_changed(),
+            self.membership.has_changed(),
+            self.health.has_changed(),
+            self.nodes.has_changed(),
+        ];
+        // The state has the senders, so there are no errors.
+        changes.iter().any(|change| matches!(change, Ok(true)))
+    }
+
+    /// Records the contact with the API server, and returns the standing that follows from it.
+    fn update_standing(&mut self) -> Standing {
+        let wanted = self.wanted.borrow();
+        let membership = self.membership.borrow();
         let contact = match wanted.problem {
             Some(_) => Contact::Failing,
             None if wanted.is_listed && membership.is_settled => Contact::Working,
@@ -152,12 +171,14 @@ impl EventLoop {
         self.contact.update(contact, other, Instant::now())
     }
 
-    /// A link without a carrier has no segment, so this node releases its addresses, and returns as a newcomer.
+    /// Reads the interfaces, and opens a segment for each new one. The others keep their elections. A link without a
+    /// carrier has no segment, so this node releases its addresses, and returns as a newcomer.
     fn read_segments(&mut self) -> netlink::Result<()> {
         let leased = leases::existing(&mut self.handle)?;
         let interfaces =
             interfaces::read(&mut self.handle, &self.config.bridge, &self.pools, &leased)?;
         let mut previous = take(&mut self.segments);
+        // Outdated sockets are closed first, because a new one may need their port.
         previous.retain(|segment| interfaces.iter().any(|interface| segment.fits(interface)));
         for interface in interfaces {
             if let Some(position) = previous.iter().position(|segment| segment.fits(&interface)) {
@@ -174,116 +195,125 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Gives each address to the election of its segment.
-    fn configure(&mut self) {
-        let (peers, node_role) = self.read_membership();
+    /// Gives each address to the election of its segment, with the role of this node.
+    fn configure_elections(&mut self) {
+        let node_role = self.read_node_role();
+        let peers = self.read_membership();
         let wanted = self.wanted.borrow_and_update().addresses.clone();
-        let roles: Vec<(IpAddr, Role)> = match &wanted {
-            Some(wanted) => {
-                let role = |is_served| {
-                    if is_served && !wanted.is_excluded {
-                        node_role
-                    } else {
-                        Role::Observer
-                    }
-                };
-                wanted
-                    .is_served
-                    .iter()
-                    .map(|(address, is_served)| (*address, role(*is_served)))
-                    .collect()
-            }
-            None => self
-                .inherited
-                .iter()
-                .map(|lease| (lease.ip, Role::Keeper))
-                .collect(),
-        };
-        let mut by_segment = vec![BTreeMap::new(); self.segments.len()];
+        let mut roles_by_segment = vec![BTreeMap::new(); self.segments.len()];
         self.elsewhere.clear();
-        for (address, role) in roles {
-            let pool = self.config.pool_of(address);
-            let candidates = self
-                .segments
-                .iter()
-                .zip(&mut by_segment)
-                .filter(|(segment, _)| {
-                    pool.is_none_or(|pool| pool.selects_interface(&segment.interface.name))
-                });
-            let best = candidates.filter_map(|(segment, roles)| {
-                Some((
-                    segment.interface.prefix_of(address)?,
-                    &segment.interface,
-                    roles,
-                ))
-            });
-            match best.rev().max_by_key(|(prefix, ..)| *prefix) {
-                Some((_, interface, roles)) => {
-                    // What other Nodes report does not count: the probes show whether one really has the address.
-                    let is_own = interface.addresses.contains(&address);
-                    roles.insert(address, if is_own { Role::Observer } else { role });
-                }
-                None => self.elsewhere.push(address),
-            }
+        for (address, role) in self.roles(wanted.as_ref(), node_role) {
+            let Some(position) = self.segment_of(address) else {
+                self.elsewhere.push(address);
+                continue;
+            };
+            // An address of this node itself is never held. What other Nodes report does not count: the probes show
+            // whether one really has the address.
+            let is_own = self.segments[position]
+                .interface
+                .addresses
+                .contains(&address);
+            let role = if is_own { Role::Observer } else { role };
+            roles_by_segment[position].insert(address, role);
         }
-        for (segment, roles) in self.segments.iter_mut().zip(by_segment) {
+        for (segment, roles) in self.segments.iter_mut().zip(roles_by_segment) {
             let inherited = self
                 .inherited
                 .iter()
-                .filter(|lease| lease.link == segment.interface.index);
-            segment
-                .election
-                .configure(&roles, &inherited.map(|lease| lease.ip).collect());
+                .filter(|lease| lease.link == segment.interface.index)
+                .map(|lease| lease.ip)
+                .collect();
+            segment.election.configure(&roles, &inherited);
             segment.choose_witnesses(&peers);
         }
-        let held = self.held();
-        self.inherited
-            .retain(|lease| wanted.is_none() && held.contains(lease));
+        if wanted.is_some() {
+            self.inherited.clear();
+        } else {
+            let held = self.held();
+            self.inherited.retain(|lease| held.contains(lease));
+        }
     }
 
-    /// Returns the addresses of the other nodes, and what the state of this node allows.
-    fn read_membership(&mut self) -> (BTreeSet<IpAddr>, Role) {
+    /// What this node may do with each address. Until the wanted addresses are known, it keeps the inherited ones.
+    fn roles(&self, wanted: Option<&WantedAddresses>, node_role: Role) -> Vec<(IpAddr, Role)> {
+        let Some(wanted) = wanted else {
+            let inherited = self.inherited.iter();
+            return inherited.map(|lease| (lease.ip, Role::Keeper)).collect();
+        };
+        let mut roles = Vec::new();
+        for (&address, &is_served) in &wanted.is_served {
+            let is_eligible = is_served && !wanted.is_excluded;
+            roles.push((
+                address,
+                if is_eligible {
+                    node_role
+                } else {
+                    Role::Observer
+                },
+            ));
+        }
+        roles
+    }
+
+    /// The position of the segment for an address: among those that its pool allows, the first one with the longest
+    /// prefix that contains it.
+    fn segment_of(&self, address: IpAddr) -> Option<usize> {
+        let pool = self.config.pool_of(address);
+        let mut best: Option<(usize, u8)> = None;
+        for (position, segment) in self.segments.iter().enumerate() {
+            let interface = &segment.interface;
+            if pool.is_some_and(|pool| !pool.selects_interface(&interface.name)) {
+                continue;
+            }
+            if let Some(prefix) = interface.prefix_of(address)
+                && best.is_none_or(|(_, longest)| prefix > longest)
+            {
+                best = Some((position, prefix));
+            }
+        }
+        best.map(|(position, _)| position)
+    }
+
+    /// What the state of this node allows it to do with any address. Marks the Nodes and the health as seen.
+    fn read_node_role(&mut self) -> Role {
         let is_leaving = self.nodes.borrow_and_update().own.is_leaving;
         let traffic = self.health.borrow_and_update().traffic.clone();
-        let underlay = self
-            .state
-            .watch::<crate::overlay::Report>()
-            .borrow()
-            .underlay
-            .clone();
-        let membership = self.membership.borrow_and_update();
-        let is_near = |address: &IpAddr| {
+        // Marking the membership here, before `read_membership` looks at it, lets no change go unnoticed.
+        let is_shutting_down = self.membership.borrow_and_update().is_shutting_down;
+        match traffic {
+            _ if is_leaving => Role::Observer,
+            Verdict::Ok if !is_shutting_down => Role::Candidate,
+            Verdict::Unknown => Role::Keeper,
+            Verdict::Ok | Verdict::Failing(_) => Role::Observer,
+        }
+    }
+
+    /// Updates `has_remote_peers` and the lifetime of the leases, and returns the addresses of the other nodes.
+    fn read_membership(&mut self) -> BTreeSet<IpAddr> {
+        let overlay = self.state.watch::<crate::overlay::Report>();
+        let underlay = overlay.borrow().underlay.clone();
+        let is_on_link = |address: &IpAddr| {
             underlay
                 .iter()
                 .flat_map(|underlay| &underlay.routes)
                 .any(|route| route.is_on_link && route.dst.contains(*address))
         };
-        self.has_remote_peers = !membership.is_settled
-            || membership
-                .nodes
-                .iter()
-                .any(|node| !node.endpoints.iter().any(is_near));
-        self.leases.lifetime = if membership.is_settled && membership.nodes.is_empty() {
-            SOLE_LIFETIME
-        } else {
-            LIFETIME
-        };
-        let role = match traffic {
-            _ if is_leaving => Role::Observer,
-            Verdict::Ok if !membership.is_shutting_down => Role::Candidate,
-            Verdict::Unknown => Role::Keeper,
-            Verdict::Ok | Verdict::Failing(_) => Role::Observer,
-        };
-        (
-            membership
-                .nodes
-                .iter()
-                .flat_map(|node| node.endpoints.iter().copied())
-                .collect(),
-            role,
-        )
+        let membership = self.membership.borrow();
+        let are_all_on_link = membership
+            .nodes
+            .iter()
+            .all(|node| node.endpoints.iter().any(is_on_link));
+        self.has_remote_peers = !membership.is_settled || !are_all_on_link;
+        let is_alone = membership.is_settled && membership.nodes.is_empty();
+        self.leases.lifetime = if is_alone { SOLE_LIFETIME } else { LIFETIME };
+        membership
+            .nodes
+            .iter()
+            .flat_map(|node| node.endpoints.iter().copied())
+            .collect()
     }
 
+    /// The addresses for which the kernel has to answer, each with its link.
     fn held(&self) -> BTreeSet<LeasedAddress> {
         let leases = self.segments.iter().flat_map(|segment| {
             segment.election.held().map(|ip| LeasedAddress {
@@ -294,19 +324,22 @@ impl EventLoop {
         leases.collect()
     }
 
-    fn report(&self, announcer_problem: Option<&Problem>) {
-        let near = self
-            .segments
-            .iter()
-            .flat_map(|segment| segment.election.holders());
-        let holders = Holders(
-            near.chain(
-                self.elsewhere
-                    .iter()
-                    .map(|address| (*address, Holder::OtherSegment)),
-            )
-            .collect(),
-        );
+    /// Who holds each address, as far as this node can tell.
+    fn holders(&self) -> Holders {
+        let mut holders = BTreeMap::new();
+        for segment in &self.segments {
+            holders.extend(segment.election.holders());
+        }
+        for address in &self.elsewhere {
+            holders.insert(*address, Holder::OtherSegment);
+        }
+        Holders(holders)
+    }
+
+    /// Publishes the report and the holders, and records an event for the addresses that have moved.
+    fn publish_report(&self, announcer_problem: Option<&Problem>) {
+        let holders = self.holders();
+        let faults = report::faults(&holders, self.has_remote_peers, &self.config);
         let watch_problem = self.wanted.borrow().problem.clone().map(|problem| Problem {
             subject: "the addresses of load balancers are not updated".into(),
             ..problem
@@ -316,30 +349,17 @@ impl EventLoop {
             .iter()
             .chain(announcer_problem)
             .chain(&watch_problem);
-        let faults = report::faults(&holders, self.has_remote_peers, &self.config);
-        let probed = self
-            .segments
-            .iter()
-            .flat_map(|segment| segment.election.probed())
-            .collect();
-        let warnings = problems
-            .map(report::warning)
-            .chain(report::warnings(&faults))
-            .collect();
-        let held = self
-            .segments
-            .iter()
-            .map(|segment| segment.election.held().count())
-            .sum();
-        publish(
-            &self.state.output(),
-            Report {
-                held,
-                warnings,
-                faults,
-                probed,
-            },
-        );
+        let mut warnings: Vec<_> = problems.map(report::problem_warning).collect();
+        warnings.extend(report::fault_warnings(&faults));
+        let elections = || self.segments.iter().map(|segment| &segment.election);
+        let new_report = BalancerReport {
+            held: elections().map(|election| election.held().count()).sum(),
+            warnings,
+            faults,
+            probed: elections().flat_map(|election| election.probed()).collect(),
+        };
+        publish(&self.state.output(), new_report);
+
         let output = self.state.output::<Holders>();
         let events = report::events(&output.borrow(), &holders);
         publish(&output, holders);

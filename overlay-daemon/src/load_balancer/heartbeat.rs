@@ -1,7 +1,8 @@
 //! The datagrams in which nodes tell their segment about their claims.
 //!
-//! They go to the group of all hosts, which switches always flood and no router forwards. The socket is bound to that group and to the
-//! interface, so it receives nothing from pods or from other segments. A process without privileges cannot send from the port.
+//! Heartbeats go to the group of all hosts, which switches always flood and no router forwards. The socket is bound to
+//! that group and to the interface, so it receives nothing from pods or from other segments. A process without
+//! privileges cannot send from the port.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
@@ -22,16 +23,17 @@ const MAGIC: [u8; 4] = *b"hdL1";
 /// With the longest name of a node, a datagram fits the minimum MTU of IPv6.
 const CLAIMS_PER_DATAGRAM: usize = 40;
 const MAX_LENGTH: usize = 1232;
-/// Four times what 1,000 holders send in a tick.
+/// The most datagrams that one tick reads: four times what 1,000 holders send in a tick.
 const MAX_DATAGRAMS: usize = 2000;
 const BUFFER_BYTES: usize = 2 << 20;
 
+/// A datagram, encoded with postcard. The order of the fields is a wire format.
 #[derive(Debug, Serialize, Deserialize)]
 struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
     claims: Vec<Claim>,
-    /// Nodes of 8ead46c2 neither send nor read it.
+    /// Nodes of the release 8ead46c2 neither send nor read this field, so [`decode`] reads it separately.
     #[serde(skip_deserializing)]
     handicap: Handicap,
 }
@@ -45,7 +47,7 @@ pub(super) struct HeartbeatSocket {
 }
 
 impl HeartbeatSocket {
-    /// `own` is an address of the link.
+    /// Opens the socket for the family of `own`, which is an address of the link with the index `link`.
     pub fn open(node: &str, link: u32, own: IpAddr) -> io::Result<Self> {
         let group: SocketAddr = match node_api::ports::heartbeat_group(IpFamily::of(own)) {
             IpAddr::V4(group) => (group, PORT).into(),
@@ -54,13 +56,13 @@ impl HeartbeatSocket {
         let socket = Socket::new(Domain::for_address(group), Type::DGRAM.nonblocking(), None)?;
         if let IpAddr::V4(own) = own {
             socket.bind_device_by_index_v4(NonZeroU32::new(link))?;
-            // Otherwise the source could be a held address, which a second holder would drop as its own.
+            // The kernel could choose a held address as the source, which a second holder would drop as its own.
             socket.set_multicast_if_v4(&own)?;
             socket.set_multicast_loop_v4(false)?;
         } else {
             socket.set_multicast_loop_v6(false)?;
         }
-        // This fails in a user namespace. The default suffices for hundreds of holders.
+        // Enlarging the buffer fails in a user namespace. The default size suffices for hundreds of holders.
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
         socket.bind(&group.into())?;
         Ok(Self {
@@ -70,7 +72,7 @@ impl HeartbeatSocket {
         })
     }
 
-    /// A failure is like a lost datagram.
+    /// Sends the claims in as many datagrams as they need. A failure counts as a lost datagram.
     pub fn send(&self, handicap: Handicap, claims: &[Claim]) {
         for claims in claims.chunks(CLAIMS_PER_DATAGRAM) {
             let sent = encode(&self.node, handicap, claims)
@@ -85,21 +87,23 @@ impl HeartbeatSocket {
     pub fn receive(&self, mut each: impl FnMut(&str, Handicap, Claim)) {
         let mut buffer = [0; MAX_LENGTH];
         for _ in 0..MAX_DATAGRAMS {
-            let Ok((length, sender)) = self.socket.recv_from(&mut buffer) else {
-                return;
+            let (length, sender) = match self.socket.recv_from(&mut buffer) {
+                Ok(received) => received,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) => {
+                    debug!(%error, "cannot receive a heartbeat");
+                    return;
+                }
             };
-            let heartbeat = decode(&buffer[..length])
-                .filter(|heartbeat| sender.port() == PORT && heartbeat.node != self.node);
-            if let Some(Heartbeat {
-                node,
-                claims,
-                handicap,
-                ..
-            }) = heartbeat
-            {
-                claims
-                    .into_iter()
-                    .for_each(|claim| each(node, handicap, claim));
+            let Some(heartbeat) = decode(&buffer[..length]) else {
+                continue;
+            };
+            // Only a privileged process can send from the port.
+            if sender.port() != PORT || heartbeat.node == self.node {
+                continue;
+            }
+            for claim in heartbeat.claims {
+                each(heartbeat.node, heartbeat.handicap, claim);
             }
         }
     }
@@ -115,8 +119,11 @@ fn encode(node: &str, handicap: Handicap, claims: &[Claim]) -> io::Result<Vec<u8
     .map_err(io::Error::other)
 }
 
+/// `None` for a datagram that is no heartbeat, or whose name could not be printed safely. Any host of the segment can
+/// send such datagrams, so they are ignored without a log line.
 fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
     let (mut heartbeat, rest): (Heartbeat, _) = postcard::take_from_bytes(bytes).ok()?;
+    // A node of the release 8ead46c2 sends no handicap, and an unknown one counts as none.
     heartbeat.handicap = postcard::from_bytes(rest).unwrap_or_default();
     let is_name =
         !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());

@@ -1,17 +1,19 @@
 //! The layer 2 segments to which this node is connected.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, LeasedAddress, Mac, RouteFilter};
+use netlink::{Handle, LeasedAddress, Link, Mac, RouteFilter};
 use node_api::names::{DEVICE, PROTOCOL};
 
 /// One address family of a working Ethernet link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Interface {
+pub(super) struct SegmentInterface {
     pub index: u32,
     pub name: String,
     pub mac: Mac,
@@ -22,7 +24,7 @@ pub(super) struct Interface {
     pub routers: BTreeSet<IpAddr>,
 }
 
-impl Interface {
+impl SegmentInterface {
     /// The length of the longest prefix by which an address is in the segment.
     pub fn prefix_of(&self, address: IpAddr) -> Option<u8> {
         self.on_link
@@ -33,29 +35,20 @@ impl Interface {
     }
 }
 
-/// The interfaces whose segment overlaps a pool, except for those of the pods.
+/// The interfaces whose segment overlaps a pool, except for those of the pods. `leased` are the addresses that the
+/// node holds for load balancers, which do not count as its own.
 pub(super) fn read(
     handle: &mut Handle,
     bridge: &str,
     pools: &[IpNetwork],
     leased: &BTreeSet<LeasedAddress>,
-) -> netlink::Result<Vec<Interface>> {
-    let mut own: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-    for address in handle.addresses(None)? {
-        let (link, ip) = (address.index, address.network.ip());
-        let is_link_local = matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        if !is_link_local && !ip.is_loopback() && !leased.contains(&LeasedAddress { link, ip }) {
-            own.entry((link, ip.is_ipv4())).or_default().push(ip);
-        }
-    }
+) -> netlink::Result<Vec<SegmentInterface>> {
     let mut interfaces = Vec::new();
-    for ((index, is_ipv4), addresses) in own {
+    for ((index, Reverse(family)), addresses) in own_addresses(handle, leased)? {
         let Some(link) = handle.link_by_index(index)? else {
             continue;
         };
-        let is_for_pods = link.name == bridge || link.name.starts_with(DEVICE);
-        let is_usable = link.carrier && !is_for_pods && link.kind.as_deref() != Some("dummy");
-        let Some(mac) = link.mac.filter(|mac| is_usable && *mac != Mac::default()) else {
+        let Some(mac) = usable_mac(&link, bridge) else {
             continue;
         };
         let mut routes = handle.routes(RouteFilter {
@@ -63,26 +56,61 @@ pub(super) fn read(
             table: Some(MAIN_TABLE),
             protocol: None,
         })?;
-        routes.retain(|route| route.dst.is_ipv4() == is_ipv4 && route.protocol != Some(PROTOCOL));
-        let on_link = routes.iter().filter(|route| {
-            route.gw.is_none() && route.nexthop_id.is_none() && route.dst.prefix() > 0
+        // Our own routes lead to the pods of peers.
+        routes.retain(|route| {
+            IpFamily::of(route.dst.ip()) == family && route.protocol != Some(PROTOCOL)
         });
-        let on_link: Vec<_> = on_link.map(|route| route.dst).collect();
-        if on_link
+        let on_link: Vec<_> = routes
+            .iter()
+            .filter(|route| route.gw.is_none() && route.nexthop_id.is_none())
+            .map(|route| route.dst)
+            .filter(|network| network.prefix() > 0)
+            .collect();
+        let overlaps_pool = on_link
             .iter()
             .cartesian_product(pools)
-            .any(|(network, pool)| node_api::overlap(*network, *pool))
-        {
-            let routers = routes.iter().filter_map(|route| route.gw).collect();
-            interfaces.push(Interface {
+            .any(|(network, pool)| node_api::overlap(*network, *pool));
+        if overlaps_pool {
+            interfaces.push(SegmentInterface {
                 index,
                 name: link.name,
                 mac,
                 addresses,
                 on_link,
-                routers,
+                routers: routes.iter().filter_map(|route| route.gw).collect(),
             });
         }
     }
     Ok(interfaces)
+}
+
+/// Addresses by interface index and family, IPv6 first.
+type AddressesByLink = BTreeMap<(u32, Reverse<IpFamily>), Vec<IpAddr>>;
+
+/// The addresses of this node, without link-local, loopback and leased ones.
+fn own_addresses(
+    handle: &mut Handle,
+    leased: &BTreeSet<LeasedAddress>,
+) -> netlink::Result<AddressesByLink> {
+    let mut own = AddressesByLink::new();
+    for address in handle.addresses(None)? {
+        let link = address.index;
+        let ip = address.network.ip();
+        let is_link_local = matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        if !is_link_local && !ip.is_loopback() && !leased.contains(&LeasedAddress { link, ip }) {
+            own.entry((link, Reverse(IpFamily::of(ip))))
+                .or_default()
+                .push(ip);
+        }
+    }
+    Ok(own)
+}
+
+/// The MAC address of a link, if it is a working Ethernet link that leads to other hosts and not to pods.
+fn usable_mac(link: &Link, bridge: &str) -> Option<Mac> {
+    let is_for_pods = link.name == bridge || link.name.starts_with(DEVICE);
+    if !link.carrier || is_for_pods || link.kind.as_deref() == Some("dummy") {
+        return None;
+    }
+    link.mac.filter(|mac| *mac != Mac::default())
 }

@@ -1,7 +1,7 @@
 //! The held addresses in the kernel, which answers ARP and NDP for them, also while the daemon restarts.
 //!
-//! They have a lifetime, so a node whose daemon is dead stops answering by itself. They are local addresses, so a table keeps clients from
-//! reaching the node's own ports through them.
+//! A *lease* is such an address on a link. It has a lifetime, so a node whose daemon is dead stops answering by itself.
+//! A lease is a local address, so a table keeps clients from reaching the node's own ports through it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use crate::nft::{KernelTable, ManagedTable, Monitor, delete_table};
 
 /// How long the addresses outlive a daemon that crashes or hangs.
 pub(super) const LIFETIME: Duration = Duration::from_secs(20);
-/// The same in a cluster of one node, where no successor can appear.
+/// The lifetime in a cluster of one node, where no successor can appear.
 pub(super) const SOLE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// How long they outlive a daemon that exits, as for an upgrade.
+/// How long the addresses outlive a daemon that exits, as for an upgrade.
 const EXIT_LIFETIME: Duration = Duration::from_secs(60);
+/// The value that identifies the leases among the kernel's addresses.
 const MARK: u32 = PROTOCOL as u32;
 
 pub(super) const TABLE: Table = Table {
@@ -42,7 +43,7 @@ pub(super) struct Leases {
 impl Leases {
     pub fn new(state: &State) -> netlink::Result<Self> {
         Ok(Self {
-            // `is_current` is polled.
+            // Drift needs no notification, because each tick calls `is_current`.
             table: state.shared::<Monitor>().manage(TABLE, || {})?,
             held: BTreeSet::new(),
             lifetime: LIFETIME,
@@ -63,12 +64,10 @@ impl Leases {
         let existing = existing(handle)?;
         let is_table_current = self.is_current(&held);
         self.held = held;
-        let deleted = handle.execute(
-            existing
-                .difference(&self.held)
-                .map(LeasedAddress::delete)
-                .collect(),
-        );
+        let surplus = existing.difference(&self.held);
+        // A failed deletion must not keep other addresses from being added, so its error is returned last. Any error
+        // makes the caller repeat the write.
+        let deleted = handle.execute(surplus.map(LeasedAddress::delete).collect());
         // No address is added before the table protects it.
         if !is_table_current {
             self.table
@@ -78,10 +77,11 @@ impl Leases {
             .held
             .difference(&existing)
             .map(|lease| lease.replace(MARK, self.lifetime));
-        handle.execute(added.collect()).and(deleted)
+        handle.execute(added.collect())?;
+        deleted
     }
 
-    /// Restarts the lifetimes.
+    /// Restarts the lifetimes of the held addresses that the kernel has.
     pub fn renew(&self, handle: &mut Handle) -> netlink::Result<()> {
         let existing = existing(handle)?;
         handle.execute(
@@ -112,10 +112,12 @@ pub(super) fn remove() -> netlink::Result<bool> {
     let mut handle = Handle::new()?;
     let existing = existing(&mut handle)?;
     handle.execute(existing.iter().map(LeasedAddress::delete).collect())?;
-    Ok(delete_table(TABLE)? || !existing.is_empty())
+    let had_table = delete_table(TABLE)?;
+    Ok(had_table || !existing.is_empty())
 }
 
-/// The packets of Services do not match: they have been translated, or taken by IPVS.
+/// Adds the rules that refuse new connections to the node itself at a held address. The packets of Services do not
+/// match: they have been translated, or taken by IPVS.
 fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
     transaction.add_regular_chain(UNSERVED);
     for allowed in Expr::neighbour_discovery()

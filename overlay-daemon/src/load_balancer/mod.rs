@@ -26,8 +26,8 @@ use node_api::config::{Announce, Config};
 use node_api::status::About;
 use node_api::status::Status;
 
-use self::event_loop::EventLoop;
-use self::report::Report;
+use self::event_loop::BalancerLoop;
+use self::report::BalancerReport;
 use crate::core::conditions::Conditions;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
@@ -35,7 +35,7 @@ use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 /// The external addresses of Services share their subject with the Services themselves.
 const ABOUT: About = About::new("services");
 
-produces!(LoadBalancerFeature: holders::Holders, Report, wanted::Wanted);
+produces!(LoadBalancerFeature: holders::Holders, BalancerReport, wanted::Wanted);
 
 /// The entry point. Its output is the [`holders::Holders`].
 #[derive(Debug)]
@@ -43,14 +43,16 @@ pub struct LoadBalancerFeature;
 
 impl Feature for LoadBalancerFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        let (config, state) = (context.config.clone(), context.state.clone());
+        let config = context.config.clone();
+        let state = context.state.clone();
         let pools = config.pool_networks(Announce::Layer2);
         if pools.is_empty() {
             leases::remove().map_err(Problem::from)?;
             return Ok(());
         }
-        let event_loop = EventLoop::new(&config, &state, pools.clone()).map_err(Problem::from)?;
-        context.track::<Report>();
+        let event_loop =
+            BalancerLoop::new(&config, &state, pools.clone()).map_err(Problem::from)?;
+        context.track::<BalancerReport>();
         context.spawn_endless(wanted::run(state, config, pools));
         Ok(context.spawn_thread("load-balancer", event_loop.run())?)
     }
@@ -60,11 +62,11 @@ impl Feature for LoadBalancerFeature {
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
-        conditions.warn(state.watch::<Report>().borrow().warnings.clone());
+        conditions.warn(state.watch::<BalancerReport>().borrow().warnings.clone());
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
-        let held = state.watch::<Report>().borrow().held;
+        let held = state.watch::<BalancerReport>().borrow().held;
         metrics.gauge(
             "announced_addresses",
             "Number of addresses of load balancers for which this node answers ARP or NDP",

@@ -16,8 +16,9 @@ use crate::core::events::{EventDetails, EventKind};
 /// The number of addresses that a message lists.
 const LISTED: usize = 4;
 
+/// The state after the last tick.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Report {
+pub(super) struct BalancerReport {
     /// The number of addresses that this node holds.
     pub held: usize,
     pub warnings: Vec<Warning>,
@@ -43,7 +44,7 @@ impl Fault {
         }
     }
 
-    /// The addresses complete it.
+    /// The beginning of a sentence that ends with the addresses.
     pub fn text(self) -> &'static str {
         match self {
             Self::NoEligibleNode => "no node of the segment is eligible to announce",
@@ -65,6 +66,7 @@ impl Fault {
 
 /// One event for all addresses that have moved between the same holders.
 pub(super) fn events(old: &Holders, new: &Holders) -> Vec<EventDetails> {
+    // The addresses by their previous holder and the name of their new one.
     let mut moves: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
     for (address, holder) in &new.0 {
         if let (Holder::Node(node), Some(previous)) = (holder, old.0.get(address))
@@ -86,7 +88,8 @@ pub(super) fn events(old: &Holders, new: &Holders) -> Vec<EventDetails> {
     moves.into_iter().map(event).collect()
 }
 
-/// `has_remote_peers`: whether another node can be in a segment that this one is not in.
+/// The addresses that no node announces, each with the reason. `has_remote_peers` says whether another node can be in a
+/// segment that this one is not in.
 pub(super) fn faults(
     holders: &Holders,
     has_remote_peers: bool,
@@ -110,27 +113,24 @@ pub(super) fn faults(
 }
 
 /// One warning for all addresses with the same fault.
-pub(super) fn warnings(faults: &BTreeMap<IpAddr, Fault>) -> impl Iterator<Item = Warning> {
-    [Fault::NoEligibleNode, Fault::OtherHost, Fault::NoSegment]
-        .into_iter()
-        .filter_map(|fault| {
-            let addresses: Vec<_> = faults
-                .iter()
-                .filter(|(_, other)| **other == fault)
-                .map(|(address, _)| *address)
-                .collect();
-            (!addresses.is_empty()).then(|| {
-                Warning::new(
-                    ABOUT,
-                    Severity::Warning,
-                    format!("{} {}", fault.text(), list(&addresses)),
-                    fault.remedy(),
-                )
-            })
-        })
+pub(super) fn fault_warnings(faults: &BTreeMap<IpAddr, Fault>) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    for fault in [Fault::NoEligibleNode, Fault::OtherHost, Fault::NoSegment] {
+        let addresses: Vec<_> = faults
+            .iter()
+            .filter(|(_, other)| **other == fault)
+            .map(|(address, _)| *address)
+            .collect();
+        if !addresses.is_empty() {
+            let text = format!("{} {}", fault.text(), list(&addresses));
+            warnings.push(Warning::new(ABOUT, Severity::Warning, text, fault.remedy()));
+        }
+    }
+    warnings
 }
 
-pub(super) fn warning(problem: &Problem) -> Warning {
+/// The warning for a failure of this node.
+pub(super) fn problem_warning(problem: &Problem) -> Warning {
     Warning::new(
         ABOUT,
         Severity::Error,
@@ -142,6 +142,7 @@ pub(super) fn warning(problem: &Problem) -> Warning {
     )
 }
 
+/// The first addresses, and the number of the others.
 fn list(addresses: &[IpAddr]) -> String {
     let first = addresses.iter().take(LISTED).join(", ");
     match addresses.len().saturating_sub(LISTED) {

@@ -11,7 +11,7 @@ use tracing::debug;
 use super::announcement::Announcer;
 use super::election::{Actions, Answers, Election};
 use super::heartbeat::{HeartbeatSocket, PORT};
-use super::interfaces::Interface;
+use super::interfaces::SegmentInterface;
 use super::standing::Standing;
 
 /// The number of routers, and that of nodes, that are asked whether this node is cut off.
@@ -19,17 +19,19 @@ const WITNESSES: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Segment {
-    pub interface: Interface,
+    pub interface: SegmentInterface,
     pub election: Election,
     socket: HeartbeatSocket,
+    /// The routers and nodes whose answers show that this node is not cut off.
     witnesses: Vec<IpAddr>,
-    /// The addresses and the witnesses that were probed in the last tick.
+    /// The addresses of load balancers that were probed in the last tick.
     probed: BTreeSet<IpAddr>,
+    /// The witnesses that were probed in the last tick.
     asked: Vec<IpAddr>,
 }
 
 impl Segment {
-    pub fn open(node: &str, interface: Interface) -> Result<Self, Problem> {
+    pub fn open(node: &str, interface: SegmentInterface) -> Result<Self, Problem> {
         Ok(Self {
             socket: open_socket(node, &interface)?,
             election: Election::new(node),
@@ -41,17 +43,18 @@ impl Segment {
     }
 
     /// Whether the socket is still right for an interface.
-    pub fn fits(&self, interface: &Interface) -> bool {
-        // Only IPv4 heartbeats have a fixed source.
-        let source = |interface: &Interface| {
-            interface
-                .addresses
-                .first()
-                .map(|own| Some(*own).filter(IpAddr::is_ipv4))
+    pub fn fits(&self, interface: &SegmentInterface) -> bool {
+        let old_source = self.interface.addresses.first();
+        let new_source = interface.addresses.first();
+        let is_source_right = match (old_source, new_source) {
+            // Only IPv4 heartbeats have a fixed source.
+            (Some(IpAddr::V6(_)), Some(IpAddr::V6(_))) => true,
+            _ => old_source == new_source,
         };
-        self.interface.index == interface.index && source(&self.interface) == source(interface)
+        self.interface.index == interface.index && is_source_right
     }
 
+    /// Makes the first routers of the segment, and the first of `peers` in it, the witnesses.
     pub fn choose_witnesses(&mut self, peers: &BTreeSet<IpAddr>) {
         let near = peers
             .iter()
@@ -60,32 +63,49 @@ impl Segment {
         self.witnesses = routers.chain(near.take(WITNESSES)).copied().collect();
     }
 
-    /// Advances the election by what has arrived.
+    /// Advances the election by the heartbeats and the answers to probes that have arrived.
     pub fn tick(&mut self, handle: &mut Handle, standing: Standing) -> Actions {
         self.election.standing = standing;
         self.socket
             .receive(|node, handicap, claim| self.election.receive(node, handicap, claim));
-        let (probed, asked) = (take(&mut self.probed), take(&mut self.asked));
-        let mut has_answered = |ip: &IpAddr| {
-            matches!(
-                handle.reachability(self.interface.index, *ip),
-                Ok(Reachability::Confirmed)
-            )
-        };
-        let answers = Answers {
-            addresses: probed.iter().copied().filter(&mut has_answered).collect(),
-            is_witnessed: asked.iter().any(has_answered),
-        };
-        execute(
-            handle,
-            probed
-                .iter()
-                .map(|ip| self.solicitation(*ip).forget())
-                .collect(),
-        );
+        let answers = self.collect_answers(handle);
         self.election.tick(&answers)
     }
 
+    /// Reads the results of the last tick's probes from the neighbour table, and deletes the probed addresses there.
+    fn collect_answers(&mut self, handle: &mut Handle) -> Answers {
+        let mut answers = Answers::default();
+        let probed = take(&mut self.probed);
+        for address in &probed {
+            if self.has_answered(handle, *address) {
+                answers.addresses.insert(*address);
+            }
+        }
+        let asked = take(&mut self.asked);
+        answers.is_witnessed = asked
+            .into_iter()
+            .any(|witness| self.has_answered(handle, witness));
+        let deletions = probed.iter().map(|ip| self.solicitation(*ip).forget());
+        execute(handle, deletions.collect());
+        answers
+    }
+
+    fn has_answered(&self, handle: &mut Handle, ip: IpAddr) -> bool {
+        matches!(self.reachability(handle, ip), Some(Reachability::Confirmed))
+    }
+
+    /// What the neighbour table knows of an address; `None` after a failure, which counts as a lost probe.
+    fn reachability(&self, handle: &mut Handle, ip: IpAddr) -> Option<Reachability> {
+        match handle.reachability(self.interface.index, ip) {
+            Ok(reachability) => Some(reachability),
+            Err(error) => {
+                debug!(%error, %ip, "cannot read a neighbour");
+                None
+            }
+        }
+    }
+
+    /// Sends the heartbeat, the announcements and the probes of a tick.
     pub fn send(&mut self, handle: &mut Handle, announcer: Option<&Announcer>, actions: Actions) {
         self.socket
             .send(self.election.standing.as_holder, &actions.heartbeat);
@@ -100,16 +120,18 @@ impl Segment {
             .iter()
             .flat_map(|ip| self.solicitation(*ip).broadcast())
             .collect();
-        for witness in self.witnesses.iter().filter(|_| actions.needs_witness) {
-            // The node's traffic uses these entries, so a valid one stays.
-            requests.extend(match handle.reachability(self.interface.index, *witness) {
-                Ok(Reachability::Confirmed | Reachability::Cached) => {
-                    self.solicitation(*witness).unicast()
-                }
-                Ok(Reachability::Unknown) => self.solicitation(*witness).broadcast(),
-                Ok(Reachability::Static) | Err(_) => continue,
-            });
-            self.asked.push(*witness);
+        if actions.needs_witness {
+            for &witness in &self.witnesses {
+                let solicitation = self.solicitation(witness);
+                // The node's traffic uses the neighbour entry of a witness, so a valid one must not be deleted.
+                let probe = match self.reachability(handle, witness) {
+                    Some(Reachability::Confirmed | Reachability::Cached) => solicitation.unicast(),
+                    Some(Reachability::Unknown) => solicitation.broadcast(),
+                    Some(Reachability::Static) | None => continue,
+                };
+                requests.extend(probe);
+                self.asked.push(witness);
+            }
         }
         execute(handle, requests);
     }
@@ -122,20 +144,24 @@ impl Segment {
     }
 }
 
-fn open_socket(node: &str, interface: &Interface) -> Result<HeartbeatSocket, Problem> {
+fn open_socket(node: &str, interface: &SegmentInterface) -> Result<HeartbeatSocket, Problem> {
     HeartbeatSocket::open(node, interface.index, interface.addresses[0]).map_err(|error| {
         let remedy = if error.kind() == std::io::ErrorKind::PermissionDenied {
             "give the daemon CAP_NET_BIND_SERVICE".to_owned()
         } else {
             format!("stop the process that `ss -lunp sport = {PORT}` shows")
         };
-        Problem::new(&interface.name, format!("this node announces no addresses there, because it cannot open UDP port {PORT}: {error}")).with_remedy(remedy)
+        let cause = format!(
+            "this node announces no addresses there, because it cannot open UDP port {PORT}: {error}"
+        );
+        Problem::new(&interface.name, cause).with_remedy(remedy)
     })
 }
 
-/// A failure is like a lost probe.
+/// Changes neighbour entries. A failure counts as a lost probe, and a missing entry is expected.
 fn execute(handle: &mut Handle, requests: Vec<netlink::Request>) {
-    if let Err(error) = handle.execute(requests)
+    let outcome = handle.execute(requests);
+    if let Err(error) = outcome
         && !error.is_not_found()
     {
         debug!(%error, "cannot probe a neighbour");

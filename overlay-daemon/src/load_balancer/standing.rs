@@ -8,10 +8,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Longer than the nodes differ in noticing a failure or the return of the API server.
+/// The time after which a loss or a return of the API server counts. It is longer than the nodes differ in noticing a
+/// failure or the return of the API server.
 const SETTLING_TIME: Duration = Duration::from_secs(30);
 
-/// In the order of increasing severity.
+/// What makes a node less suited, in the order of increasing severity. The order is also a wire format: heartbeats
+/// carry the position of the variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Handicap {
     #[default]
@@ -21,6 +23,7 @@ pub(super) enum Handicap {
     WithoutApiServer,
 }
 
+/// The handicap of this node in its two roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Standing {
     /// What the heartbeats say.
@@ -41,32 +44,36 @@ pub(super) enum Contact {
 /// Derives the [`Standing`] from the course of the [`Contact`].
 #[derive(Debug, Default)]
 pub(super) struct ContactHistory {
+    /// Since when the contact has not been working; `None` while it works.
     missing_since: Option<Instant>,
     last_failure: Option<Instant>,
 }
 
 impl ContactHistory {
-    /// `other` is the node's handicap apart from the API server.
+    /// Records the current contact, and returns the standing. `other` is the node's handicap apart from the API server.
     pub fn update(&mut self, contact: Contact, other: Handicap, now: Instant) -> Standing {
-        self.missing_since =
-            (contact != Contact::Working).then(|| self.missing_since.unwrap_or(now));
+        if contact == Contact::Working {
+            self.missing_since = None;
+        } else if self.missing_since.is_none() {
+            self.missing_since = Some(now);
+        }
         if contact == Contact::Failing {
             self.last_failure = Some(now);
         }
         let is_recent = |time: Instant| now < time + SETTLING_TIME;
-        let handicap = |is_outdated| {
-            if is_outdated {
-                Handicap::WithoutApiServer
-            } else {
-                other
-            }
+        let is_long_missing = self.missing_since.is_some_and(|time| !is_recent(time));
+        let is_unsettled = self.missing_since.is_some() || self.last_failure.is_some_and(is_recent);
+        let mut standing = Standing {
+            as_holder: other,
+            as_successor: other,
         };
-        Standing {
-            as_holder: handicap(!self.missing_since.is_none_or(is_recent)),
-            as_successor: handicap(
-                self.missing_since.is_some() || self.last_failure.is_some_and(is_recent),
-            ),
+        if is_long_missing {
+            standing.as_holder = Handicap::WithoutApiServer;
         }
+        if is_unsettled {
+            standing.as_successor = Handicap::WithoutApiServer;
+        }
+        standing
     }
 }
 

@@ -1,4 +1,7 @@
 //! The addresses that have to be announced, and whether this node is eligible for them.
+//!
+//! The addresses follow from the Services and the Nodes, and are stored in `announced.json` for a start without the API
+//! server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -11,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use services::{Served, TrafficPolicy};
 use tokio::sync::watch;
 
-use super::report::Report;
+use super::report::BalancerReport;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::kube;
@@ -21,28 +24,29 @@ use crate::kube::progress::Origin;
 use crate::kube::service_store::ServiceStore;
 use crate::membership::{Membership, NodeFacts};
 
+/// The output of [`run`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
     /// `None` until the API server has answered, or is overdue and an earlier daemon has stored them.
-    pub addresses: Option<Addresses>,
-    /// Whether they come from the API server.
+    pub addresses: Option<WantedAddresses>,
+    /// Whether the addresses come from the API server.
     pub is_listed: bool,
-    /// Why they are not updated.
+    /// Why the addresses are not updated.
     pub problem: Option<Problem>,
 }
 
 /// The content of `announced.json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Addresses {
+pub(super) struct WantedAddresses {
     /// Whether this node can serve each address.
     pub is_served: BTreeMap<IpAddr, bool>,
-    /// Whether the label of the Node excludes it.
+    /// Whether a label of this node's Node excludes it from load balancers.
     pub is_excluded: bool,
 }
 
-/// Publishes the [`Wanted`] addresses in `pools`.
+/// Publishes the [`Wanted`] addresses in `pools`, and sends Kubernetes Events about their faults.
 pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> Infallible {
-    let cache: Cache<Addresses> = Cache::new(
+    let cache: Cache<WantedAddresses> = Cache::new(
         &state,
         node_api::state_files::ANNOUNCED.path(&config.state_dir),
         "after a restart, this node takes addresses of load balancers only when the API server is reachable",
@@ -59,12 +63,10 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
     let mut external = ExternalAddresses::new(reader, &config, ranges.clone());
     let notices = watch::Sender::default();
     tokio::spawn(notices::run(client, notices.subscribe()));
-    let (mut nodes, mut report) = (state.watch::<NodeFacts>(), state.watch::<Report>());
+    let mut nodes = state.watch::<NodeFacts>();
+    let mut report = state.watch::<BalancerReport>();
     let mut membership = state.watch::<Membership>();
-    let ignores_label = config
-        .load_balancer
-        .as_ref()
-        .is_some_and(|section| section.announce_if_excluded);
+    // The addresses as the cache has them.
     let mut known = cache.load();
     // The pools may have been changed since the addresses were stored.
     if let Some(known) = &mut known {
@@ -73,7 +75,6 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
             .retain(|address, _| ranges.contains(*address));
     }
     loop {
-        let mut new = known.clone();
         tokio::select! {
             () = external.changed() => {}
             Ok(()) = membership.changed() => {}
@@ -81,56 +82,77 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
             Ok(()) = report.changed() => {}
         }
         let nodes = nodes.borrow_and_update();
-        if let Some(current) = external.current().filter(|_| nodes.origin >= Origin::Disk) {
-            let mut is_served =
-                served(current.map(|it| (it.address, it.service.external_policy, it.served)));
-            for (address, is_served) in &mut is_served {
-                *is_served &= nodes.may_announce(&config, *address);
-            }
-            new.get_or_insert_default().is_served = is_served;
+        let mut new = known.clone();
+        if let Some(current) = external.current()
+            && nodes.origin >= Origin::Disk
+        {
+            new.get_or_insert_default().is_served = eligibility(current, &nodes, &config);
         }
-        publish(
-            &notices,
-            notices_of(
-                external.current().into_iter().flatten(),
-                &report.borrow(),
-                &nodes,
-            ),
-        );
+        let listed = external.current().into_iter().flatten();
+        publish(&notices, notices_of(listed, &report.borrow(), &nodes));
         if let Some(new) = &mut new {
-            let membership = membership.borrow();
-            // The cached Nodes have no labels.
-            if membership.is_settled {
-                new.is_excluded = membership.is_excluded_from_load_balancers;
-            }
-            new.is_excluded &= !ignores_label;
+            update_exclusion(new, &membership.borrow(), &config);
             if known.as_ref() != Some(new) {
                 cache.store(new.clone());
             }
         }
         known = new;
+
         let progress = external.progress();
+        // Stored addresses are used only when the API server has had its chance to answer.
         let is_usable = progress.origin.min(nodes.origin) > Origin::Pending;
-        publish(
-            &state.output(),
-            Wanted {
-                addresses: known.clone().filter(|_| is_usable),
-                is_listed: progress.origin == Origin::ApiServer,
-                problem: progress.problem.clone(),
-            },
-        );
+        let wanted = Wanted {
+            addresses: if is_usable { known.clone() } else { None },
+            is_listed: progress.origin == Origin::ApiServer,
+            problem: progress.problem.clone(),
+        };
+        publish(&state.output(), wanted);
     }
 }
 
-/// The problems of addresses that this node has to report.
+/// Whether this node can serve each address, and its pool lets the node announce it.
+fn eligibility<'a>(
+    addresses: impl Iterator<Item = &'a ExternalAddress>,
+    nodes: &NodeFacts,
+    config: &Config,
+) -> BTreeMap<IpAddr, bool> {
+    let uses = addresses.map(|external| {
+        let policy = external.service.external_policy;
+        (external.address, policy, external.served)
+    });
+    let mut by_address = served(uses);
+    for (address, is_served) in &mut by_address {
+        *is_served &= nodes.may_announce(config, *address);
+    }
+    by_address
+}
+
+/// Sets `is_excluded` from the label of this node, unless the configuration ignores the label.
+fn update_exclusion(addresses: &mut WantedAddresses, membership: &Membership, config: &Config) {
+    let ignores_label = config
+        .load_balancer
+        .as_ref()
+        .is_some_and(|section| section.announce_if_excluded);
+    // The cached Nodes have no labels, so the stored value stays until the membership has settled.
+    if ignores_label {
+        addresses.is_excluded = false;
+    } else if membership.is_settled {
+        addresses.is_excluded = membership.is_excluded_from_load_balancers;
+    }
+}
+
+/// The faults that this node has to report: all if it is a reporter, and else those of the addresses that it probes.
 fn notices_of<'a>(
     addresses: impl Iterator<Item = &'a ExternalAddress>,
-    report: &Report,
+    report: &BalancerReport,
     nodes: &NodeFacts,
 ) -> BTreeSet<Notice> {
     let notice = |external: &ExternalAddress| {
         let fault = report.faults.get(&external.address)?;
-        (nodes.is_reporter || report.probed.contains(&external.address)).then(|| Notice {
+        if !nodes.is_reporter && !report.probed.contains(&external.address) {
+            return None;
+        }
+        Some(Notice {
             object: external.key.clone(),
             uid: external.service.uid.clone(),
             reason: fault.reason(),
@@ -140,8 +162,10 @@ fn notices_of<'a>(
     addresses.filter_map(notice).collect()
 }
 
-/// A node serves a shared address if it serves each of its Services that any node serves.
+/// Whether this node serves each address, from one item for each Service that has it. A node serves a shared address
+/// if it serves each of its Services that any node serves.
 fn served(uses: impl Iterator<Item = (IpAddr, TrafficPolicy, Served)>) -> BTreeMap<IpAddr, bool> {
+    // A verdict is `None` while no Service of the address has had a say.
     let mut verdicts: BTreeMap<IpAddr, Option<bool>> = BTreeMap::new();
     for (address, policy, served) in uses {
         let verdict = verdicts.entry(address).or_default();
