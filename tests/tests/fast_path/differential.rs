@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use crate::fast_path::entries::{entries, name_timeouts};
 use crate::fast_path::history::{End, History, Outcome, Parties};
-use crate::fast_path::traffic::{DROP_INVALID, TIMEOUT, wait_for_links};
+use crate::fast_path::traffic::{
+    BusyFlow, DROP_INVALID, NewFlows, RoundTrips, TIMEOUT, wait_for_links,
+};
 
 /// Each connection has its own server port, from this one.
 const FIRST_PORT: u16 = 20_000;
@@ -27,6 +29,7 @@ const PODS: [(&str, usize); 5] = [
 const CLIENTS: usize = 2;
 /// The server whose translated address is that of its node.
 const BEHIND_HOST_PORT: usize = 3;
+const BEHIND_VXLAN: usize = 4;
 /// On a busy machine a FIN could be sent twice, which connection tracking takes for the FIN of the other side.
 const NO_EARLY_RETRANSMISSIONS: &str = "sysctl -qw net.ipv4.tcp_early_retrans=0
     for family in -4 -6; do ip $family route | while read route; do ip $family route change $route rto_min 3s; done; done";
@@ -77,7 +80,8 @@ fn compare(connections: &[Connection]) -> Result {
         wait_for_links(member, links)?;
     }
     let outcomes = [
-        fast.play(connections).context("fast path")?,
+        fast.with_shortcut(|| fast.play(connections))
+            .context("fast path")?,
         slow.play(connections).context("slow path")?,
     ];
     for (connection, ((fast, _), (slow, _))) in
@@ -207,6 +211,16 @@ impl Side {
             }
         }
         Ok(())
+    }
+
+    /// Keeps the first and the third node busy during `work`, so that the packets of new and of calm connections bypass the VXLAN device.
+    fn with_shortcut<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let members = &self.cluster.members;
+        let load = BusyFlow::start(&members[0], &self.pods[0], &self.pods[BEHIND_VXLAN])?;
+        let flows = NewFlows(&self.pods[0].pod, load.server.address());
+        flows.wait_for_shortcut(&members[0].node)?;
+        flows.wait_for_shortcut(&members[2].node)?;
+        work()
     }
 
     fn play(&self, connections: &[Connection]) -> Result<Vec<Outcome>> {

@@ -3,14 +3,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, ensure};
+use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::UdpEcho;
-use lab::{Result, wait};
 
 use self::Expected::{Fast, Slow};
 use crate::fast_path::traffic::{
-    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, has_obstacle, with_pods,
+    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, wait_for_no_shortcut_obstacle, with_pods,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -363,6 +363,7 @@ pub fn ipsec_policies_keep_all_connections_slow() -> Result {
         streams
             .wait_for_obstacle(member, "IPsec")
             .context(selector)?;
+        streams.wait_for_shortcut_obstacle(member, &["IPsec"])?;
         testbed.expect("", Slow("IPsec"), "ip xfrm policy flush")?;
     }
     streams.wait_until_fast(&member.node)
@@ -377,36 +378,85 @@ pub fn packet_steering_on_the_bridge_keeps_all_connections_slow() -> Result {
     streams.wait_until_fast(&member.node)?;
     sh(member.node.space(), &format!("echo 1 >{PROCESSORS}"))?;
     streams.wait_for_obstacle(member, REASON)?;
+    streams.wait_for_shortcut_obstacle(member, &[REASON])?;
     testbed.expect("", Slow(REASON), &format!("echo 0 >{PROCESSORS}"))?;
     streams.wait_until_fast(&member.node)
 }
 
-/// Each obstacle gets a new cluster, because the status still names an earlier one for a minute.
-pub fn obstacles_of_the_vxlan_device_only_end_its_shortcut() -> Result {
-    let obstacles = [
-        format!("echo 1 >/sys/class/net/{DEVICE}/queues/rx-0/rps_cpus"),
-        format!("tc qdisc add dev {DEVICE} root tbf rate 1gbit burst 1mb limit 10mb"),
-        format!("ethtool -K {DEVICE} tx-checksum-ip-generic off"),
-        "nft 'table inet t { chain c { type filter hook input priority 0; udp dport 8472 counter; }; }'".to_owned(),
+/// The shortcut past the VXLAN device returns when an obstacle is removed.
+pub fn obstacles_of_the_shortcut_leave_connections_fast() -> Result {
+    /// The command that adds an obstacle, its text in the status, and the command that removes it.
+    const OBSTACLES: [[&str; 3]; 7] = [
+        [
+            "echo 1 >/sys/class/net/vxlan.heddle/queues/rx-0/rps_cpus",
+            "vxlan.heddle has receive packet steering",
+            "echo 0 >/sys/class/net/vxlan.heddle/queues/rx-0/rps_cpus",
+        ],
+        [
+            "tc qdisc add dev vxlan.heddle root tbf rate 1gbit burst 1mb limit 10mb",
+            "vxlan.heddle has a queueing discipline",
+            "tc qdisc delete dev vxlan.heddle root",
+        ],
+        [
+            "ethtool -K vxlan.heddle gro on",
+            "vxlan.heddle merges arriving segments",
+            "ethtool -K vxlan.heddle gro off",
+        ],
+        [
+            "ethtool -K vxlan.heddle tx-checksum-ip-generic off",
+            "vxlan.heddle has no checksum offloading",
+            "ethtool -K vxlan.heddle tx-checksum-ip-generic on",
+        ],
+        [
+            "nft 'table inet t { chain c { type filter hook input priority 0; udp dport 8472 counter; }; }'",
+            "inet t c counts packets",
+            "nft delete table inet t",
+        ],
+        [
+            "ip route add 198.51.100.0/24 nexthop via 192.0.1.1 nexthop via 192.0.1.2",
+            "multipath route",
+            "ip route delete 198.51.100.0/24",
+        ],
+        [
+            "tc qdisc add dev eth0 clsact",
+            "the program on eth0 is missing",
+            "tc qdisc delete dev eth0 clsact",
+        ],
     ];
-    for script in obstacles {
-        let testbed = Testbed::new()?;
-        let member = testbed.member();
-        let streams = testbed.open(testbed.next_address())?;
-        streams.wait_until_seen(&member.node, DEVICE, [false; 2])?;
-        ensure!(
-            !has_obstacle(&member.status()?, DEVICE),
-            "an obstacle before {script}"
-        );
-        sh(member.node.space(), &script)?;
-        wait::until(TIMEOUT, &format!("effect of {script}"), || {
-            streams.wait_until_seen(&member.node, DEVICE, [true; 2])?;
-            let status = member.status()?;
-            ensure!(has_obstacle(&status, DEVICE), "{}", status["fast_path"]);
-            Ok(())
-        })?;
-        streams.wait_until_fast(&member.node).context(script)?;
+    let testbed = Testbed::new()?;
+    let member = testbed.member();
+    let streams = testbed.open(testbed.next_address())?;
+    streams.wait_for_shortcut(&member.node)?;
+    for [add, reason, remove] in OBSTACLES {
+        sh(member.node.space(), add)?;
+        streams.wait_for_shortcut_obstacle(member, &[reason])?;
+        streams.wait_until_fast(&member.node).context(add)?;
+        sh(member.node.space(), remove)?;
+        streams.wait_for_shortcut(&member.node).context(remove)?;
+        wait_for_no_shortcut_obstacle(member)?;
     }
+    Ok(())
+}
+
+/// The device looks up a route for each packet with a mark. Another connection keeps the shortcut.
+pub fn marked_packets_pass_the_vxlan_device() -> Result {
+    let testbed = Testbed::new()?;
+    let node = &testbed.member().node;
+    let address = testbed.next_address();
+    let script = format!(
+        "nft 'table inet t {{ chain c {{ type filter hook forward priority 0; tcp dport {} meta mark set 0x10; }}; }}'",
+        address.port()
+    );
+    sh(node.space(), &script)?;
+    let marked = testbed.open(address)?;
+    let unmarked = testbed.open(testbed.next_address())?;
+    marked.wait_until_fast(node)?;
+    unmarked.wait_for_shortcut(node)?;
+    let [_, sent] = marked.counted_frames(node, DEVICE)?;
+    ensure!(
+        sent >= ROUND_TRIPS,
+        "the device has sent {sent} of {ROUND_TRIPS} frames"
+    );
     Ok(())
 }
 

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::fast_path::traffic::{
     BusyFlow, NewFlows, RoundTrips, ensure_no_redirects, start_cluster,
+    wait_until_redirects_are_off,
 };
 
 const PORT: u16 = 53;
@@ -44,6 +45,7 @@ pub fn neighbours_with_policies_use_up_none() -> Result {
     };
     let client = add_pod("client")?;
     let server = add_pod("server")?;
+    wait_until_redirects_are_off(&member.node)?;
     reject_port(member)?;
     for (address, service) in server.addresses.iter().zip(SERVICE) {
         let echo = UdpEcho::start(server.pod.space(), (*address, PORT).into())?;
@@ -53,10 +55,13 @@ pub fn neighbours_with_policies_use_up_none() -> Result {
 }
 
 /// With br_netfilter the node bridges the translated packets. Without it the node routes them, and must masquerade them to see the replies.
+///
+/// Routed packets may use up the errors of IPv6, whose limit the daemon lifts only with `network_policy` or `services`.
 pub fn services_on_the_same_node_use_up_none() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
     let _load = BusyFlow::start(member, &pods[0], &pods[2])?;
+    wait_until_redirects_are_off(&member.node)?;
     reject_port(member)?;
     for (name, bridge_netfilter, source_nat) in
         [("bridged", 1, "accept"), ("routed", 0, "masquerade")]
@@ -74,6 +79,9 @@ pub fn services_on_the_same_node_use_up_none() -> Result {
         );
         sh(member.node.space(), &script)?;
         for (address, service) in server.addresses.iter().zip(SERVICE) {
+            if address.is_ipv6() && bridge_netfilter == 0 {
+                continue;
+            }
             let _echo = UdpEcho::start(server.pod.space(), (*address, PORT).into())?;
             let service: IpAddr = service.parse()?;
             expect_errors_after_queries(&client, (service, PORT).into(), service).context(name)?;

@@ -1,4 +1,4 @@
-//! Connections that are not admitted, on a node that has an admitted one.
+//! Connections that are not admitted, on a busy node: they take the shortcut past the VXLAN device from their first packet.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -10,8 +10,7 @@ use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
 use lab::{Node, Result, wait};
 
 use crate::fast_path::traffic::{
-    BusyFlow, DEVICE, Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, start_cluster,
-    wait_for_links,
+    BusyFlow, Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, start_cluster, wait_for_links,
 };
 
 /// For each family, its name in nftables and the address of a Service.
@@ -26,7 +25,7 @@ fn translate(node: &Node, endpoint: SocketAddr) -> Result<SocketAddr> {
     Ok(service.parse()?)
 }
 
-pub fn links_rules_and_the_source_check_see_each_one() -> Result {
+pub fn bridge_rules_and_source_check_see_each_one() -> Result {
     let (cluster, pods) = start_cluster()?;
     let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (client, server) = (&pods[0].pod, &pods[2].pod);
@@ -38,12 +37,11 @@ pub fn links_rules_and_the_source_check_see_each_one() -> Result {
         let echo = UdpEcho::start(server.space(), (*address, 7000).into())?;
         let flows = NewFlows(client, echo.address());
         for node in [0, 2].map(|number| &cluster.members[number].node) {
-            let [from_pods, to_pods] = flows.counted_frames(node, "cbr0")?;
-            let [from_peers, _] = flows.counted_frames(node, DEVICE)?;
-            let counts = [from_pods, to_pods, from_peers];
+            flows.wait_for_shortcut(node)?;
+            let bridged = flows.counted_frames(node, "cbr0")?;
             ensure!(
-                counts.iter().all(|count| *count >= ROUND_TRIPS),
-                "{counts:?} of {ROUND_TRIPS} frames on {}",
+                bridged.iter().all(|count| *count >= ROUND_TRIPS),
+                "{bridged:?} of {ROUND_TRIPS} frames were bridged on {}",
                 node.name()
             );
             let flow = Flow::new(client, echo.address())?;
@@ -70,6 +68,7 @@ pub fn links_rules_and_the_source_check_see_each_one() -> Result {
         let forger = client.run(|| UdpSocket::bind((forged, 0)))?;
         let victim = server.run(|| UdpSocket::bind((*address, 0)))?;
         victim.set_read_timeout(Some(TIMEOUT))?;
+        flows.wait_for_shortcut(&cluster.members[0].node)?;
         for _ in 0..5 {
             forger.send_to(b"forged", victim.local_addr()?)?;
             Flow::new(client, victim.local_addr()?)?.0.send(&[])?;
@@ -85,9 +84,10 @@ pub fn links_rules_and_the_source_check_see_each_one() -> Result {
 /// The port is open but silent, so no reply passes the VXLAN device.
 pub fn live_traces_find_no_loss() -> Result {
     let (cluster, pods) = start_cluster()?;
-    let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
+    let load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (member, address) = (&cluster.members[0], pods[2].addresses[0]);
     let _silent = pods[2].pod.run(|| UdpSocket::bind((address, 33_434)))?;
+    NewFlows(&pods[0].pod, load.server.address()).wait_for_shortcut(&member.node)?;
     let trace = member
         .heddle(&format!(
             "trace {} {address} --live --json",
@@ -146,6 +146,8 @@ pub fn packets_of_all_sizes_and_their_errors_arrive() -> Result {
         let echo = UdpEcho::start(server, (*address, 7000).into())?;
         let _listener = TcpEcho::start(server, echo.address())?;
         let flows = NewFlows(&pods[0].pod, translate(near, echo.address())?);
+        flows.wait_for_shortcut(near)?;
+        flows.wait_for_shortcut(far)?;
         for length in (1340..1500).step_by(7).chain([1, 4000]) {
             let bytes = vec![7; length];
             flows.round_trip(&bytes).context(length)?;
@@ -178,6 +180,7 @@ pub fn changed_routes_and_hardware_addresses_apply() -> Result {
     admitted
         .0
         .set_read_timeout(Some(Duration::from_millis(500)))?;
+    flows.wait_for_shortcut(node)?;
     sh(node.space(), "ip rule add priority 1 dport 7000 prohibit")?;
     ensure_fails(flows.round_trip(&[7; 64]), Failure::Unreachable)?;
     sh(node.space(), "ip rule delete priority 1")?;
@@ -193,6 +196,7 @@ pub fn changed_routes_and_hardware_addresses_apply() -> Result {
         })?;
         // Packets are lost until the records of the old address have expired.
         wait::until(TIMEOUT, link, || admitted.wait_until_fast(node))?;
+        flows.wait_for_shortcut(node).context(link)?;
     }
     Ok(())
 }

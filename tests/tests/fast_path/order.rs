@@ -3,16 +3,14 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, ensure};
 use lab::inspect::{has_tcx, sh};
-use lab::overlay::NODES;
+use lab::overlay::{Cluster, NODES, Placed};
 use lab::probe::uninterrupted;
-use lab::{Pod, Result};
+use lab::{Node, Pod, Result};
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
 
 use crate::fast_path::gate::Gate;
-use crate::fast_path::traffic::{
-    DEVICE, Flow, RoundTrips, TIMEOUT, first_port, skips_ports, start_cluster,
-};
+use crate::fast_path::traffic::{Flow, RoundTrips, TIMEOUT, start_cluster};
 
 const BURST: u8 = 20;
 
@@ -20,7 +18,7 @@ const BURST: u8 = 20;
 /// n2 has a direct path to n1, and n3 uses VXLAN.
 pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
-    for receiver in [1, 2] {
+    for (receiver, uses_vxlan) in [(1, false), (2, true)] {
         let (node, (_, underlay, _)) = (&cluster.members[receiver].node, NODES[receiver]);
         let gate = Gate {
             space: cluster.fabric.space(),
@@ -30,7 +28,15 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
         for address in &pods[receiver].addresses {
             let pair = Pair::new(&pods[0].pod, &pods[receiver].pod, *address)?;
             for longest in [400, 800, 1200, 2000] {
-                pair.wait_until_seen(node, &first_port(node)?, [true, !skips_ports()?])?;
+                // Direct paths need tcx for the fast path.
+                if uses_vxlan || has_tcx()? {
+                    pair.wait_until_fast(node)?;
+                } else {
+                    pair.ensure_slow(node)?;
+                }
+                if uses_vxlan {
+                    pair.wait_for_shortcut(node)?;
+                }
                 pair.check_burst(&pods[0].pod, &gate, 0, longest)?;
             }
         }
@@ -38,10 +44,30 @@ pub fn bursts_keep_their_order_behind_a_slow_packet() -> Result {
     Ok(())
 }
 
-/// The long datagram in the middle of a burst is fragmented, by the pod or as a VXLAN packet by the router, so it needs the bridge or the
-/// VXLAN device.
 pub fn fragments_keep_their_place_in_a_burst() -> Result {
     let (cluster, pods) = start_cluster()?;
+    check_bursts_with_fragments(&cluster, &pods, Pair::wait_until_fast)
+}
+
+/// A counter keeps the connection from the fast path.
+pub fn shortcut_keeps_it_for_connections_that_are_not_admitted() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    for member in &cluster.members {
+        sh(
+            member.node.space(),
+            "nft 'table inet t { chain c { type filter hook forward priority 0; counter; }; }'",
+        )?;
+    }
+    check_bursts_with_fragments(&cluster, &pods, Pair::ensure_slow)
+}
+
+/// The long datagram in the middle of a burst is fragmented, by the pod or as a VXLAN packet by the router, so it needs the VXLAN device.
+/// The others take the shortcut. `confirm_path` precedes each burst.
+fn check_bursts_with_fragments(
+    cluster: &Cluster,
+    pods: &[Placed],
+    confirm_path: fn(&Pair, &Node) -> Result,
+) -> Result {
     let [sender, receiver] = [0, 2].map(|number| &cluster.members[number].node);
     let (client, router, (_, underlay, _)) = (&pods[0].pod, cluster.fabric.space(), NODES[2]);
     sh(
@@ -71,8 +97,8 @@ pub fn fragments_keep_their_place_in_a_burst() -> Result {
         let pair = Pair::new(client, &pods[2].pod, *address)?;
         for (node, gate) in &gates {
             for longest in [1350, 2000] {
-                pair.wait_until_fast(node)?;
-                pair.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])?;
+                confirm_path(&pair, node)?;
+                pair.wait_for_shortcut(node)?;
                 pair.check_burst(client, gate, BURST / 2, longest)?;
             }
         }

@@ -19,15 +19,16 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use anyhow::{Context, bail, ensure};
-use lab::inspect::has_tcx;
 use lab::{Need, Random, Result, wait};
 
 use self::flows::{Focus, PlannedFlow};
 use self::play::Player;
 use self::processors::Processors;
-use self::shape::{Admission, DevicePath, KernelFeatures, Shape, Uplink};
+use self::shape::{Admission, KernelFeatures, Shape, Uplink};
 use self::testbed::Testbed;
-use crate::fast_path::traffic::{DEVICE, RoundTrips, TIMEOUT, ensure_no_redirects, has_obstacle};
+use crate::fast_path::traffic::{
+    RoundTrips, TIMEOUT, ensure_no_redirects, has_obstacle, wait_for_no_shortcut_obstacle,
+};
 
 pub const NEEDS: [Need; 3] = [
     Need::BridgeNetfilter,
@@ -35,6 +36,7 @@ pub const NEEDS: [Need; 3] = [
     Need::Program("ethtool"),
 ];
 
+/// One for each focus, and three with all ingredients.
 const FEW_SEEDS: u64 = 8;
 const MANY_SEEDS: u64 = 200;
 /// The programs use a record of the slow path for one second (`LIFETIME` in overlay-daemon/bpf/fast_path/maps.h), by a coarse clock. No
@@ -91,8 +93,8 @@ fn compare_seeds(count: u64) -> Result {
         let slow = Testbed::start(uplink, "fast_path = false", &processors)?;
         let mut fast = Testbed::start(uplink, "", &processors)?;
         fast.keep_busy()?;
-        slow.wait_for_final_addresses()?;
-        fast.wait_for_final_addresses()?;
+        slow.wait_until_stable()?;
+        fast.wait_until_stable()?;
         for trial in trials {
             let start = Instant::now();
             compare(&trial, &slow, &fast)
@@ -140,45 +142,37 @@ fn play_without_fast_path(trial: &Trial, slow: &Testbed<'_>) -> Result<Vec<Vec<S
     Ok(logs)
 }
 
-/// Waits until a connection that no rule of the shape matches takes the path that the shape predicts, and the status gives the reason.
+/// Waits until connections that no rule of the shape matches take the path that the shape predicts, and the status gives the reason.
 fn confirm_state(shape: &Shape, testbed: &Testbed<'_>) -> Result {
     let member = testbed.member();
     let control = testbed.control_flow()?;
     if !shape.obstacles.is_empty() {
-        return wait::until(
-            TIMEOUT,
-            &format!("obstacle among {:?}", shape.obstacles),
-            || {
-                control.ensure_slow(&member.node)?;
-                let status = member.status()?;
-                let is_named = shape
-                    .obstacles
-                    .iter()
-                    .any(|text| has_obstacle(&status, text));
-                // The status still names the obstacles of earlier seeds, but only a present one removes the busy connection.
-                ensure!(
-                    is_named && status["fast_path"]["connections"] == 0,
-                    "{}",
-                    status["fast_path"]
-                );
-                Ok(())
-            },
-        );
+        control.wait_for_shortcut_obstacle(member, &shape.obstacles)?;
+        return wait::until(TIMEOUT, "node without admitted connections", || {
+            control.ensure_slow(&member.node)?;
+            let status = member.status()?;
+            let is_named = shape
+                .obstacles
+                .iter()
+                .any(|text| has_obstacle(&status, text));
+            // The status still names the obstacles of earlier seeds, but only a present one removes the busy connection.
+            ensure!(
+                is_named && status["fast_path"]["connections"] == 0,
+                "{}",
+                status["fast_path"]
+            );
+            Ok(())
+        });
     }
     control.wait_until_fast(&member.node)?;
-    if !has_tcx()? {
-        return Ok(());
+    if !shape.shortcut_obstacles.is_empty() {
+        return control.wait_for_shortcut_obstacle(member, &shape.shortcut_obstacles);
     }
-    match shape.device_path() {
-        DevicePath::Skipped => control.wait_until_seen(&member.node, DEVICE, [false; 2]),
-        DevicePath::Used => wait::until(TIMEOUT, "obstacle of the VXLAN device", || {
-            control.wait_until_seen(&member.node, DEVICE, [true; 2])?;
-            let status = member.status()?;
-            ensure!(has_obstacle(&status, DEVICE), "{}", status["fast_path"]);
-            Ok(())
-        }),
-        DevicePath::Either => Ok(()),
-    }
+    control.wait_for_shortcut(&member.node)?;
+    testbed
+        .new_control_flows()?
+        .wait_for_shortcut(&member.node)?;
+    wait_for_no_shortcut_obstacle(member)
 }
 
 fn ensure_equal(log: &[String], expected: &[String]) -> Result {

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use lab::inspect::{ip, sh};
+use lab::inspect::{has_tcx, ip, sh};
 use lab::overlay::{Cluster, Member, PROGRAM, Placed};
 use lab::probe::{LossMeter, UdpEcho, uninterrupted};
 use lab::{Node, Pod, Result, Space, wait};
@@ -41,6 +41,21 @@ pub fn wait_for_links(member: &Member, count: u64) -> Result {
     member
         .wait_for(&description, |status| status["fast_path"]["links"] == count)
         .map(drop)
+}
+
+/// Waits until the status names nothing in the way of the shortcut past the VXLAN device.
+pub fn wait_for_no_shortcut_obstacle(member: &Member) -> Result {
+    member
+        .wait_for("status without an obstacle of the shortcut", |status| {
+            status["fast_path"]["shortcut_obstacle"].is_null()
+        })
+        .map(drop)
+}
+
+/// For the message of a failure.
+fn verbose_status(node: &Node) -> String {
+    let output = node.command(PROGRAM).args(["status", "--verbose"]).output();
+    format!("{output:?}")
 }
 
 /// An admitted connection in the background, as each node with real workloads has one. It ends when dropped.
@@ -118,12 +133,29 @@ pub trait RoundTrips {
                 outcome => Ok(outcome.map(drop)),
             }
         })
-        .with_context(|| {
-            format!(
-                "{:?}",
-                node.command(PROGRAM).args(["status", "--verbose"]).output()
-            )
-        })?
+        .with_context(|| verbose_status(node))?
+    }
+
+    /// Uses the connection until its packets bypass the VXLAN device of `node` in both directions. Without tcx, they must pass it.
+    fn wait_for_shortcut(&self, node: &Node) -> Result {
+        self.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])
+            .with_context(|| verbose_status(node))
+    }
+
+    /// Uses the connection until its packets pass the VXLAN device in both directions, and the status gives one of the reasons.
+    fn wait_for_shortcut_obstacle(&self, member: &Member, reasons: &[&str]) -> Result {
+        wait::until(TIMEOUT, &format!("obstacle among {reasons:?}"), || {
+            let frames = self.counted_frames(&member.node, DEVICE)?;
+            let state = &member.status()?["fast_path"];
+            let obstacle = state["shortcut_obstacle"].as_str().unwrap_or_default();
+            let is_named = reasons.iter().any(|reason| obstacle.contains(reason));
+            let is_device_used = frames.iter().all(|count| *count >= ROUND_TRIPS);
+            ensure!(
+                is_named && is_device_used,
+                "{frames:?} of {ROUND_TRIPS} frames, {state}"
+            );
+            Ok(())
+        })
     }
 
     /// Waits until the packets are bridged, and the latest obstacle is `reason`.
@@ -278,8 +310,17 @@ fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
     Ok([columns[RECEIVED].parse()?, columns[SENT].parse()?])
 }
 
+/// Waits until the daemon has switched IPv4 redirects off on the bridge, which the first pod creates.
+pub fn wait_until_redirects_are_off(node: &Node) -> Result {
+    wait::until(wait::TIMEOUT, "bridge without redirects", || {
+        let value = sh(node.space(), "sysctl -n net.ipv4.conf.cbr0.send_redirects")?;
+        ensure!(value.trim() == "0", "send_redirects is {value}");
+        Ok(())
+    })
+}
+
 /// Fails if the node has sent an ICMP redirect. In IPv4 the counter includes those that a rule has dropped, which also use up the
-/// ICMP errors for their receiver.
+/// ICMP errors for their receiver. In IPv6 it does not.
 pub fn ensure_no_redirects(node: &Node) -> Result {
     let ipv4_table = network_statistics(node, "snmp")?;
     let mut rows = ipv4_table.lines().filter(|line| line.starts_with("Icmp:"));
@@ -313,14 +354,6 @@ pub fn has_obstacle(status: &Value, text: &str) -> bool {
     let obstacles = status["fast_path"]["obstacles"].as_array();
     let mut sentences = obstacles.into_iter().flatten().filter_map(Value::as_str);
     sentences.any(|sentence| sentence.contains(text))
-}
-
-/// Packets bypass the host end of a pod's link since Linux 6.7.
-pub fn skips_ports() -> Result<bool> {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let numbers = release.split(['.', '-']);
-    let version: Vec<u32> = numbers.map_while(|number| number.parse().ok()).collect();
-    Ok(version >= vec![6, 7])
 }
 
 pub fn first_port(node: &Node) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Packets that bypass the VXLAN device and the host end of a pod's link.
+//! Packets that bypass the VXLAN device.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,8 +13,7 @@ use lab::{Result, Space, wait};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::traffic::{
-    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, skips_ports,
-    start_cluster, with_pods,
+    DEVICE, Flow, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, start_cluster, with_pods,
 };
 
 const PORT: u16 = 7000;
@@ -65,8 +64,8 @@ fn compare_with_the_device((mut cluster, pods): (Cluster, Vec<Placed>)) -> Resul
     let send = |cluster: &Cluster, nodes: &[usize]| -> Result {
         for (flow, streams, _) in &flows {
             for node in nodes.iter().map(|number| &cluster.members[*number].node) {
-                flow.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])?;
-                streams.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])?;
+                flow.wait_for_shortcut(node)?;
+                streams.wait_for_shortcut(node)?;
             }
             for length in [1, 2, 77, 600, 1300].repeat(8) {
                 flow.round_trip(&vec![length as u8; length])?;
@@ -239,46 +238,19 @@ pub fn rules_for_outer_packets_keep_their_effect() -> Result {
     })
 }
 
-/// The host end of the link counts the packets that it sends to the pod. The pod's end counts all.
-pub fn ports_are_skipped_unless_they_have_limits_or_filters() -> Result {
+/// Limits, filters and captures on the host end of a pod's link rely on this.
+pub fn ports_see_each_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
-    let port = first_port(node)?;
     let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], PORT).into())?;
     let flow = Flow::new(&pods[0].pod, echo.address())?;
-    let is_slow = !skips_ports()?;
-    let received = || -> Result<u64> {
-        let link = tool(pods[0].pod.space(), "ip", "-j -s link show dev eth0")?;
-        link[0]["stats64"]["rx"]["packets"]
-            .as_u64()
-            .context("no counter")
-    };
-    for (kind, object) in [
-        ("qdisc", "root tbf rate 1gbit burst 1mb limit 10mb"),
-        ("filter", "egress pref 1 protocol all u32"),
-    ] {
-        let before = received()?;
-        flow.wait_until_seen(node, &port, [true, is_slow])?;
-        ensure!(
-            received()? >= before + ROUND_TRIPS,
-            "the pod's link misses packets"
-        );
-        let selector = if kind == "filter" {
-            "match u32 0 0"
-        } else {
-            ""
-        };
-        sh(
-            node.space(),
-            &format!("tc {kind} add dev {port} {object} {selector}"),
-        )?;
-        flow.wait_until_seen(node, &port, [true; 2]).context(kind)?;
-        flow.wait_until_fast(node)?;
-        sh(
-            node.space(),
-            &format!("tc {kind} delete dev {port} {object}"),
-        )?;
-    }
+    flow.wait_until_fast(node)?;
+    flow.wait_for_shortcut(node)?;
+    let frames = flow.counted_frames(node, &first_port(node)?)?;
+    ensure!(
+        frames.iter().all(|count| *count >= ROUND_TRIPS),
+        "{frames:?} of {ROUND_TRIPS} frames"
+    );
     Ok(())
 }
 
@@ -344,7 +316,7 @@ pub fn packets_of_strangers_are_not_decapsulated() -> Result {
     // That of the genuine packets after the routing on their node.
     forged.set_ttl(63)?;
     for _ in 0..5 {
-        flow.wait_until_seen(node, DEVICE, [!has_tcx()?; 2])?;
+        flow.wait_for_shortcut(node)?;
         forged.send_to(&[8; 64], client)?;
         flow.round_trip(&[7; 64])
             .context("a forged datagram has arrived")?;

@@ -1,5 +1,6 @@
 //! The random traffic of a seed: who talks to whom, and with which packets. One end of each flow is a pod of the first node.
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 
 use lab::Random;
 
@@ -9,6 +10,11 @@ const PORTS_PER_FLOW: u16 = 4;
 /// Seeds have their own ports, so that no conntrack entry of an earlier one applies. All are below the ephemeral ports.
 const FIRST_PORT: u16 = 10_000;
 const SEEDS_WITH_OWN_PORTS: u64 = 600;
+/// The client's ports in [`Step::StartFlows`]. They are above those of all seeds.
+pub const NEW_FLOW_PORTS: Range<u16> = 30_000..30_012;
+const DATAGRAMS_PER_NEW_FLOW: usize = 5;
+/// So many consecutive seeds have each [`Focus`] once.
+const FOCUS_PERIOD: u64 = 32;
 /// The lengths of IP packets at which something changes: what fits every path, the MTUs of routes, of the pods, and of the underlay.
 const LIMITS: [usize; 6] = [552, 1280, 1300, 1450, 1450, 1500];
 /// A segment, or a frame from a packet socket, must fit the link of a pod.
@@ -21,8 +27,8 @@ pub fn pick<T>(random: &mut Random, items: impl IntoIterator<Item = T>) -> T {
     random.choose(items).unwrap()
 }
 
-/// A combination of a host and a flow in which a shortcut easily goes wrong. Any eight consecutive seeds have each of them, on a host without
-/// other ingredients, which could switch the shortcut off.
+/// A combination of a host and a flow in which the fast path easily goes wrong. The host has no other ingredients, which could switch the
+/// fast path off. The first seeds have one each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Focus {
     /// br_netfilter bridges the packets for a Service on the same node.
@@ -31,23 +37,38 @@ pub enum Focus {
     SteeredForgery,
     /// Marked flows reach a peer through two routers.
     Multipath,
+    /// The uplink receives the first packets of many flows in one batch.
+    NewFlowsInBatches,
+    /// Admitted flows have frames that the slow path drops.
+    DamagedFrames,
 }
 
 impl Focus {
     pub fn of_seed(seed: u64) -> Option<Self> {
-        match seed % 8 {
+        match seed % FOCUS_PERIOD {
             1 => Some(Self::LocalService),
             2 => Some(Self::Multipath),
             3 => Some(Self::SteeredForgery),
+            4 => Some(Self::NewFlowsInBatches),
+            5 => Some(Self::DamagedFrames),
             _ => None,
         }
     }
 
-    fn flow_count(self) -> usize {
+    /// The client and the server of each flow that has this focus.
+    fn ends(self) -> &'static [(Party, Party)] {
         match self {
-            Self::LocalService | Self::SteeredForgery => 1,
+            Self::LocalService => &[(Party::Local, Party::Neighbour)],
+            Self::SteeredForgery => &[(Party::Local, Party::Far)],
             // A flow shows a wrong router only if its hash, whose key changes with each boot, selects the other one.
-            Self::Multipath => 6,
+            Self::Multipath => &[(Party::Local, Party::Far); 6],
+            Self::NewFlowsInBatches => &[(Party::Far, Party::Local); 6],
+            Self::DamagedFrames => &[
+                (Party::Local, Party::Far),
+                (Party::Local, Party::Neighbour),
+                (Party::Local, Party::Direct),
+                (Party::Local, Party::Outside),
+            ],
         }
     }
 }
@@ -165,7 +186,42 @@ pub enum Step {
     Send(Burst),
     /// The neighbour sends datagrams with the MAC and the address of the client, in turn with the client's own ones.
     Impersonate,
+    /// The client starts a flow from each of [`NEW_FLOW_PORTS`], and the first node gets all datagrams at once.
+    StartFlows(Vec<NewFlowDatagram>),
+    /// The first node gets frames of this end with a wrong header checksum and a wrong destination MAC, between intact ones.
+    SendDamaged(End),
     CloseServer,
+}
+
+#[derive(Debug)]
+pub struct NewFlowDatagram {
+    pub source_port: u16,
+    pub datagram: Datagram,
+}
+
+impl NewFlowDatagram {
+    /// The datagrams of all new flows, in a random order. A fifth of them cannot take the shortcut past the VXLAN device.
+    fn draw_all(random: &mut Random) -> Vec<Self> {
+        let mut all = Vec::new();
+        for source_port in NEW_FLOW_PORTS {
+            for _ in 0..DATAGRAMS_PER_NEW_FLOW {
+                let mut datagram = Datagram::ORDINARY;
+                match random.below(120) {
+                    0..8 => datagram.form = Form::Segments,
+                    8..16 => datagram.form = Form::Crafted(Oddity::Options),
+                    16..24 => datagram.form = Form::Crafted(Oddity::NoChecksum),
+                    // Fragments are rare, because the rest of their batch follows them through the device.
+                    24 => datagram.length = 2000,
+                    _ => {}
+                }
+                all.push(Self {
+                    source_port,
+                    datagram,
+                });
+            }
+        }
+        random.shuffled(all)
+    }
 }
 
 #[derive(Debug)]
@@ -199,6 +255,8 @@ pub enum Oddity {
     /// The IPv4 option Record Route, or a header with destination options.
     Options,
     NoChecksum,
+    /// IPv6 has none, so its packet stays intact.
+    WrongHeaderChecksum,
     ForgedSourceMac,
     UnknownDestinationMac,
     ForgedSourceAddress,
@@ -226,7 +284,11 @@ impl Datagram {
         if random.one_in(3) {
             datagram.class = pick(random, CLASSES);
         }
-        let mut oddities = vec![Oddity::Options, Oddity::NoChecksum];
+        let mut oddities = vec![
+            Oddity::Options,
+            Oddity::NoChecksum,
+            Oddity::WrongHeaderChecksum,
+        ];
         // No source check guards the outside, and NAT would give a forged source a random port.
         if sender != Party::Outside {
             oddities.extend([
@@ -253,8 +315,10 @@ pub fn draw(random: &mut Random, seed: u64, focus: Option<Focus>) -> Vec<Planned
         .map(|number| PlannedFlow::draw(random, FIRST_PORT + number * PORTS_PER_FLOW))
         .collect();
     if let Some(focus) = focus {
-        for flow in &mut flows[..focus.flow_count()] {
-            flow.adapt_to(focus);
+        for (flow, (client, server)) in flows.iter_mut().zip(focus.ends()) {
+            flow.client = *client;
+            flow.server = *server;
+            flow.adapt_to(random, focus);
         }
     }
     flows
@@ -315,10 +379,18 @@ impl PlannedFlow {
             steps.push(Step::Send(self.draw_burst(random, End::Client)));
         } else {
             steps.push(Step::BecomeBusy);
+            if random.one_in(2) {
+                steps.push(Step::SendDamaged(pick(random, [End::Client, End::Server])));
+            }
         }
         for _ in 0..2 + random.below(3) {
             let sender = pick(random, [End::Client, End::Server]);
             steps.push(Step::Send(self.draw_burst(random, sender)));
+        }
+        // Only flows that arrive in VXLAN have two ways into the node.
+        let rarity = if self.client == Party::Far { 1 } else { 5 };
+        if random.one_in(rarity) {
+            steps.push(Step::StartFlows(NewFlowDatagram::draw_all(random)));
         }
         if random.one_in(3) && self.client == Party::Local {
             steps.push(Step::Impersonate);
@@ -345,7 +417,7 @@ impl PlannedFlow {
         }
     }
 
-    fn adapt_to(&mut self, focus: Focus) {
+    fn adapt_to(&mut self, random: &mut Random, focus: Focus) {
         let burst = |datagrams: &[Datagram]| {
             Step::Send(Burst {
                 sender: End::Client,
@@ -353,13 +425,10 @@ impl PlannedFlow {
                 datagrams: datagrams.to_vec(),
             })
         };
-        self.client = Party::Local;
-        self.server = Party::Far;
         self.translation = Translation::None;
         let mut steps = Vec::new();
         match focus {
             Focus::LocalService => {
-                self.server = Party::Neighbour;
                 self.translation = Translation::Destination;
                 let expiring = Datagram {
                     hop_limit: 1,
@@ -378,6 +447,17 @@ impl PlannedFlow {
                 };
                 let datagrams = [Datagram::ORDINARY, segments, Datagram::ORDINARY];
                 steps.extend([burst(&datagrams), Step::BecomeBusy, burst(&datagrams)]);
+            }
+            Focus::NewFlowsInBatches => {
+                steps.push(Step::StartFlows(NewFlowDatagram::draw_all(random)))
+            }
+            Focus::DamagedFrames => {
+                self.family = Family::Ipv4;
+                steps.extend([
+                    Step::BecomeBusy,
+                    Step::SendDamaged(End::Client),
+                    Step::SendDamaged(End::Server),
+                ]);
             }
         }
         self.course = Course::Udp(steps);
@@ -412,7 +492,7 @@ impl PlannedFlow {
         SocketAddr::new(address, self.port + 2)
     }
 
-    /// Each packet of the flow has only such ports, also after masquerading.
+    /// Each packet of the flow has such a port, also after NAT.
     pub fn has_port(&self, port: u16) -> bool {
         (self.port..self.port + PORTS_PER_FLOW).contains(&port)
     }

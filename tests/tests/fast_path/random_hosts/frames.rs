@@ -14,9 +14,12 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 
-use super::flows::{Datagram, Form, Oddity};
+use super::flows::{Datagram, Family, Form, Oddity};
 
 pub type MacAddress = [u8; 6];
+
+/// No link has this address.
+pub const UNKNOWN_MAC: MacAddress = [0x02, 0, 0, 0, 0, 0x99];
 
 /// Record Route with room for two addresses, and the end of the list (RFC 791, section 3.1).
 const IPV4_OPTIONS: [u8; 12] = [7, 11, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -35,17 +38,21 @@ pub struct Tap(OwnedFd);
 
 impl Tap {
     pub fn open(space: &Space, link: &str) -> Result<Self> {
+        Self::with_protocol(space, link, Some(SockProtocol::EthAll))
+    }
+
+    /// The tap receives nothing.
+    pub fn open_for_sending(space: &Space, link: &str) -> Result<Self> {
+        Self::with_protocol(space, link, None)
+    }
+
+    fn with_protocol(space: &Space, link: &str, protocol: Option<SockProtocol>) -> Result<Self> {
         space.run(|| {
             let mut entries = getifaddrs()?.filter(|entry| entry.interface_name == link);
             let address = entries.find_map(|entry| entry.address?.as_link_addr().copied());
             let address = address.with_context(|| format!("there is no link {link}"))?;
             let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-            let socket = socket(
-                AddressFamily::Packet,
-                SockType::Raw,
-                flags,
-                SockProtocol::EthAll,
-            )?;
+            let socket = socket(AddressFamily::Packet, SockType::Raw, flags, protocol)?;
             bind(socket.as_raw_fd(), &address)?;
             setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER)?;
             Ok(Self(socket))
@@ -75,6 +82,7 @@ impl Tap {
 }
 
 /// The addresses of a crafted frame.
+#[derive(Clone, Copy)]
 pub struct Addressing {
     pub source_mac: MacAddress,
     pub destination_mac: MacAddress,
@@ -82,8 +90,30 @@ pub struct Addressing {
     pub destination: SocketAddr,
 }
 
-/// Builds the frame of a datagram. Forgeries are up to `addressing`.
-pub fn craft(addressing: &Addressing, datagram: Datagram, payload: &[u8]) -> Result<Vec<u8>> {
+impl Addressing {
+    fn falsify(&mut self, oddity: Oddity) {
+        match oddity {
+            Oddity::ForgedSourceMac => self.source_mac = UNKNOWN_MAC,
+            Oddity::UnknownDestinationMac => self.destination_mac = UNKNOWN_MAC,
+            Oddity::ForgedSourceAddress => {
+                let family = if self.source.is_ipv4() {
+                    Family::Ipv4
+                } else {
+                    Family::Ipv6
+                };
+                self.source
+                    .set_ip(family.select("10.32.1.99", "fd32:0:0:1::99"));
+            }
+            Oddity::Options | Oddity::NoChecksum | Oddity::WrongHeaderChecksum => {}
+        }
+    }
+}
+
+/// Builds the frame of a datagram from its genuine addresses.
+pub fn craft(mut addressing: Addressing, datagram: Datagram, payload: &[u8]) -> Result<Vec<u8>> {
+    if let Form::Crafted(oddity) = datagram.form {
+        addressing.falsify(oddity);
+    }
     let source_port = addressing.source.port();
     let destination_port = addressing.destination.port();
     let has_options = datagram.form == Form::Crafted(Oddity::Options);
@@ -104,6 +134,9 @@ pub fn craft(addressing: &Addressing, datagram: Datagram, payload: &[u8]) -> Res
             }
             ip.set_payload_len(UdpHeader::LEN + payload.len())?;
             ip.header_checksum = ip.calc_header_checksum();
+            if datagram.form == Form::Crafted(Oddity::WrongHeaderChecksum) {
+                ip.header_checksum ^= 1;
+            }
             frame.extend(EtherType::IPV4.0.to_be_bytes());
             frame.extend(ip.to_bytes());
             UdpHeader::with_ipv4_checksum(source_port, destination_port, &ip, payload)?
@@ -167,7 +200,7 @@ impl<'a> Frame<'a> {
 /// a packet with several segments is split; the receiving socket verifies them.
 pub struct IpPacket<'a> {
     source: IpAddr,
-    destination: IpAddr,
+    pub destination: IpAddr,
     hop_limit: u8,
     class: u8,
     may_be_fragmented: bool,

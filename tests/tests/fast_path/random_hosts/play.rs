@@ -2,7 +2,7 @@
 //!
 //! After each step, the log gets the datagrams that the sockets have received, the headers on the link of each party, and the routers that the
 //! first node has used. The round trips that keep a flow on the fast path are not in the log, since their number depends on timing.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -16,16 +16,17 @@ use nix::sys::socket::{
 };
 
 use super::flows::{
-    Burst, Connection, Course, Datagram, End, Family, Form, Oddity, Party, PlannedFlow, Step,
+    Burst, Connection, Course, Datagram, End, Family, Form, NEW_FLOW_PORTS, NewFlowDatagram,
+    Oddity, Party, PlannedFlow, Step,
 };
-use super::frames::{Addressing, Frame, IpPacket, MacAddress, craft};
+use super::frames::{Addressing, Frame, IpPacket, UNKNOWN_MAC, craft};
 use super::shape::{Admission, Shape};
 use super::testbed::{DISCARD_PORT, Station, Testbed};
 use crate::fast_path::traffic::{ROUND_TRIPS, RoundTrips, Streams, TIMEOUT};
 
 /// The payload of [`RoundTrips`]. A rule that lets one of them pass lets all pass.
 const ROUND_TRIP_PAYLOAD: [u8; Datagram::ORDINARY.length] = [7; Datagram::ORDINARY.length];
-/// Enough to renew the records of a flow, and for its packets to skip the host end of a pod's link.
+/// Enough to renew the records of a flow.
 const REFRESHING_ROUND_TRIPS: usize = 8;
 /// Each byte of a datagram is its number. The numbers start after that of the round trips.
 const FIRST_NUMBER: u8 = 10;
@@ -34,7 +35,13 @@ const ALWAYS_FITS: usize = 1200;
 const SEGMENTS: usize = 3;
 const IMPERSONATIONS: usize = 3;
 const SOCKET_BUFFER: usize = 4 << 20;
-const UNKNOWN_MAC: MacAddress = [0x02, 0, 0, 0, 0, 0x99];
+
+/// Whether a log shows the order of frames.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    Compared,
+    Ignored,
+}
 
 pub struct Player<'a> {
     testbed: &'a Testbed<'a>,
@@ -99,8 +106,8 @@ impl<'a> Player<'a> {
 
     fn play_udp(&mut self, steps: &[Step]) -> Result {
         let mut sockets = UdpEnds {
-            client: self.bind_udp(End::Client)?,
-            server: Some(self.bind_udp(End::Server)?),
+            client: self.bind_udp(End::Client, self.flow.socket_address(End::Client).port())?,
+            server: Some(self.bind_udp(End::Server, self.flow.port)?),
             target: self.flow.target(),
             seen_client: None,
             is_busy: false,
@@ -114,6 +121,8 @@ impl<'a> Player<'a> {
                 Step::BecomeBusy => self.become_busy(&mut sockets)?,
                 Step::Send(burst) => self.send_burst(&sockets, burst)?,
                 Step::Impersonate => self.impersonate(&sockets)?,
+                Step::StartFlows(datagrams) => self.start_flows(&sockets, datagrams)?,
+                Step::SendDamaged(end) => self.send_damaged(&sockets, *end)?,
                 Step::CloseServer => {
                     sockets.server = None;
                     sockets.is_busy = false;
@@ -125,8 +134,8 @@ impl<'a> Player<'a> {
     }
 
     /// The socket is not connected, so that the hash of its packets is not random, and no ICMP error fails a later call.
-    fn bind_udp(&self, end: End) -> Result<UdpSocket> {
-        let address = self.flow.socket_address(end);
+    fn bind_udp(&self, end: End, port: u16) -> Result<UdpSocket> {
+        let address = (self.flow.socket_address(end).ip(), port);
         let socket = self.station(end).space.run(|| UdpSocket::bind(address))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER)?;
@@ -135,8 +144,10 @@ impl<'a> Player<'a> {
     }
 
     fn become_busy(&mut self, sockets: &mut UdpEnds) -> Result {
-        for sender in [End::Client, End::Server] {
-            self.send_datagram(sockets, sender, Datagram::ORDINARY, &ROUND_TRIP_PAYLOAD)?;
+        for end in [End::Client, End::Server] {
+            if let Some(sender) = sockets.sender(end) {
+                self.send_datagram(sender, Datagram::ORDINARY, &ROUND_TRIP_PAYLOAD)?;
+            }
             let arrivals = self.observe_udp(sockets)?;
             if arrivals == 0 {
                 return Ok(());
@@ -174,20 +185,68 @@ impl<'a> Player<'a> {
     }
 
     fn send_burst(&mut self, sockets: &UdpEnds, burst: &Burst) -> Result {
-        let gate = self.testbed.gate(self.flow.party(burst.sender));
+        let Some(sender) = sockets.sender(burst.sender) else {
+            return Ok(());
+        };
+        let send_all = |player: &mut Self| {
+            burst
+                .datagrams
+                .iter()
+                .try_for_each(|datagram| player.send_numbered(sender, *datagram))
+        };
         if burst.is_gated {
-            gate.close()?;
+            self.send_as_batch(burst.sender, send_all)
+        } else {
+            send_all(self)
         }
-        for datagram in &burst.datagrams {
-            let payload = self.next_payload(*datagram);
-            self.send_datagram(sockets, burst.sender, *datagram, &payload)?;
-            // An error with a lower MTU changes how the sender treats the next datagram.
-            if datagram.length > ALWAYS_FITS {
-                self.settle()?;
+    }
+
+    /// The log has the order of the datagrams within each new flow, since different flows may overtake each other.
+    fn start_flows(&mut self, sockets: &UdpEnds, datagrams: &[NewFlowDatagram]) -> Result {
+        let mut clients = BTreeMap::new();
+        for port in NEW_FLOW_PORTS {
+            clients.insert(port, self.bind_udp(End::Client, port)?);
+        }
+        self.send_as_batch(End::Client, |player| {
+            for NewFlowDatagram {
+                source_port,
+                datagram,
+            } in datagrams
+            {
+                let sender = Sender {
+                    socket: &clients[source_port],
+                    ..sockets.client_as_sender()
+                };
+                player.send_numbered(sender, *datagram)?;
             }
+            Ok(())
+        })?;
+        self.settle()?;
+        if let Some(server) = &sockets.server {
+            let mut arrivals = take_arrivals(server)?;
+            arrivals.sort_by_key(|arrival| arrival.source);
+            self.log_arrivals(End::Server, &arrivals);
         }
-        if burst.is_gated {
-            gate.open()?;
+        self.log_headers(Order::Ignored)
+    }
+
+    /// Holds back what `send` sends from this end, so that the first node gets it at once, unless the slow path would then reorder it.
+    fn send_as_batch(&mut self, end: End, send: impl FnOnce(&mut Self) -> Result) -> Result {
+        if self.shape.reorders_batches {
+            return send(self);
+        }
+        let gate = self.testbed.gate(self.flow.party(end));
+        gate.close()?;
+        send(self)?;
+        gate.open()
+    }
+
+    fn send_numbered(&mut self, sender: Sender<'_>, datagram: Datagram) -> Result {
+        let payload = self.next_payload(datagram);
+        self.send_datagram(sender, datagram, &payload)?;
+        // An error with a lower MTU changes how the sender treats the next datagram.
+        if datagram.length > ALWAYS_FITS {
+            self.settle()?;
         }
         Ok(())
     }
@@ -203,78 +262,83 @@ impl<'a> Player<'a> {
         payload
     }
 
-    /// Does nothing for a server that is closed, or knows no client.
-    fn send_datagram(
-        &mut self,
-        sockets: &UdpEnds,
-        sender: End,
-        datagram: Datagram,
-        payload: &[u8],
-    ) -> Result {
-        let Some((socket, destination)) = sockets.socket_and_peer(sender) else {
-            return Ok(());
-        };
-        if let Form::Crafted(oddity) = datagram.form {
-            let mut addressing = self.addressing(sender, destination);
-            match oddity {
-                Oddity::ForgedSourceMac => addressing.source_mac = UNKNOWN_MAC,
-                Oddity::UnknownDestinationMac => addressing.destination_mac = UNKNOWN_MAC,
-                Oddity::ForgedSourceAddress => addressing
-                    .source
-                    .set_ip(self.flow.family.select("10.32.1.99", "fd32:0:0:1::99")),
-                Oddity::Options | Oddity::NoChecksum => {}
-            }
-            return self
-                .station(sender)
-                .tap
-                .send(&craft(&addressing, datagram, payload)?);
+    fn send_datagram(&mut self, sender: Sender<'_>, datagram: Datagram, payload: &[u8]) -> Result {
+        if matches!(datagram.form, Form::Crafted(_)) {
+            let frame = craft(self.addressing(sender)?, datagram, payload)?;
+            return self.station(sender.end).tap.send(&frame);
         }
-        configure(socket, self.flow.family, datagram)?;
+        configure(sender.socket, self.flow.family, datagram)?;
         // For example, the sender's kernel refuses segments above a path MTU that it has learned.
-        if let Err(error) = socket.send_to(payload, destination) {
+        if let Err(error) = sender.socket.send_to(payload, sender.destination) {
             self.note(format!(
-                "{sender:?} cannot send datagram {}: {error}",
-                payload[0]
+                "{:?} cannot send datagram {}: {error}",
+                sender.end, payload[0]
             ));
         }
         Ok(())
     }
 
     /// The addresses that the kernel of the sender would use.
-    fn addressing(&self, sender: End, destination: SocketAddr) -> Addressing {
-        let station = self.station(sender);
+    fn addressing(&self, sender: Sender<'_>) -> Result<Addressing> {
+        let station = self.station(sender.end);
         let mut destination_mac = station.gateway_mac;
-        if self.flow.party(sender).is_on_first_node() {
+        if self.flow.party(sender.end).is_on_first_node() {
             for party in [Party::Local, Party::Neighbour] {
-                if party.address(self.flow.family) == destination.ip() {
+                if party.address(self.flow.family) == sender.destination.ip() {
                     destination_mac = self.testbed.stations[&party].mac;
                 }
             }
         }
-        Addressing {
+        Ok(Addressing {
             source_mac: station.mac,
             destination_mac,
-            source: self.flow.socket_address(sender),
-            destination,
-        }
+            source: sender.socket.local_addr()?,
+            destination: sender.destination,
+        })
     }
 
     /// The forger runs on the processor to which RPS moves the genuine frames, so both meet the same variables of the programs.
     fn impersonate(&mut self, sockets: &UdpEnds) -> Result {
         let forger = &self.testbed.stations[&Party::Neighbour];
-        let addressing = self.addressing(End::Client, sockets.target);
+        let client = sockets.client_as_sender();
+        let addressing = self.addressing(client)?;
         for _ in 0..IMPERSONATIONS {
             let forged = craft(
-                &addressing,
+                addressing,
                 Datagram::ORDINARY,
                 &self.next_payload(Datagram::ORDINARY),
             )?;
             self.testbed
                 .processors
                 .run_on_other(|| forger.tap.send(&forged))?;
-            let payload = self.next_payload(Datagram::ORDINARY);
-            self.send_datagram(sockets, End::Client, Datagram::ORDINARY, &payload)?;
+            self.send_numbered(client, Datagram::ORDINARY)?;
             self.settle()?;
+        }
+        Ok(())
+    }
+
+    /// Except for its damage, each frame equals those that the programs have recorded. An intact one renews the record. The frames of the
+    /// far pod test the third node.
+    fn send_damaged(&mut self, sockets: &UdpEnds, end: End) -> Result {
+        let Some(sender) = sockets.sender(end) else {
+            return Ok(());
+        };
+        let mut tap = &self.station(end).tap;
+        let mut addressing = self.addressing(sender)?;
+        let mut datagram = Datagram::ORDINARY;
+        let switch = &self.testbed.switch;
+        if let Some(last_hop) = switch.last_hops.get(&self.flow.party(end)) {
+            tap = &switch.tap;
+            addressing.source_mac = *last_hop;
+            addressing.destination_mac = switch.first_node_mac;
+            datagram.hop_limit -= 1;
+        }
+        for oddity in [Oddity::WrongHeaderChecksum, Oddity::UnknownDestinationMac] {
+            for form in [Form::Crafted(oddity), Form::Ordinary] {
+                datagram.form = form;
+                tap.send(&craft(addressing, datagram, &self.next_payload(datagram))?)?;
+                self.settle()?;
+            }
         }
         Ok(())
     }
@@ -282,42 +346,37 @@ impl<'a> Player<'a> {
     /// Logs what has arrived since the last call. Returns the number of datagrams that the sockets have received.
     fn observe_udp(&mut self, sockets: &mut UdpEnds) -> Result<usize> {
         self.settle()?;
-        let mut arrivals = 0;
+        let mut requests = Vec::new();
         if let Some(server) = &sockets.server {
-            let sources = self.log_datagrams(End::Server, server)?;
-            arrivals += sources.len();
-            sockets.seen_client = sockets.seen_client.or(sources.first().copied());
+            requests = take_arrivals(server)?;
         }
-        arrivals += self.log_datagrams(End::Client, &sockets.client)?.len();
-        self.log_headers()?;
+        if sockets.seen_client.is_none() {
+            sockets.seen_client = requests.first().map(|request| request.source);
+        }
+        let replies = take_arrivals(&sockets.client)?;
+        self.log_arrivals(End::Server, &requests);
+        self.log_arrivals(End::Client, &replies);
+        self.log_headers(Order::Compared)?;
         self.log_routers()?;
-        Ok(arrivals)
+        Ok(requests.len() + replies.len())
     }
 
-    /// Empties the socket. Returns the source of each datagram.
-    fn log_datagrams(&mut self, receiver: End, socket: &UdpSocket) -> Result<Vec<SocketAddr>> {
-        let mut sources = Vec::new();
-        let mut buffer = [0; 8192];
-        socket.set_nonblocking(true)?;
-        loop {
-            let (length, source) = match socket.recv_from(&mut buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                received => received?,
-            };
-            let mut numbers = buffer[..length].to_vec();
-            numbers.dedup();
+    fn log_arrivals(&mut self, receiver: End, arrivals: &[Arrival]) {
+        for Arrival {
+            source,
+            length,
+            numbers,
+        } in arrivals
+        {
             self.note(format!(
                 "{receiver:?} reads datagram {numbers:?} of {length} bytes from {source}"
             ));
-            sources.push(source);
         }
-        socket.set_nonblocking(false)?;
-        Ok(sources)
     }
 
     /// Logs the frames of the flow on the link of each party. Equal ones count once, because it is no difference where a packet with several
-    /// segments is split. Only UDP datagrams keep their order: errors come from several hosts, and TCP depends on timing.
-    fn log_headers(&mut self) -> Result {
+    /// segments is split. The order of errors is ignored, because they come from several hosts.
+    fn log_headers(&mut self, order: Order) -> Result {
         for (party, station) in &self.testbed.stations {
             let mut ordered = Vec::new();
             let mut unordered = BTreeSet::new();
@@ -333,10 +392,16 @@ impl<'a> Player<'a> {
                 if !is_error && !self.is_of_flow(packet) && !packet.is_later_fragment() {
                     continue;
                 }
+                // The bridge floods a frame for an unknown MAC, whereas the fast path may spare the pods that it is not meant for.
+                if frame.destination_mac == UNKNOWN_MAC
+                    && packet.destination != party.address(self.flow.family)
+                {
+                    continue;
+                }
                 let source = self.testbed.name_of(frame.source_mac);
                 let destination = self.testbed.name_of(frame.destination_mac);
                 let line = format!("{party:?} sees {source} > {destination}, {packet}");
-                if is_error || matches!(self.flow.course, Course::Tcp(_)) {
+                if is_error || order == Order::Ignored {
                     unordered.insert(line);
                 } else {
                     ordered.push(line);
@@ -373,6 +438,7 @@ impl<'a> Player<'a> {
         ports.any(|port| self.flow.has_port(port))
     }
 
+    /// The order of the segments depends on timing.
     fn play_tcp(&mut self, connection: &Connection) -> Result {
         let streams = self.connect(connection)?;
         if let Some(streams) = &streams {
@@ -394,7 +460,7 @@ impl<'a> Player<'a> {
             close_direction(client, server)?;
             close_direction(server, client)?;
             self.settle()?;
-            self.log_headers()?;
+            self.log_headers(Order::Ignored)?;
         }
         Ok(())
     }
@@ -413,7 +479,7 @@ impl<'a> Player<'a> {
         }
         let client = self.start_connecting()?;
         self.settle()?;
-        self.log_headers()?;
+        self.log_headers(Order::Ignored)?;
         // Only a connected socket has a peer.
         let (Some(listener), Ok(_)) = (listener, client.peer_addr()) else {
             self.note("no connection".to_owned());
@@ -495,27 +561,78 @@ struct UdpEnds {
 }
 
 impl UdpEnds {
-    fn socket_and_peer(&self, sender: End) -> Option<(&UdpSocket, SocketAddr)> {
-        match sender {
-            End::Client => Some((&self.client, self.target)),
-            End::Server => self.server.as_ref().zip(self.seen_client),
+    /// `None` for a server that is closed, or knows no client.
+    fn sender(&self, end: End) -> Option<Sender<'_>> {
+        match end {
+            End::Client => Some(self.client_as_sender()),
+            End::Server => Some(Sender {
+                end,
+                socket: self.server.as_ref()?,
+                destination: self.seen_client?,
+            }),
+        }
+    }
+
+    fn client_as_sender(&self) -> Sender<'_> {
+        Sender {
+            end: End::Client,
+            socket: &self.client,
+            destination: self.target,
         }
     }
 }
 
 impl RoundTrips for UdpEnds {
     fn round_trip(&self, bytes: &[u8]) -> Result {
-        let (server, seen_client) = self
-            .socket_and_peer(End::Server)
+        let server = self
+            .sender(End::Server)
             .context("the server cannot answer")?;
         let mut buffer = vec![0; bytes.len()];
         self.client.send_to(bytes, self.target)?;
-        uninterrupted(|| server.recv(&mut buffer)).context("no request")?;
-        server.send_to(&buffer, seen_client)?;
+        uninterrupted(|| server.socket.recv(&mut buffer)).context("no request")?;
+        server.socket.send_to(&buffer, server.destination)?;
         uninterrupted(|| self.client.recv(&mut buffer)).context("no echo")?;
         ensure!(buffer == bytes, "the echo differs");
         Ok(())
     }
+}
+
+/// A socket of one end, and the address to which it sends.
+#[derive(Clone, Copy)]
+struct Sender<'a> {
+    end: End,
+    socket: &'a UdpSocket,
+    destination: SocketAddr,
+}
+
+/// A datagram that a socket has received.
+struct Arrival {
+    source: SocketAddr,
+    length: usize,
+    /// Its bytes without repetitions: only its number, unless it was corrupted.
+    numbers: Vec<u8>,
+}
+
+/// Empties the socket.
+fn take_arrivals(socket: &UdpSocket) -> Result<Vec<Arrival>> {
+    let mut arrivals = Vec::new();
+    let mut buffer = [0; 8192];
+    socket.set_nonblocking(true)?;
+    loop {
+        let (length, source) = match socket.recv_from(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            received => received?,
+        };
+        let mut numbers = buffer[..length].to_vec();
+        numbers.dedup();
+        arrivals.push(Arrival {
+            source,
+            length,
+            numbers,
+        });
+    }
+    socket.set_nonblocking(false)?;
+    Ok(arrivals)
 }
 
 /// Sets the options with which a socket sends such a datagram.

@@ -23,11 +23,20 @@ pub struct Processors {
     other: usize,
     /// Is connected to itself.
     sentinel: UdpSocket,
+    /// Those on which the thread could run before.
+    allowed: CpuSet,
+}
+
+/// The thread goes on to run other cases.
+impl Drop for Processors {
+    fn drop(&mut self) {
+        sched_setaffinity(CALLING_THREAD, &self.allowed).unwrap();
+    }
 }
 
 impl Processors {
-    /// Binds the calling thread to its processor, and with it the threads and programs that it starts. A sender on another processor could
-    /// take over the packets in a queueing discipline, and reorder them.
+    /// Binds the calling thread to its processor until the result is dropped, and with it the threads and programs that it starts. A sender
+    /// on another processor could take over the packets in a queueing discipline, and reorder them.
     pub fn bind_thread() -> Result<Self> {
         let allowed = sched_getaffinity(CALLING_THREAD)?;
         let own = sched_getcpu()?;
@@ -41,6 +50,7 @@ impl Processors {
             own,
             other: other.unwrap_or(own),
             sentinel,
+            allowed,
         })
     }
 

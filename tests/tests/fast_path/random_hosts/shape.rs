@@ -23,6 +23,8 @@ const THIRD_NODE: &str = "192.0.2.13";
 const ESP_ALGORITHMS: &str = "enc 'cbc(aes)' 0x000102030405060708090a0b0c0d0e0f \
     auth-trunc 'hmac(sha1)' 0x000102030405060708090a0b0c0d0e0f10111213 96";
 const ESP_MARK: &str = "0x100";
+/// The text in the status for a kernel without tcx, and for an uplink with filters.
+const MISSING_PROGRAM: &str = "is missing or not the only one";
 const QDISCS: [&str; 3] = ["pfifo", "htb", "tbf rate 10gbit burst 1mb limit 10mb"];
 
 /// The kind of the link with the first node's address.
@@ -34,6 +36,8 @@ pub enum Uplink {
     Bridge,
     Vlan,
     Bond,
+    /// The daemon does not know this kind as harmless.
+    Vxlan,
 }
 
 /// The ingredients that not every kernel has.
@@ -83,14 +87,6 @@ pub enum Admission {
     Required,
 }
 
-/// Whether the packets of an admitted connection pass the VXLAN device.
-pub enum DevicePath {
-    Skipped,
-    /// The status must name the device.
-    Used,
-    Either,
-}
-
 #[derive(Default)]
 pub struct Shape {
     pub uplink: Uplink,
@@ -98,15 +94,17 @@ pub struct Shape {
     pub changes: Vec<Change>,
     /// Texts for the obstacles that keep all connections on the slow path. The status must have one of them.
     pub obstacles: Vec<&'static str>,
+    /// Texts for the obstacles of the shortcut past the VXLAN device. Without `obstacles`, the status must have one of them.
+    pub shortcut_obstacles: Vec<&'static str>,
     /// Whether packets can move to the other processor.
     pub steers_packets: bool,
+    /// Whether the slow path itself reorders packets that arrive together.
+    pub reorders_batches: bool,
     /// The chains of the first node, until they become one of the `changes`.
     chains: Vec<Chain>,
     /// The first ports of the flows for which a rule may have to see each packet.
     flows_with_per_packet_rules: BTreeSet<u16>,
     uplink_has_programs: bool,
-    device_has_obstacle: bool,
-    marks_all_packets: bool,
 }
 
 impl Shape {
@@ -120,6 +118,9 @@ impl Shape {
             uplink_has_programs: kernel.has_tcx,
             ..Self::default()
         };
+        if !kernel.has_tcx {
+            shape.shortcut_obstacles.push(MISSING_PROGRAM);
+        }
         let has_bridge_netfilter = focus.is_some() || !random.one_in(3);
         if !has_bridge_netfilter {
             let set = |value: u8| {
@@ -141,7 +142,8 @@ impl Shape {
             }
         }
         match focus {
-            Some(Focus::LocalService) => {}
+            Some(Focus::LocalService | Focus::DamagedFrames) => {}
+            Some(Focus::NewFlowsInBatches) => shape.add_gro_on_uplink(),
             Some(Focus::SteeredForgery) => shape.add_steering("cbr0"),
             Some(Focus::Multipath) => shape.add_multipath(),
             None => shape.draw_ingredients(random, flows, kernel),
@@ -151,27 +153,33 @@ impl Shape {
         shape
     }
 
-    /// Draws the same numbers on each kernel, so that only the ingredients that a kernel lacks differ.
+    /// Draws the same numbers on each kernel, so that only the ingredients that a kernel lacks differ. Each obstacle is rare, so that about
+    /// half of the shapes have none.
     fn draw_ingredients(
         &mut self,
         random: &mut Random,
         flows: &[PlannedFlow],
         kernel: &KernelFeatures,
     ) {
-        self.uplink = match random.below(8) {
-            0 | 1 => Uplink::Macvlan,
-            2 | 3 => Uplink::Bridge,
-            4 if kernel.has_vlans => Uplink::Vlan,
-            5 if kernel.has_bonds => Uplink::Bond,
+        self.uplink = match random.below(16) {
+            0..3 => Uplink::Macvlan,
+            3..6 => Uplink::Bridge,
+            6..8 if kernel.has_vlans => Uplink::Vlan,
+            8..10 if kernel.has_bonds => Uplink::Bond,
+            10 => Uplink::Vxlan,
             _ => Uplink::Veth,
         };
+        if self.uplink == Uplink::Vxlan {
+            self.shortcut_obstacles
+                .push("the uplink eth0 is of the kind vxlan");
+        }
         self.draw_rules(random, flows);
         self.draw_routers(random, flows);
         self.draw_routes(random, flows);
         self.draw_offloads(random);
         self.draw_steering(random);
         self.draw_qdiscs(random);
-        if random.one_in(8) {
+        if random.one_in(12) {
             let flow = pick(random, flows);
             let direction = pick(random, ["fwd", "out"]);
             let wants_esp = !random.one_in(3);
@@ -199,20 +207,20 @@ impl Shape {
                 "ct state invalid drop".to_owned(),
             ));
         }
-        if random.one_in(10) {
+        if random.one_in(20) {
             let hook = pick(random, ["prerouting", "input", "output", "postrouting"]);
             self.chains.push(Chain::filter(
                 "inet",
                 hook,
                 "udp dport 8472 counter".to_owned(),
             ));
-            self.device_has_obstacle = true;
+            self.shortcut_obstacles.push("counts packets");
         }
     }
 
     /// Sends some packets through the second router.
     fn draw_routers(&mut self, random: &mut Random, flows: &[PlannedFlow]) {
-        if random.one_in(4) {
+        if random.one_in(10) {
             self.add_multipath();
         }
         if !random.one_in(3) {
@@ -250,7 +258,7 @@ impl Shape {
         );
         let rule = "iifname \"cbr0\" meta mark set meta mark | 0x40000".to_owned();
         self.chains.push(Chain::filter("inet", "forward", rule));
-        self.marks_all_packets = true;
+        self.shortcut_obstacles.push("multipath route");
     }
 
     fn draw_routes(&mut self, random: &mut Random, flows: &[PlannedFlow]) {
@@ -295,8 +303,7 @@ impl Shape {
     fn draw_offloads(&mut self, random: &mut Random) {
         let local = Place::Party(Party::Local);
         if random.one_in(2) {
-            self.switch_off(Place::Router, "n1", "tso");
-            self.switch_on(Place::FirstNode, "$CABLE", "gro");
+            self.add_gro_on_uplink();
         }
         if random.one_in(5) {
             self.switch_off(local, "eth0", "tso");
@@ -306,8 +313,12 @@ impl Shape {
             self.switch_off(Place::FirstNode, "$LOCAL_PORT", "tso");
             self.switch_on(local, "eth0", "gro");
         }
-        if random.one_in(6) {
-            self.switch_off(Place::FirstNode, DEVICE, "gro");
+        if random.one_in(20) {
+            self.switch_on(Place::FirstNode, DEVICE, "gro");
+            self.shortcut_obstacles
+                .push("vxlan.heddle merges arriving segments");
+            // Packets that a tap has cloned miss the queue of GRO (`gro_cells_receive` in net/core/gro_cells.c).
+            self.reorders_batches = true;
         }
         let veths = [
             (Place::FirstNode, "$CABLE"),
@@ -324,10 +335,17 @@ impl Shape {
         if random.one_in(8) {
             self.switch_off(Place::FirstNode, "cbr0", "tx");
         }
-        if random.one_in(12) {
+        if random.one_in(20) {
             self.switch_off(Place::FirstNode, DEVICE, "tx-checksum-ip-generic");
-            self.device_has_obstacle = true;
+            self.shortcut_obstacles
+                .push("vxlan.heddle has no checksum offloading");
         }
+    }
+
+    /// With GRO, the first node takes the packets of one poll through each stage together.
+    fn add_gro_on_uplink(&mut self) {
+        self.switch_off(Place::Router, "n1", "tso");
+        self.switch_on(Place::FirstNode, "$CABLE", "gro");
     }
 
     fn switch_on(&mut self, place: Place, link: &str, feature: &str) {
@@ -352,8 +370,8 @@ impl Shape {
             ("eth0", 8),
             ("$LOCAL_PORT", 5),
             ("$NEIGHBOUR_PORT", 5),
-            ("cbr0", 12),
-            (DEVICE, 8),
+            ("cbr0", 20),
+            (DEVICE, 20),
         ] {
             if random.one_in(rarity) {
                 self.add_steering(link);
@@ -369,14 +387,16 @@ impl Shape {
         );
         self.steers_packets = true;
         match link {
-            "cbr0" => self.obstacles.push("receive packet steering"),
-            DEVICE => self.device_has_obstacle = true,
+            "cbr0" => self.obstacles.push("cbr0 has receive packet steering"),
+            DEVICE => self
+                .shortcut_obstacles
+                .push("vxlan.heddle has receive packet steering"),
             _ => {}
         }
     }
 
     fn draw_qdiscs(&mut self, random: &mut Random) {
-        for (link, rarity) in [("eth0", 4), ("$LOCAL_PORT", 5), ("cbr0", 20), (DEVICE, 12)] {
+        for (link, rarity) in [("eth0", 4), ("$LOCAL_PORT", 5), ("cbr0", 20), (DEVICE, 20)] {
             if !random.one_in(rarity) {
                 continue;
             }
@@ -386,17 +406,20 @@ impl Shape {
                 format!("tc qdisc delete dev {link} root"),
             );
             match link {
-                "cbr0" => self.obstacles.push("queueing discipline"),
-                DEVICE => self.device_has_obstacle = true,
+                "cbr0" => self.obstacles.push("cbr0 has a queueing discipline"),
+                DEVICE => self
+                    .shortcut_obstacles
+                    .push("vxlan.heddle has a queueing discipline"),
                 _ => {}
             }
         }
-        if random.one_in(12) {
+        if random.one_in(20) {
             self.change_node(
                 "tc qdisc add dev eth0 clsact".to_owned(),
                 "tc qdisc delete dev eth0 clsact".to_owned(),
             );
             self.uplink_has_programs = false;
+            self.shortcut_obstacles.push(MISSING_PROGRAM);
         }
     }
 
@@ -498,19 +521,6 @@ impl Shape {
             return Admission::Possible;
         }
         Admission::Required
-    }
-
-    /// For a connection that no rule for a flow matches.
-    pub fn device_path(&self) -> DevicePath {
-        if !self.uplink_has_programs {
-            DevicePath::Either
-        } else if self.device_has_obstacle {
-            DevicePath::Used
-        } else if self.marks_all_packets {
-            DevicePath::Either
-        } else {
-            DevicePath::Skipped
-        }
     }
 }
 

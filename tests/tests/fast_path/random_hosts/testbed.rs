@@ -13,7 +13,9 @@ use super::frames::{MacAddress, Tap};
 use super::processors::Processors;
 use super::shape::{Place, SECOND_ROUTER, Shape, Uplink};
 use crate::fast_path::gate::Gate;
-use crate::fast_path::traffic::{BusyFlow, Flow, wait_for_links};
+use crate::fast_path::traffic::{
+    BusyFlow, Flow, NewFlows, wait_for_links, wait_until_redirects_are_off,
+};
 use crate::network_policy::testbed::send_all_errors;
 
 /// The pods with the positions of their nodes, in the order that gives them the addresses of [`Party::address`].
@@ -46,11 +48,37 @@ impl Station {
     }
 }
 
+/// The means to send frames to the first node as if they came from another host, past the hosts that would drop damaged ones.
+pub struct Switch {
+    pub tap: Tap,
+    pub first_node_mac: MacAddress,
+    /// The source of the frames of each party whose packets are not in VXLAN.
+    pub last_hops: BTreeMap<Party, MacAddress>,
+}
+
+impl Switch {
+    fn new(cluster: &Cluster) -> Result<Self> {
+        let router = cluster.fabric.space();
+        Ok(Self {
+            tap: Tap::open_for_sending(router, "sw1")?,
+            first_node_mac: mac_of(cluster.members[0].node.space(), "eth0")?,
+            last_hops: BTreeMap::from([
+                (
+                    Party::Direct,
+                    mac_of(cluster.members[1].node.space(), "eth0")?,
+                ),
+                (Party::Outside, mac_of(router, "sw1")?),
+            ]),
+        })
+    }
+}
+
 pub struct Testbed<'a> {
     pub processors: &'a Processors,
     pub stations: BTreeMap<Party, Station>,
     /// Gets the frames that the first node sends to its switch.
     pub wire: Tap,
+    pub switch: Switch,
     /// The two testbeds have different MACs, so their logs have these names.
     mac_names: BTreeMap<MacAddress, String>,
     /// Assignments of the variables that the commands of a shape use.
@@ -97,9 +125,15 @@ impl<'a> Testbed<'a> {
             host_end(&pods[&Party::Neighbour])?,
             processors.mask_of_other()
         );
+        let switch_port = if uplink == Uplink::Vxlan {
+            "tunnel"
+        } else {
+            "n1"
+        };
         let testbed = Self {
             processors,
-            wire: Tap::open(cluster.fabric.space(), "n1")?,
+            wire: Tap::open(cluster.fabric.space(), switch_port)?,
+            switch: Switch::new(&cluster)?,
             mac_names: name_macs(&cluster, &stations)?,
             stations,
             variables,
@@ -132,8 +166,15 @@ impl<'a> Testbed<'a> {
         Ok(())
     }
 
-    /// A host without a final link-local address delays the packets for which it has to find a neighbour.
-    pub fn wait_for_final_addresses(&self) -> Result {
+    /// Waits for the changes after the start that a flow would notice.
+    pub fn wait_until_stable(&self) -> Result {
+        for (member, peer) in self.cluster.members.iter().zip(["n2", "n1"]) {
+            member.wait_for("the direct path", |status| {
+                status["peers"][peer]["path"] == "direct"
+            })?;
+        }
+        wait_until_redirects_are_off(&self.member().node)?;
+        // A host without a final link-local address delays the packets for which it has to find a neighbour.
         self.spaces().try_for_each(wait_for_final_addresses)
     }
 
@@ -183,8 +224,14 @@ impl<'a> Testbed<'a> {
 
     /// A new flow through VXLAN that no rule for a planned flow matches.
     pub fn control_flow(&self) -> Result<Flow> {
+        let NewFlows(client, server) = self.new_control_flows()?;
+        Flow::new(client, server)
+    }
+
+    /// Another control flow for each round trip.
+    pub fn new_control_flows(&self) -> Result<NewFlows<'_>> {
         let busy_flow = self.busy_flow.as_ref().context("the testbed is idle")?;
-        Flow::new(&self.busy_pod.pod, busy_flow.server.address())
+        Ok(NewFlows(&self.busy_pod.pod, busy_flow.server.address()))
     }
 
     /// The last queue before the first node, for the packets of a sender.
@@ -223,23 +270,37 @@ fn replace_uplink(cluster: &Cluster, uplink: Uplink) -> Result<&'static str> {
         Uplink::Bond => {
             "ip link add eth0 type bond mode active-backup; ip link set cable master eth0"
         }
+        // GRO would reorder the packets that a tap has cloned.
+        Uplink::Vxlan => {
+            "ip link set cable mtu 1550
+            ip address add 198.51.100.2/30 dev cable
+            ip link add eth0 mtu 1500 type vxlan id 7 remote 198.51.100.1 dstport 4789 nolearning
+            ethtool -K eth0 gro off"
+        }
     };
+    // A veth without an address must not answer ARP for that of the uplink. A VLAN would inherit that, so it is switched off last.
+    let arp = if uplink == Uplink::Vxlan { "on" } else { "off" };
     let node = &cluster.members[0].node;
-    // The veth must not answer ARP for the address of the uplink. A VLAN would inherit that, so it is switched off last.
     let script = format!(
         "ip link set eth0 down
         ip address flush dev eth0
         ip link set eth0 name cable
         sysctl -qw net.ipv6.conf.cable.disable_ipv6=1
         {addition}
-        ip link set cable arp off up"
+        ip link set cable arp {arp} up"
     );
     sh(node.space(), &script)?;
-    if uplink == Uplink::Vlan {
-        let script =
-            "ip link set n1 nomaster; ip link add tagged link n1 up master sw1 type vlan id 7";
-        sh(cluster.fabric.space(), script)?;
-    }
+    let counterpart = match uplink {
+        Uplink::Vlan => "ip link set n1 nomaster; ip link add tagged link n1 up master sw1 type vlan id 7",
+        Uplink::Vxlan => {
+            "ip link set n1 nomaster mtu 1550
+            ip address add 198.51.100.1/30 dev n1
+            ip link add tunnel mtu 1500 up master sw1 type vxlan id 7 remote 198.51.100.2 dstport 4789 nolearning
+            ethtool -K tunnel gro off"
+        }
+        Uplink::Veth | Uplink::Macvlan | Uplink::Bridge | Uplink::Bond => "",
+    };
+    sh(cluster.fabric.space(), counterpart)?;
     cluster.fabric.address(node, 1, 11)?;
     Ok("cable")
 }
