@@ -1,7 +1,8 @@
 //! Follows the names and the networks that `host-local` stores beside its leases.
 //!
 //! inotify reports which files of the two directories have changed, and only these are read again. All files are read
-//! at an interval, after lost events, and whenever inotify is not available.
+//! at an interval, after lost events, and whenever inotify is not available. One start of a container causes several
+//! reads, so a read that finds the former content says so, and its caller has nothing to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,22 +40,26 @@ type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub names: LeaseNames,
-    pub members: BTreeMap<IpAddr, Arc<LocalMember>>,
+    pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
 }
 
-impl From<StoredDetails> for Leases {
-    fn from(stored: StoredDetails) -> Self {
-        let mut members = members::of_leases(&stored);
-        let mut leases = Self::default();
+impl From<&StoredDetails> for Leases {
+    fn from(stored: &StoredDetails) -> Self {
+        let names = stored
+            .iter()
+            .map(|(address, details)| (*address, listed_names(details)));
+        let mut members = members::of_leases(stored);
+        let mut local_members = BTreeMap::new();
         for (address, details) in stored {
-            leases.names.insert(address, listed_names(&details));
-            if let Some(member) = members.remove(&address) {
+            if let Some(member) = members.remove(address) {
                 let port = identity::host_link_name(&details.owner.0);
-                let local = LocalMember { member, port };
-                leases.members.insert(address, Arc::new(local));
+                local_members.insert(*address, Arc::new(LocalMember { member, port }));
             }
         }
-        leases
+        Self {
+            names: names.collect(),
+            members: Arc::new(local_members),
+        }
     }
 }
 
@@ -79,20 +84,27 @@ pub(super) struct LeaseWatch {
     /// The instance of inotify, if there is one. The socket is a duplicate of its descriptor, only to wait for
     /// readiness: `AsyncFd` has no safe constructor.
     inotify: Option<(Inotify, UnixDatagram)>,
+    /// The result of the last [`Self::read_if_changed`]; `None` before the first call, and after a failure.
+    details: Option<StoredDetails>,
     /// `None` if changes may have been missed, so that all files have to be read.
-    known: Option<Known>,
+    tracking: Option<Tracking>,
 }
 
-/// The content of the files. Only the changed ones are read again, so that a start costs no more on a full node.
+/// What has happened to the files since the last read.
 #[derive(Debug)]
-struct Known {
-    details: StoredDetails,
+struct Tracking {
     /// The addresses whose files have had an event since the last read.
     changed: BTreeSet<IpAddr>,
     /// The watches of the names and of the leases.
     watches: [Watch; 2],
     /// When all files have to be read again.
     expiry: Instant,
+}
+
+/// Which files have to be read.
+enum Files {
+    All,
+    Of(BTreeSet<IpAddr>),
 }
 
 /// The watch of a directory.
@@ -113,7 +125,8 @@ impl LeaseWatch {
             store: NameStore::new(&leases),
             leases,
             inotify: inotify.ok(),
-            known: None,
+            details: None,
+            tracking: None,
         }
     }
 
@@ -122,31 +135,31 @@ impl LeaseWatch {
         self.store.directory()
     }
 
-    /// Reads all names on the caller's thread. [`Self::changed`] does not cover the time before the first [`Self::read`].
+    /// Reads all files on the caller's thread. [`Self::changed`] does not cover the time before the first
+    /// [`Self::read_if_changed`].
     pub fn read_blocking(&self) -> io::Result<Leases> {
-        self.store.read_all().map(Leases::from)
+        let details = self.store.read_all()?;
+        Ok(Leases::from(&details))
     }
 
-    pub async fn read(&mut self) -> io::Result<Leases> {
+    /// Returns the leases, or `None` if they equal those of the previous call. The first call, and the first one after
+    /// a failure, always return them.
+    pub async fn read_if_changed(&mut self) -> io::Result<Option<Leases>> {
         let watches = self.renew_watches();
-        let is_valid =
-            |known: &Known| Some(known.watches) == watches && Instant::now() < known.expiry;
-        let known = self.known.take().filter(is_valid);
-        let expiry = known
-            .as_ref()
-            .map_or(Instant::now() + RESYNC_INTERVAL, |known| known.expiry);
-        let store = self.store.clone();
-        let read = move || -> io::Result<_> {
-            // Only `read_all` tells a damaged file from a failure of this process.
-            let details = match known.map(|known| known.read_changed(&store)) {
-                Some(Ok(details)) => details,
-                Some(Err(_)) | None => store.read_all()?,
-            };
-            Ok((Leases::from(details.clone()), details))
+        let is_valid = |tracking: &Tracking| {
+            Some(tracking.watches) == watches && Instant::now() < tracking.expiry
         };
-        let (leases, details) = spawn_blocking(read).await??;
-        self.known = watches.map(|watches| Known {
-            details,
+        let tracking = self.tracking.take().filter(is_valid);
+        let expiry = match &tracking {
+            Some(tracking) => tracking.expiry,
+            None => Instant::now() + RESYNC_INTERVAL,
+        };
+        let leases = match tracking {
+            Some(tracking) if tracking.changed.is_empty() => None,
+            Some(tracking) => self.read_files(Files::Of(tracking.changed)).await?,
+            None => self.read_files(Files::All).await?,
+        };
+        self.tracking = watches.map(|watches| Tracking {
             changed: BTreeSet::new(),
             watches,
             expiry,
@@ -154,12 +167,30 @@ impl LeaseWatch {
         Ok(leases)
     }
 
-    /// Returns when the names may differ from those of the last [`Self::read`].
+    /// Reads files on another thread. Returns the leases, or `None` if the files have their former content.
+    async fn read_files(&mut self, files: Files) -> io::Result<Option<Leases>> {
+        let store = self.store.clone();
+        let is_first_read = self.details.is_none();
+        let mut details = self.details.take().unwrap_or_default();
+        let read = move || -> io::Result<_> {
+            let has_changed = update_details(&mut details, &store, files)?;
+            let leases = (has_changed || is_first_read).then(|| Leases::from(&details));
+            Ok((details, leases))
+        };
+        let (details, leases) = spawn_blocking(read).await??;
+        self.details = Some(details);
+        Ok(leases)
+    }
+
+    /// Returns when the files may differ from those of the last [`Self::read_if_changed`].
     pub async fn changed(&mut self) {
-        let (Some((inotify, descriptor)), Some(known)) = (&self.inotify, &self.known) else {
+        let Some((inotify, descriptor)) = &self.inotify else {
             return sleep(POLL_INTERVAL).await;
         };
-        let awaits_directory = known.watches.iter().any(|watch| watch.is_of_ancestor);
+        let Some(tracking) = &self.tracking else {
+            return sleep(POLL_INTERVAL).await;
+        };
+        let awaits_directory = tracking.watches.iter().any(|watch| watch.is_of_ancestor);
         // The loop ends with EAGAIN after the last event, upon which `async_io` waits for further ones.
         let read_relevant = || {
             loop {
@@ -171,10 +202,10 @@ impl LeaseWatch {
             }
         };
         let events = descriptor.async_io(Interest::READABLE, read_relevant);
-        match timeout_at(known.expiry, events).await {
-            Ok(Ok(events)) => note_events(&mut self.known, &events),
+        match timeout_at(tracking.expiry, events).await {
+            Ok(Ok(events)) => note_events(&mut self.tracking, &events),
             // The interval has ended, or the events cannot be read. The next read covers all files, and needs no events.
-            Ok(Err(_)) | Err(_) => self.known = None,
+            Ok(Err(_)) | Err(_) => self.tracking = None,
         }
     }
 
@@ -183,7 +214,7 @@ impl LeaseWatch {
         let (inotify, _) = self.inotify.as_ref()?;
         // The only error of this read is EAGAIN, after the last event.
         while let Ok(events) = inotify.read_events() {
-            note_events(&mut self.known, &events);
+            note_events(&mut self.tracking, &events);
         }
         let watch_or_log = |directory: &Path| {
             watch(inotify, directory)
@@ -198,25 +229,63 @@ impl LeaseWatch {
     }
 }
 
-impl Known {
-    fn read_changed(mut self, store: &NameStore) -> io::Result<BTreeMap<IpAddr, LeaseDetails>> {
-        for address in self.changed {
-            match store.details(address)? {
-                Some(details) => self.details.insert(address, details),
-                None => self.details.remove(&address),
-            };
+/// Reads files into `details`. Returns whether that has changed them.
+fn update_details(
+    details: &mut StoredDetails,
+    store: &NameStore,
+    files: Files,
+) -> io::Result<bool> {
+    if let Files::Of(addresses) = files {
+        match read_some(store, addresses) {
+            Ok(updates) => return Ok(apply_updates(details, updates)),
+            // Only `read_all` tells a damaged file from a failure of this process.
+            Err(error) => debug!(%error, "cannot read a changed lease, so all are read"),
         }
-        Ok(self.details)
     }
+    let all = store.read_all()?;
+    let has_changed = *details != all;
+    *details = all;
+    Ok(has_changed)
+}
+
+/// The details of these addresses; `None` for an address without a valid file.
+fn read_some(
+    store: &NameStore,
+    addresses: BTreeSet<IpAddr>,
+) -> io::Result<BTreeMap<IpAddr, Option<LeaseDetails>>> {
+    let mut updates = BTreeMap::new();
+    for address in addresses {
+        updates.insert(address, store.details(address)?);
+    }
+    Ok(updates)
+}
+
+/// Replaces or removes the details of some addresses. Returns whether any of them was different.
+fn apply_updates(
+    details: &mut StoredDetails,
+    updates: BTreeMap<IpAddr, Option<LeaseDetails>>,
+) -> bool {
+    let mut has_changed = false;
+    for (address, new) in updates {
+        let old = details.remove(&address);
+        if old != new {
+            has_changed = true;
+        }
+        if let Some(new) = new {
+            details.insert(address, new);
+        }
+    }
+    has_changed
 }
 
 /// Records what `events` tell about the files.
-fn note_events(known: &mut Option<Known>, events: &[InotifyEvent]) {
+fn note_events(tracking: &mut Option<Tracking>, events: &[InotifyEvent]) {
     if events.iter().any(invalidates_all) {
-        *known = None;
+        *tracking = None;
     }
-    if let Some(known) = known {
-        known.changed.extend(events.iter().filter_map(address_of));
+    if let Some(tracking) = tracking {
+        let addresses = events.iter().filter_map(address_of);
+        tracking.changed.extend(addresses);
     }
 }
 
@@ -291,7 +360,7 @@ mod tests {
     }
 
     async fn names(watch: &mut LeaseWatch) -> Vec<String> {
-        let leases = watch.read().await.unwrap();
+        let leases = watch.read_if_changed().await.unwrap().unwrap();
         leases.names.into_values().flatten().collect()
     }
 
@@ -315,6 +384,29 @@ mod tests {
 
         sleep(RESYNC_INTERVAL).await;
         assert!(names(&mut watch).await.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_finds_the_former_content_returns_nothing() {
+        let root = TempDir::new().unwrap();
+        let mut watch = LeaseWatch::new(root.path().join("heddle"));
+        let web = IpAddr::from([10, 32, 0, 2]);
+        add(&watch, web, "web");
+        assert_eq!(names(&mut watch).await, ["web"]);
+
+        let without_events = watch.read_if_changed().await.unwrap();
+        assert!(without_events.is_none());
+
+        add(&watch, web, "web");
+        let after_equal_write = watch.read_if_changed().await.unwrap();
+        assert!(after_equal_write.is_none());
+
+        sleep(RESYNC_INTERVAL).await;
+        let after_interval = watch.read_if_changed().await.unwrap();
+        assert!(after_interval.is_none());
+
+        add(&watch, web, "db");
+        assert_eq!(names(&mut watch).await, ["db"]);
     }
 
     #[test]

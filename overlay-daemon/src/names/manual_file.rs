@@ -35,17 +35,23 @@ impl ManualFile {
         file
     }
 
-    /// Tries again to read a file that was missing or unreadable, because the operator may have restored it.
-    pub fn read_if_unknown(&mut self) {
+    /// Tries again to read a file that was missing or unreadable, because the operator may have restored it. Returns
+    /// whether the content or the warning may have changed.
+    pub fn read_if_unknown(&mut self) -> bool {
         if self.content.is_some() {
-            return;
+            return false;
         }
+        let was_unreadable = self.error.is_some();
         match files::read_json(&self.path, Limit::Large) {
             Ok(content) => {
                 self.content = content;
                 self.error = None;
+                was_unreadable || self.content.is_some()
             }
-            Err(error) => self.error = Some(error),
+            Err(error) => {
+                self.error = Some(error);
+                true
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use super::members::Member;
 
 /// The members of this node according to their leases, also if its table is full. `None` while the leases cannot be read.
 #[derive(Debug, Default, PartialEq)]
-pub struct LocalMembers(pub Option<BTreeMap<IpAddr, Arc<LocalMember>>>);
+pub struct LocalMembers(pub Option<Arc<BTreeMap<IpAddr, Arc<LocalMember>>>>);
 
 /// A member on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -81,6 +81,8 @@ pub(super) struct OwnNames {
     /// Why `leases` may be outdated.
     read_error: Option<io::Error>,
     manual: ManualFile,
+    /// Whether the CIDRs, the leases or the operator's changes may differ from those that were published.
+    is_outdated: bool,
     commands: mpsc::Receiver<NameCommand>,
     refreshes: mpsc::Receiver<Refresh>,
 }
@@ -104,6 +106,7 @@ impl OwnNames {
             leases: Leases::default(),
             read_error: None,
             manual: ManualFile::open(&config.state_dir),
+            is_outdated: false,
             commands: state.open_queue(MAX_QUEUED_COMMANDS),
             refreshes: state.open_queue(MAX_QUEUED_COMMANDS),
         };
@@ -121,7 +124,7 @@ impl OwnNames {
         let mut refreshes = Vec::new();
         loop {
             self.read_files().await;
-            self.publish();
+            self.publish_if_outdated();
             for Refresh(reply) in refreshes.drain(..) {
                 // The send fails only if the client has gone.
                 let _ = reply.send(());
@@ -130,7 +133,10 @@ impl OwnNames {
                 () = self.watch.changed() => {}
                 () = sleep(RETRY_DELAY), if !self.manual.is_readable() => {}
                 1.. = self.refreshes.recv_many(&mut refreshes, MAX_QUEUED_COMMANDS) => {}
-                cidrs = wait_for_other_cidrs(&mut membership, &self.cidrs) => self.cidrs = cidrs,
+                cidrs = wait_for_other_cidrs(&mut membership, &self.cidrs) => {
+                    self.cidrs = cidrs;
+                    self.is_outdated = true;
+                }
                 Some(command) = self.commands.recv() => self.handle_command(command).await,
             }
         }
@@ -138,15 +144,23 @@ impl OwnNames {
 
     /// Reads the operator's changes and the leases, and ends the removals of names whose containers are gone.
     async fn read_files(&mut self) {
-        self.manual.read_if_unknown();
-        match self.watch.read().await {
-            Ok(leases) => self.leases = leases,
+        let has_manual_changed = self.manual.read_if_unknown();
+        if has_manual_changed {
+            self.is_outdated = true;
+        }
+        match self.watch.read_if_changed().await {
+            Ok(None) => {}
+            Ok(Some(leases)) => {
+                self.leases = leases;
+                self.read_error = None;
+                self.is_outdated = true;
+            }
             Err(error) => {
                 self.read_error = Some(error);
+                self.is_outdated = true;
                 return;
             }
         }
-        self.read_error = None;
         if let Err(problem) = self.manual.expire_removals(&self.leases.names).await {
             warn!("{problem}");
         }
@@ -273,8 +287,16 @@ impl OwnNames {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
     }
 
+    /// Publishes unless all inputs are as they were, because the work grows with the number of containers.
+    fn publish_if_outdated(&mut self) {
+        if self.is_outdated {
+            self.publish();
+        }
+    }
+
     /// Makes the table, and updates the directory and all outputs.
-    fn publish(&self) {
+    fn publish(&mut self) {
+        self.is_outdated = false;
         let records = self.manual.content().records(&self.leases.names);
         let (owned, mut foreign): (Vec<_>, Vec<_>) =
             records.partition(|record| self.owns(record.address));
@@ -286,7 +308,7 @@ impl OwnNames {
         self.publish_table(Arc::new(table));
 
         let members = match self.read_error {
-            None => Some(self.leases.members.clone()),
+            None => Some(Arc::clone(&self.leases.members)),
             Some(_) => None,
         };
         publish(&self.state.output(), LocalMembers(members));

@@ -52,8 +52,11 @@ impl OwnMembers {
 
     pub async fn run(mut self) -> Infallible {
         loop {
-            let leases = self.watch.read().await;
-            self.publish(leases);
+            match self.watch.read_if_changed().await {
+                Ok(None) => {}
+                Ok(Some(leases)) => self.publish(Ok(leases)),
+                Err(error) => self.publish(Err(error)),
+            }
             self.watch.changed().await;
         }
     }

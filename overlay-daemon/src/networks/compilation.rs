@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cni::networks::DEFAULT;
-use policy::isolation::{self, Isolation};
+use policy::Changes;
+use policy::isolation::{self, Isolation, Topology};
 
 use super::ledger::Ledger;
 use super::segment::{BridgePort, BridgePorts};
@@ -19,6 +20,9 @@ pub(super) struct Compilation {
     /// The members of the other nodes, by node.
     remote: BTreeMap<String, Arc<Members>>,
     local: BTreeMap<IpAddr, CompiledMember>,
+    ports: Arc<BridgePorts>,
+    /// Whether `local` has changed since `ports` was made.
+    are_ports_outdated: bool,
 }
 
 /// A member of this node, as the compiler has it.
@@ -35,8 +39,23 @@ impl Compilation {
         self.remote.is_empty() && self.local.is_empty()
     }
 
-    /// The ports of the local members on the bridge. Their classes are those of the last changes that were taken.
-    pub fn ports(&self) -> BridgePorts {
+    /// Compiles the rules for the current members. Returns the difference since the last call.
+    pub fn take_changes(&mut self, topology: Topology) -> Changes {
+        let changes = self.isolation.take_changes(topology);
+        if self.are_ports_outdated || !changes.is_empty() {
+            self.ports = Arc::new(self.current_ports());
+            self.are_ports_outdated = false;
+        }
+        changes
+    }
+
+    /// The ports of the local members on the bridge, as of the last [`Self::take_changes`].
+    pub fn ports(&self) -> Arc<BridgePorts> {
+        Arc::clone(&self.ports)
+    }
+
+    /// The port of each local member, with its class in the current rules.
+    fn current_ports(&self) -> BridgePorts {
         let chains = &self.isolation.rules().egress;
         let mut ports = BridgePorts::new();
         for (&address, CompiledMember { local, .. }) in &self.local {
@@ -55,6 +74,9 @@ impl Compilation {
     pub fn set_members(&mut self, remote: BTreeMap<String, Arc<Members>>, ledger: &Ledger) {
         let local = local_members(ledger, &remote);
         let mut changed: BTreeSet<IpAddr> = differences(&self.local, &local).copied().collect();
+        if !changed.is_empty() {
+            self.are_ports_outdated = true;
+        }
         let no_members = Arc::new(Members::new());
         for node in differences(&self.remote, &remote) {
             let old = self.remote.get(node).unwrap_or(&no_members);

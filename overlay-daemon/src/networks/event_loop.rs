@@ -188,7 +188,7 @@ impl<H: Host> EventLoop<H> {
             Problem::new("networks", "the leases of the containers cannot be read")
         })?;
         let directory = self.directory.read();
-        let peers: Vec<&str> = directory
+        let peers: BTreeSet<&str> = directory
             .index
             .entries()
             .map(|(node, _)| node)
@@ -245,7 +245,7 @@ impl<H: Host> EventLoop<H> {
         }
         let topology = self.topology();
         let surroundings = self.surroundings(&topology);
-        let changes = self.compilation.isolation.take_changes(topology);
+        let changes = self.compilation.take_changes(topology);
         let kernel = match &mut self.kernel {
             Some(kernel) => kernel,
             unopened => {

@@ -2,6 +2,8 @@
 //!
 //! A table is patched if it is intact and its content is known, and replaced if not, or if the patch fails.
 
+use std::sync::Arc;
+
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
@@ -91,7 +93,7 @@ impl<H: Host> Kernel<H> {
     /// Updates `bridge heddle_networks`, or deletes it if all local containers are in the default network.
     pub fn write_ports(
         &mut self,
-        ports: BridgePorts,
+        ports: Arc<BridgePorts>,
         isolation: &Isolation,
     ) -> netlink::Result<()> {
         let has_same_ports = self.segment.as_ref().is_some_and(|old| old.ports == ports);

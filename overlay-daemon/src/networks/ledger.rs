@@ -30,7 +30,7 @@ pub(super) struct Ledger {
     stored: Option<RuledAddresses>,
     /// For the address of each member, the nodes that have not acknowledged its networks.
     current: RuledAddresses,
-    members: BTreeMap<IpAddr, Arc<LocalMember>>,
+    members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
 }
 
 impl Ledger {
@@ -47,7 +47,7 @@ impl Ledger {
             path: config.run_dir.join(admission::FILE),
             current: stored.clone().unwrap_or_default(),
             stored,
-            members: BTreeMap::new(),
+            members: Arc::default(),
         }
     }
 
@@ -59,16 +59,20 @@ impl Ledger {
     /// interfaces, of which all `peers` are unaware.
     pub fn set_members(
         &mut self,
-        members: BTreeMap<IpAddr, Arc<LocalMember>>,
-        peers: &[&str],
+        members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
+        peers: &BTreeSet<&str>,
     ) -> Vec<IpAddr> {
+        // With the same members, only the unaware nodes can change.
+        if Arc::ptr_eq(&self.members, &members) && !self.awaits_acknowledgements() {
+            return Vec::new();
+        }
         let mut new_addresses = Vec::new();
         let mut former = mem::take(&mut self.current);
         for (&address, local) in members.iter() {
             let formerly_unaware = former.remove(&address);
             let unaware = match formerly_unaware {
                 Some(mut unaware) if !self.has_other_interface(address, local) => {
-                    unaware.retain(|node| peers.contains(&node.as_str()));
+                    unaware.retain(|node| peers.contains(node.as_str()));
                     unaware
                 }
                 // A running container of the default network has been connected to another one.
@@ -124,6 +128,9 @@ impl Ledger {
         &mut self,
         write_rules: impl FnOnce() -> Result<(), Problem>,
     ) -> Result<(), Problem> {
+        if self.stored.as_ref() == Some(&self.current) {
+            return write_rules();
+        }
         // A damaged file lists no former members.
         let mut former_and_current = self.stored.clone().unwrap_or_default();
         former_and_current.extend(self.current.clone());

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use ipnetwork::{IpNetwork, Ipv6Network};
 use netlink::nft::{
@@ -55,7 +56,7 @@ pub(super) struct BridgePort {
 /// The content of the table.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
-    pub ports: BridgePorts,
+    pub ports: Arc<BridgePorts>,
     /// The names of the ports that each class reaches.
     reached: BTreeMap<String, Vec<String>>,
 }
@@ -71,7 +72,7 @@ struct PortElement<'a> {
 
 impl Segment {
     /// Asks the compiled rules which classes reach each other.
-    pub fn new(ports: BridgePorts, isolation: &Isolation) -> Self {
+    pub fn new(ports: Arc<BridgePorts>, isolation: &Isolation) -> Self {
         // The rules treat all members of a class alike, so one address stands for each class.
         let examples: BTreeMap<&String, IpAddr> = ports
             .values()
