@@ -24,6 +24,8 @@ mod peer_file;
 mod routes;
 mod segment;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use axum::Router;
 use cni::admission;
