@@ -25,6 +25,8 @@ mod routes;
 pub mod scope;
 mod stored;
 mod switched_off;
+#[cfg(test)]
+mod tests;
 mod transport;
 mod volumes;
 

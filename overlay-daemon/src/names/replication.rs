@@ -4,6 +4,9 @@
 //! copies of the peers' tables, which go to the directory. The acknowledgements of the peers are published for the
 //! networks.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::mem;
