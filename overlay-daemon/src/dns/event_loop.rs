@@ -4,6 +4,9 @@
 //! in force until the addresses change: the stored sockets, the table of the redirection, and the registration with
 //! systemd-resolved.
 
+#[cfg(test)]
+mod tests;
+
 use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
