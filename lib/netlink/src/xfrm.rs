@@ -1,5 +1,7 @@
 //! Finds out whether the host has IPsec policies.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use netlink_sys::protocols::NETLINK_XFRM;
 use nix::errno::Errno;
 
@@ -24,9 +26,16 @@ const ABOUT: &str = "the IPsec policies";
 /// # Errors
 /// The kernel's error.
 pub fn has_policies() -> Result<bool> {
+    /// Whether the kernel has no IPsec. Each further socket would make it run `modprobe` again.
+    static IS_UNSUPPORTED: AtomicBool = AtomicBool::new(false);
+    if IS_UNSUPPORTED.load(Ordering::Relaxed) {
+        return Ok(false);
+    }
     let mut socket = match Socket::open(NETLINK_XFRM) {
-        // The kernel has no IPsec.
-        Err(error) if error.errno() == Some(Errno::EPROTONOSUPPORT) => return Ok(false),
+        Err(error) if error.errno() == Some(Errno::EPROTONOSUPPORT) => {
+            IS_UNSUPPORTED.store(true, Ordering::Relaxed);
+            return Ok(false);
+        }
         opened => opened?,
     };
     let found = socket.get(

@@ -69,11 +69,14 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	way->expires = 0;
 	way->arrival = last->arrival;
 	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be that on which the pod's packets arrive.
-	if (is_to_pod && opposite->arrival.link != skb->ifindex)
-		return;
+	int is_flooded = is_to_pod && opposite->arrival.link != skb->ifindex;
 	// A packet that was delayed or has changed its CPU can have the ticket of a forged one. The replies show which link is the pod's.
-	if (last->arrival.is_from_pod && opposite->link && opposite->link != last->arrival.link)
+	int is_forged = last->arrival.is_from_pod && opposite->link && opposite->link != last->arrival.link;
+	if (is_flooded || is_forged) {
+		// Otherwise a record of the replies would renew this way.
+		way->learned = 0;
 		return;
+	}
 	way->is_routed = hops;
 	if (bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
 		return;

@@ -129,6 +129,8 @@ struct way {
 	__u16 longest;
 	// Set by the daemon: whether packets must not stay in the send buffer of their socket.
 	__u8 must_leave_socket;
+	// Set by the daemon: whether packets arrive on a VXLAN device.
+	__u8 is_from_device;
 	__u32 slow_packets;
 	// The sequence number of the last data on the slow path.
 	__u32 sequence;
@@ -292,6 +294,7 @@ OFFSET(way, arrival.link, 32);
 OFFSET(way, arrival.is_from_pod, 46);
 OFFSET(way, link, 64);
 OFFSET(way, must_leave_socket, 78);
+OFFSET(way, is_from_device, 79);
 OFFSET(way, slow_packets, 80);
 OFFSET(way, is_to_pod, 111);
 OFFSET(way, ends, 112);

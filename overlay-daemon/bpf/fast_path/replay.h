@@ -87,6 +87,10 @@ static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratc
 {
 	struct packet *packet = &scratch->packet;
 	struct arrival *arrival = &way->arrival;
+	// Until the IP stack has seen it, such a packet has the transport offset of its outer header. No helper corrects that, and recent
+	// kernels drop the packet when it leaves (`qdisc_pkt_len_segs_init` in net/core/dev.c).
+	if (way->is_from_device && skb->gso_size)
+		return 0;
 	return scratch->now < way->expires && !packet->unusual_flags && packet->length <= way->longest && link == arrival->link &&
 	       packet->dscp == arrival->dscp && packet->hop_limit == arrival->hop_limit && skb->mark == arrival->mark &&
 	       skb->priority == arrival->priority && ethernet_word(packet, 0) == arrival->ethernet[0] &&

@@ -41,6 +41,7 @@ pub mod way {
     pub const IS_FROM_POD: usize = 46;
     pub const TO: usize = 64;
     pub const MUST_LEAVE_SOCKET: usize = 78;
+    pub const IS_FROM_DEVICE: usize = 79;
     pub const SLOW_PACKETS: usize = 80;
     pub const IS_TO_POD: usize = 111;
     pub const ENDS: usize = 112;
@@ -80,6 +81,7 @@ mod tests {
             ("OFFSET(way, arrival.is_from_pod", way::IS_FROM_POD),
             ("OFFSET(way, link", way::TO),
             ("OFFSET(way, must_leave_socket", way::MUST_LEAVE_SOCKET),
+            ("OFFSET(way, is_from_device", way::IS_FROM_DEVICE),
             ("OFFSET(way, slow_packets", way::SLOW_PACKETS),
             ("OFFSET(way, is_to_pod", way::IS_TO_POD),
             ("OFFSET(way, ends", way::ENDS),

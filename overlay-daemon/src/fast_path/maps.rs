@@ -152,6 +152,9 @@ pub enum Transmission {
     Original,
     /// A clone, which frees the send buffer while it waits in the queue of a shaper.
     Clone,
+    /// The packet itself, unless it has several segments: a VXLAN device leaves these in a state that only the slow
+    /// path corrects.
+    SingleSegments,
 }
 
 /// What the programs do with the packets of a connection.
@@ -240,6 +243,8 @@ impl Way {
         if let Mode::Fast(transmissions) = mode {
             bytes[way::MUST_LEAVE_SOCKET] =
                 (transmissions[direction] == Transmission::Clone).into();
+            bytes[way::IS_FROM_DEVICE] =
+                (transmissions[direction] == Transmission::SingleSegments).into();
         }
         bytes[way::IS_DORMANT] = (mode == Mode::Dormant).into();
         bytes[way::HAS_STRAY_RESET] = 0;

@@ -11,6 +11,7 @@ use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
 use nix::net::if_::if_indextoname;
 use node_api::config::Config;
+use node_api::names::DEVICES;
 
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Transmission};
@@ -344,6 +345,8 @@ impl Obstacles {
     fn transmission(&self, from: &Interface) -> Transmission {
         if from.is_port && self.qdiscs.has_shaper {
             Transmission::Clone
+        } else if DEVICES.contains(&from.name.as_str()) {
+            Transmission::SingleSegments
         } else {
             Transmission::Original
         }
