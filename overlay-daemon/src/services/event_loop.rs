@@ -96,9 +96,11 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
     pub async fn run(mut self, mut inputs: impl ServiceInputs) -> Infallible {
         let output = self.state.output::<TableProgress>();
         let mut exit = self.state.exit_guard();
+        // While a list is missing, only a change of the inputs can make an update possible.
+        let mut is_complete = false;
         loop {
-            let may_continue = self.has_backlog && self.retry_at.is_none();
-            let next_update = self.next_timed_update();
+            let may_continue = is_complete && self.has_backlog && self.retry_at.is_none();
+            let next_update = self.next_timed_update().filter(|_| is_complete);
             tokio::select! {
                 () = exit.requested() => break,
                 () = inputs.changed() => {}
@@ -110,7 +112,7 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
                 () = self.drift.notified() => {}
                 () = ticks::until(next_update) => {}
             }
-            let is_complete = inputs.apply(&mut self.compiler.lock());
+            is_complete = inputs.apply(&mut self.compiler.lock());
             if self.retry_at.is_some_and(|time| time <= Instant::now()) {
                 self.retry_at = None;
             }
