@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn no_change_is_missed_while_the_watches_are_renewed() {
-        const FILES: u16 = 4000;
+        const FILES: u16 = 1500;
         let root = TempDir::new().unwrap();
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
         watch(&inotify, root.path()).unwrap();

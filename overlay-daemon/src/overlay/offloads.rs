@@ -1,9 +1,9 @@
 //! Switches GRO off on the VXLAN devices.
 //!
-//! An Ethernet uplink has already merged the segments in VXLAN packets. A second attempt on the device would cost each packet a queue of
+//! An Ethernet uplink with GRO has already merged the segments in VXLAN packets. A second attempt on the device would cost each packet a queue of
 //! its own, which the shortcut of the fast path cannot enter. Other uplinks, such as the tunnel of a VPN, may merge nothing.
 
-use netlink::{Handle, ethtool};
+use netlink::{Handle, Link, ethtool};
 use node_api::names::DEVICES;
 use tracing::warn;
 
@@ -34,12 +34,24 @@ impl Offloads {
     }
 }
 
-/// Switches GRO off on the VXLAN devices if the uplink is Ethernet, and otherwise on.
+/// Switches GRO off on the VXLAN devices if the uplink merges segments, and otherwise on.
 fn set_gro(route: &mut Handle, links: OffloadedLinks) -> netlink::Result<()> {
-    let uplink = route.link_by_index(links.uplink)?;
-    let is_needed = uplink.is_none_or(|uplink| uplink.mac.is_none());
+    let is_needed = match route.link_by_index(links.uplink)? {
+        Some(uplink) => !delivers_merged_segments(&uplink)?,
+        None => true,
+    };
     for device in links.devices.into_iter().flatten() {
         ethtool::set_feature(device, ethtool::GRO, is_needed)?;
     }
     Ok(())
+}
+
+fn delivers_merged_segments(uplink: &Link) -> netlink::Result<bool> {
+    // A veth pair does not split packets into segments in the first place.
+    if uplink.kind.as_deref() == Some("veth") {
+        return Ok(true);
+    }
+    let features = ethtool::active_features(uplink.index)?;
+    let has_gro = features.iter().any(|feature| feature == ethtool::GRO);
+    Ok(uplink.mac.is_some() && has_gro)
 }
