@@ -26,7 +26,7 @@ const DOUBTFUL_PROBES: u32 = 3;
 /// The time between two checks of the path MTU while pods send, or while the path is too small for them.
 const MTU_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two checks of the path MTU on an idle node, for the packets of the host itself.
-const IDLE_MTU_INTERVAL: Duration = Duration::from_secs(120);
+const IDLE_MTU_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Where the probes of a peer go. Results hold for one target only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
