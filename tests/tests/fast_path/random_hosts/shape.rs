@@ -332,9 +332,8 @@ impl Shape {
                 self.switch_off(place, link, "rx");
             }
         }
-        if random.one_in(8) {
-            self.switch_off(Place::FirstNode, "cbr0", "tx");
-        }
+        // Not those of cbr0: if it splits a packet that br_netfilter has translated, the source MAC of the segments depends on the age
+        // of a neighbour entry (`br_nf_pre_routing_finish_bridge`).
         if random.one_in(20) {
             self.switch_off(Place::FirstNode, DEVICE, "tx-checksum-ip-generic");
             self.shortcut_obstacles
@@ -397,7 +396,8 @@ impl Shape {
 
     fn draw_qdiscs(&mut self, random: &mut Random) {
         for (link, rarity) in [("eth0", 4), ("$LOCAL_PORT", 5), ("cbr0", 20), (DEVICE, 20)] {
-            if !random.one_in(rarity) {
+            // Two processors that take turns at one queue reorder its packets, also on the slow path.
+            if !random.one_in(rarity) || self.steers_packets {
                 continue;
             }
             let qdisc = pick(random, QDISCS);

@@ -100,6 +100,11 @@ impl<'a> Testbed<'a> {
         cluster.write_nodes(&NODES)?;
         cluster.start()?;
         cluster.ready()?;
+        if uplink == Uplink::Vxlan {
+            // The daemon has left GRO to the device, because this uplink has none.
+            let node = &cluster.members[0].node;
+            sh(node.space(), "ethtool -K vxlan.heddle gro off")?;
+        }
 
         let mut pods = BTreeMap::new();
         let mut stations = BTreeMap::new();

@@ -229,7 +229,10 @@ pub fn guards_can_be_disabled() -> Result {
     socket.send_to(b"hdl?12345678", ("192.0.1.12", PROBE))?;
     uninterrupted(|| socket.recv(&mut [0; 64])).context("no reply to a probe")?;
     let rules = sh(first.node.space(), "nft list table inet heddle")?;
-    let drops = |line: &&str| line.split_whitespace().any(|word| word == "drop");
+    // The filter for the node's own ICMP redirects is no guard.
+    let drops = |line: &&str| {
+        line.split_whitespace().any(|word| word == "drop") && !line.contains("redirect")
+    };
     ensure!(rules.lines().find(drops).is_none(), "{rules}");
     Ok(())
 }
