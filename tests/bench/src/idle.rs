@@ -20,7 +20,7 @@ use crate::row::{Findings, Row};
 
 /// The time after a change in which a node is not idle yet.
 const SETTLING: Duration = Duration::from_secs(30);
-/// The longest interval of an idle node's periodic messages.
+/// Only the large probes and the attempts at a direct path have a longer interval, of ten minutes or more.
 const WINDOW: Duration = Duration::from_secs(120);
 /// For a node to join or to become ready. The release's programs may be unoptimised, and 40 daemons share the processors.
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -1,5 +1,6 @@
 //! The costs of two idle hosts behind NAT and of their relay, and the interruption by a failed relay.
 
+use std::thread;
 use std::time::Duration;
 
 use lab::nat::{Nat, Site};
@@ -15,12 +16,15 @@ use crate::release::Programs;
 use crate::row::Findings;
 
 const PING_INTERVAL: Duration = Duration::from_millis(50);
+/// Two new hosts try a direct path three times in about three minutes. After an hour, they try it once in eleven minutes.
+const FIRST_ATTEMPTS: Duration = Duration::from_secs(160);
 
 pub fn run() -> Result<Findings> {
     let mut findings = Findings::default();
     let Some(homes) = both_homes("idle_nat", &["r1"], &mut findings)? else {
         return Ok(findings);
     };
+    thread::sleep(FIRST_ATTEMPTS);
     let label = |id: &str, what: &str| Label {
         id: format!("idle_nat.{id}"),
         what: what.to_owned(),

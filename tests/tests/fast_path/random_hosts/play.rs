@@ -456,11 +456,12 @@ impl<'a> Player<'a> {
                 };
                 streams.transfer(side, &bytes, 1)?;
             }
+            self.settle()?;
+            self.log_headers(Order::Ignored)?;
+            // The frames of the end are not logged: on a busy machine a FIN is repeated, and a closed socket answers with a RST.
             let [client, server] = &streams.0;
             close_direction(client, server)?;
             close_direction(server, client)?;
-            self.settle()?;
-            self.log_headers(Order::Ignored)?;
         }
         Ok(())
     }

@@ -100,8 +100,8 @@ impl<'a> Testbed<'a> {
         cluster.write_nodes(&NODES)?;
         cluster.start()?;
         cluster.ready()?;
-        if uplink == Uplink::Vxlan {
-            // The daemon has left GRO to the device, because this uplink has none.
+        if uplink != Uplink::Veth {
+            // The daemon leaves GRO to the device if the uplink has none, and some kinds inherit that from the cable.
             let node = &cluster.members[0].node;
             sh(node.space(), "ethtool -K vxlan.heddle gro off")?;
         }
