@@ -87,7 +87,12 @@ pub fn dead_host_is_listed_until_it_is_forgotten_and_stays_removed() -> Result {
     for machine in [&n1, &n2] {
         let member = machine.member()?;
         member.wait_for("the end of n3", |status| status["peers"]["n3"].is_null())?;
-        ensure!(!sh(member.node.space(), "ip route")?.contains("192.0.1.13"));
+        // The routes follow the list of peers.
+        wait::until(wait::TIMEOUT, "the end of the route to n3", || {
+            let routes = sh(member.node.space(), "ip route")?;
+            ensure!(!routes.contains("192.0.1.13"), "{routes}");
+            Ok(())
+        })?;
     }
     join_again(&mut n3, &n2)?;
     assert_ne!(cidrs(&n3, 2)?, taken_away);
