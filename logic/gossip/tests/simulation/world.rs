@@ -248,10 +248,11 @@ impl World {
         self.carry_out(number, outputs);
     }
 
-    /// Kills the process; the disk is kept.
+    /// Kills the process. The disk is kept, and state that waits for a full disk is lost.
     pub fn crash(&mut self, number: usize) {
         let host = &mut self.hosts[number];
         host.machine = None;
+        host.writer = StateWriter::new(host.disk.as_ref());
         host.tick_at = Instant::MAX;
     }
 
