@@ -407,7 +407,13 @@ impl PlannedFlow {
     fn draw_burst(&self, random: &mut Random, sender: End) -> Burst {
         let mut datagrams = Vec::new();
         for _ in 0..1 + random.below(5) {
-            let datagram = Datagram::draw(random, self.family, self.party(sender));
+            let mut datagram = Datagram::draw(random, self.family, self.party(sender));
+            // The bridge floods such frames, which masquerading takes for another output link: it deletes the connection and drops a
+            // packet (`nf_nat_oif_changed`). The slow path would then lose the next round trip.
+            let is_flooded = datagram.form == Form::Crafted(Oddity::UnknownDestinationMac);
+            if is_flooded && sender == End::Client && self.is_masqueraded() {
+                datagram.form = Form::Ordinary;
+            }
             datagrams.extend(vec![datagram; 1 + random.below(4)]);
         }
         Burst {
@@ -461,6 +467,10 @@ impl PlannedFlow {
             }
         }
         self.course = Course::Udp(steps);
+    }
+
+    fn is_masqueraded(&self) -> bool {
+        self.server == Party::Outside || self.translation == Translation::Both
     }
 
     pub fn party(&self, end: End) -> Party {
