@@ -8,7 +8,7 @@ mod schemas;
 
 use std::process::ExitCode;
 
-// This replaces musl's allocator, which accounts for a third of the time to apply a change among thousands of peers.
+// dlmalloc replaces musl's allocator, which accounts for a third of the time to apply a change among thousands of peers.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 

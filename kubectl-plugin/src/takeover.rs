@@ -26,7 +26,7 @@ use crate::cluster::Api;
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Report {
-    /// Those of the settings, then those of Services.
+    /// The differences of the settings, then those of Services.
     pub differences: Vec<Difference>,
     /// What could not be read, so that differences may be missing.
     pub unknown: Vec<String>,

@@ -14,7 +14,7 @@ use crate::overlay::underlay::Underlay;
 pub use crate::overlay::wireguard::fail_closed::unencrypted_drops;
 pub use crate::overlay::wireguard::keys::key_age_days;
 pub use crate::services::{
-    Choice, InstalledTable, Origin, Treatment, service_settings, stored_service_names,
+    ClientOrigin, EndpointChoice, InstalledTable, Treatment, service_settings, stored_service_names,
 };
 
 /// The interface that connects this node to the underlay.

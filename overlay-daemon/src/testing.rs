@@ -1,6 +1,6 @@
 //! The parts of features that cases of the lab run in their own process.
 
 pub use crate::core::State;
-pub use crate::membership::{Inputs, Membership, OwnNode, run as run_membership};
+pub use crate::membership::{Membership, OwnNode, SourceInputs, run as run_membership};
 pub use crate::overlay::wireguard::fail_closed;
 pub use crate::overlay::wireguard::keys::load_keys;

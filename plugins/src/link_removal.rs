@@ -54,7 +54,7 @@ fn delete_in_second_process(index: u32) -> Option<()> {
     events.wait_deleted(index, process.stdout?).ok()
 }
 
-/// The second process: deletes the link with this index and waits until its memory is free.
+/// The second process: deletes the link with this index and waits until its memory is free. Fails without a valid index.
 pub fn run(index: Option<String>) -> ExitCode {
     let Some(index) = index.and_then(|index| index.parse().ok()) else {
         return ExitCode::FAILURE;

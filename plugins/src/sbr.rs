@@ -11,7 +11,7 @@ mod plan;
 use cni::{AddResult, Call, Error, IpConfig, Plugin, Result};
 use netlink::netns::Netns;
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, Link, Request, Route, RouteFilter, Rule};
+use netlink::{Handle, Link, Request, Route, RouteFilter, SourceRule};
 
 use self::conf::SbrConf;
 use self::plan::{PROTOCOL, Plan, PodState};
@@ -117,7 +117,7 @@ fn add<'a>(
     // The kernel requires a route to each gateway: delete routes with a gateway first.
     moved.sort_by_key(|route| route.gw.is_none());
     execute(&mut pod, routes.iter().map(Route::add_path))?;
-    execute(&mut pod, rules.iter().map(Rule::create))?;
+    execute(&mut pod, rules.iter().map(SourceRule::create))?;
     for route in &moved {
         ignore_missing(pod.execute(vec![route.delete()]))?;
     }
@@ -165,10 +165,10 @@ fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<()> {
 }
 
 /// The rules for addresses of the attachment's interface, and those for addresses that no interface of the pod has any more.
-fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result<Vec<Rule>> {
+fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result<Vec<SourceRule>> {
     let addresses = pod.addresses(None).map_err(kernel)?;
     let result = call.conf.prev_result.as_ref();
-    let is_own = |rule: &Rule| {
+    let is_own = |rule: &SourceRule| {
         let ip = rule.source.ip();
         let mut addresses = addresses.iter();
         match addresses.find(|address| address.network.ip() == ip) {
@@ -225,7 +225,7 @@ fn check_address(
     conf: &SbrConf,
     ip: &IpConfig,
     eth: &Link,
-    rules: &[Rule],
+    rules: &[SourceRule],
     routes: &[Route],
 ) -> Result<()> {
     let source = ip.address.ip();

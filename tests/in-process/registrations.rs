@@ -10,7 +10,7 @@ use lab::overlay::CLUSTER;
 use lab::{Fabric, Node, Result, wait};
 use node_api::config::{Config, MembershipKind};
 use overlay_daemon::testing::State;
-use overlay_daemon::testing::{Inputs, Membership, OwnNode, run_membership};
+use overlay_daemon::testing::{Membership, OwnNode, SourceInputs, run_membership};
 use tokio::runtime::Builder;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
@@ -128,7 +128,7 @@ async fn run(config: Config, address: [u8; 4], state: State) {
         .endpoints
         .send_replace(vec![address.into()]);
     // A node that ends is missing in `wait_until_complete`.
-    run_membership(Inputs::new(config, state)).await.ok();
+    run_membership(SourceInputs::new(config, state)).await.ok();
 }
 
 async fn record_owner((name, mut membership): (String, watch::Receiver<Membership>), all: Owners) {

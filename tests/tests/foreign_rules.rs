@@ -3,7 +3,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 use foreign_rules::{
-    FilterHook, FirstPacket, LegacyTable, NatRule, Refusal, TCP, UDP, nat_rules, refusing_chains,
+    ChainRefusal, FilterHook, FirstPacket, LegacyTable, NatRule, TCP, UDP, nat_rules,
+    refusing_chains,
 };
 use lab::inspect::sh;
 use lab::{Case, Need, Node, Result, cases};
@@ -30,7 +31,7 @@ enum Fate {
 }
 
 impl Fate {
-    fn of(refusal: Option<Refusal>) -> Self {
+    fn of(refusal: Option<ChainRefusal>) -> Self {
         match refusal {
             None => Self::Accepted,
             Some(refusal) if refusal.rule.is_some() => Self::RefusedByRule,

@@ -58,7 +58,7 @@ pub struct Doctor {
 pub struct Trace {
     /// A container or pod of this node: its name, id, address, interface or netns path; or "node"
     pub from: String,
-    /// The same, a name in `heddle names` or `heddle nodes`, or any address, also of a Service
+    /// A container or pod of this node, a name in `heddle names` or `heddle nodes`, or any address, also of a Service
     pub to: String,
     /// The destination port, for policies and Services [default: the first port of a Service]
     #[arg(long)]
@@ -96,7 +96,7 @@ pub enum PolicyCommand {
     Trace {
         /// A pod of this node as NAMESPACE/NAME, or any address
         from: String,
-        /// The same for the destination, or a domain name; the address of a Service stands for its endpoints
+        /// A pod of this node as NAMESPACE/NAME, any address, or a domain name; the address of a Service stands for its endpoints
         to: String,
         /// The destination port [default: all ports of a Service, otherwise protocols without ports]
         #[arg(long)]

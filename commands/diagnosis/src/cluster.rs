@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Node {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// What its daemon reports; `null` if it does not respond.
     pub summary: Option<Summary>,

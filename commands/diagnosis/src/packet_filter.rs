@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use foreign_rules::{FilterHook, FirstPacket, LegacyTable, Refusal, TCP};
+use foreign_rules::{ChainRefusal, FilterHook, FirstPacket, LegacyTable, TCP};
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use node_api::config::Config;
@@ -29,7 +29,7 @@ pub struct ForeignChain {
     family: Option<IpFamily>,
     table: String,
     pub name: String,
-    pub refusal: Refusal,
+    pub refusal: ChainRefusal,
     /// Whether ufw manages the table.
     is_of_ufw: bool,
 }

@@ -21,13 +21,13 @@ pub struct Pod {
     pub name: Option<String>,
     /// The id of the container, or of the sandbox on Kubernetes.
     pub container: String,
-    /// Its addresses, IPv4 first.
+    /// The pod's addresses, IPv4 first.
     pub addresses: Vec<IpAddr>,
     /// The name of its interface on the node; `None` if another network plugin added the pod.
     pub interface: Option<String>,
     /// The path of its network namespace, if the container runtime records it.
     pub netns: Option<PathBuf>,
-    /// Its published ports, if the container runtime records them.
+    /// The pod's published ports, if the container runtime records them.
     pub ports: Vec<PortMapping>,
 }
 

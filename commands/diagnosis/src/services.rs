@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use hyper::{Method, StatusCode};
 use netlink::nft;
 use node_api::config::{Config, MembershipKind};
-use node_api::socket::services::{Selection, ServiceNames};
+use node_api::socket::services::{ServiceNames, ServiceSelection};
 use node_api::status::{ListedService, ServicePage};
 use node_host::tables::SERVICES_TABLE;
 
@@ -35,7 +35,7 @@ pub enum Error {
 /// # Errors
 /// If the daemon does not provide them.
 pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedService>, Error> {
-    let mut selection = Selection { scope, after: None };
+    let mut selection = ServiceSelection { scope, after: None };
     let mut services = Vec::new();
     loop {
         let (status, body) =

@@ -20,7 +20,7 @@ use super::signals::BlockedSignals;
 pub enum Outcome {
     Unchanged,
     Updated,
-    /// This was the first installation: the directory had no manifest.
+    /// The first installation: the directory had no manifest.
     New,
 }
 

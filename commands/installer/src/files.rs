@@ -221,7 +221,7 @@ pub fn remove_empty_dirs(dirs: impl IntoIterator<Item = PathBuf>) {
     let mut dirs: Vec<_> = dirs.into_iter().collect();
     dirs.sort();
     for dir in dirs.iter().rev() {
-        // This fails for a directory that is in use or gone. An empty one that remains does no harm.
+        // The removal fails for a directory that is in use or gone. An empty one that remains does no harm.
         let _ = fs::remove_dir(dir);
     }
 }

@@ -262,7 +262,7 @@ pub fn find_in_path(program: &str) -> Option<PathBuf> {
 /// If a manifest cannot contain it.
 pub fn resolve(dir: &Path) -> Result<PathBuf> {
     let invalid = || Error::InvalidPath(dir.to_owned());
-    // This fails only for an empty path, or if the current directory is gone.
+    // `absolute` fails only for an empty path, or if the current directory is gone.
     let path = absolute(dir).map_err(|_| invalid())?;
     let resolved = resolve_existing_part(&path).unwrap_or(path);
     match resolved.to_str() {

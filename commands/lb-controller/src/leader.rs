@@ -285,7 +285,7 @@ impl Leader {
         }
         if let Some(tracked) = self.tracked_for(write) {
             tracked.is_changing = false;
-            tracked.retry_at = Some(Instant::now() + tracked.backoff.after(&error));
+            tracked.retry_at = Some(Instant::now() + tracked.backoff.advance_after(&error));
         }
         self.plan_by(Instant::now());
     }

@@ -11,7 +11,7 @@ use hyper::Method;
 use hyper::body::Bytes;
 use itertools::Itertools;
 use node_api::config::Config;
-use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH, Selection};
+use node_api::socket::names::{ListedName, NameOrigin, NameSelection, NameState, PATH};
 
 use super::Settings;
 
@@ -87,7 +87,7 @@ async fn addresses(config: &Config, text: &str) -> Result<Vec<IpAddr>> {
 }
 
 async fn add(config: &Config, name: &str, address: IpAddr) -> Result<()> {
-    let selection = Selection {
+    let selection = NameSelection {
         name: name.to_owned(),
         address: Some(address),
     };
@@ -97,7 +97,7 @@ async fn add(config: &Config, name: &str, address: IpAddr) -> Result<()> {
 
 /// Removes a name from one address, or without an address from all addresses of this node.
 async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<()> {
-    let selection = Selection {
+    let selection = NameSelection {
         name: name.to_owned(),
         address,
     };

@@ -52,11 +52,11 @@ impl Remote {
             Self::Hold => hold(),
             Self::Host { arguments } => run_on_host(&settings.config, arguments).await,
             Self::Attached { arguments } => {
-                thread::spawn(|| {
+                base::spawn_thread("stdin", || {
                     // An error means that the client has left, just as the end of the input does.
                     let _ = copy(io::stdin(), io::sink());
                     process::exit(0)
-                });
+                })?;
                 run(parse(arguments)).await
             }
             Self::Report => super::report::stream(&settings.load()?).await,
@@ -118,12 +118,12 @@ fn relay(path: &Path) -> Result {
         Failure::unavailable(diagnosis::client::Error::Connect { socket, source })
     })?;
     let requests = socket.try_clone()?;
-    thread::spawn(move || {
+    base::spawn_thread("requests", move || {
         // An error means that the client or the daemon has left, which ends the relay as the end of the input does.
         let _ = copy(io::stdin(), &requests);
-        // This ends the copy of the responses. It fails only if the socket is disconnected already.
+        // The shutdown ends the copy of the responses. It fails only if the socket is disconnected already.
         let _ = requests.shutdown(Shutdown::Both);
-    });
+    })?;
     copy(&socket, io::stdout())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -91,7 +91,9 @@ fn faulty_status() -> Status {
     let mut status = healthy_status();
     let silent = status.peers.get_mut("n3").unwrap();
     silent.state = PeerState::Unreachable;
-    (silent.mtu, silent.rtt_us, silent.loss_percent) = (None, None, Some(100));
+    silent.mtu = None;
+    silent.rtt_us = None;
+    silent.loss_percent = Some(100);
     let reason = "no reply to probes through the overlay";
     silent.reason = Some(reason.into());
     let long = "ip-10-0-142-77.eu-central-1.compute.internal";
@@ -102,12 +104,12 @@ fn faulty_status() -> Status {
             .into(),
     ];
     status.drops = [("checksum".to_owned(), 7)].into();
-    status.warnings = vec![Warning {
-        about: About::new("keys"),
-        verdict: Severity::Error,
-        text: "gossip from n3 at 192.0.2.3 cannot be opened: it is sealed with a key that this node does not have".into(),
-        remedy: "give all nodes the same \"keys\" in /etc/heddle/heddle.toml, and restart the daemons".into(),
-    }];
+    status.warnings = vec![Warning::new(
+        About::new("keys"),
+        Severity::Error,
+        "gossip from n3 at 192.0.2.3 cannot be opened: it is sealed with a key that this node does not have",
+        "give all nodes the same \"keys\" in /etc/heddle/heddle.toml, and restart the daemons",
+    )];
     status
 }
 
@@ -155,7 +157,8 @@ fn paths_of_a_cluster() {
     let node = |name: &str, received_ipv4, received_ipv6| {
         let mut status = status.clone();
         let mut other = status.peers.remove(name).unwrap();
-        (other.received_ipv4, other.received_ipv6) = (Some(received_ipv4), Some(received_ipv6));
+        other.received_ipv4 = Some(received_ipv4);
+        other.received_ipv6 = Some(received_ipv6);
         status.peers.insert("n1".into(), other);
         Node {
             name: name.into(),
@@ -186,7 +189,8 @@ fn paths_of_a_cluster() {
 #[test]
 fn contradictory_numbers_of_another_node_are_accepted() {
     let mut contradictory = Summary::of(&faulty_status());
-    (contradictory.peers, contradictory.established) = (0, 7);
+    contradictory.peers = 0;
+    contradictory.established = 7;
     let node = Node {
         name: "n2".into(),
         summary: Some(contradictory),

@@ -2,7 +2,7 @@
 
 /// What is wrong with which object, and how to correct it.
 ///
-/// This is the error type of operations whose failure is shown to the operator: in `heddle status`, in an event, or when the
+/// A problem is the error type of operations whose failure is shown to the operator: in `heddle status`, in an event, or when the
 /// daemon exits. It is displayed as one sentence, `SUBJECT: CAUSE: REMEDY`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{subject}: {cause}{}", .remedy.as_ref().map(|remedy| format!(": {remedy}")).unwrap_or_default())]

@@ -133,7 +133,7 @@ fn add_despite_orphans(
 /// Waits until the daemon has reported for the first time since the boot that the node is ready. systemd starts podman's units at the same
 /// time as the daemon, and podman does not repeat a failed setup. After the timeout, ADD names the cause.
 fn wait_for_first_status(list: &Conflist) {
-    // This cannot fail: `list` was parsed from these bytes.
+    // Parsing cannot fail: `list` was parsed from these bytes.
     let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
     let Some(file) = conf["plugins"][0]["statusFile"].as_str() else {
         return;

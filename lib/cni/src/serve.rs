@@ -245,7 +245,7 @@ pub fn format_json(doc: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     let mut serializer =
         Serializer::with_formatter(&mut out, PrettyFormatter::with_indent(b"    "));
-    // This cannot fail: all keys are strings, and writing to a Vec always succeeds.
+    // Serializing cannot fail: all keys are strings, and writing to a Vec always succeeds.
     let _ = doc.serialize(&mut serializer);
     out
 }

@@ -68,7 +68,7 @@ pub const MAX_COMMUNITIES: usize = 64;
 /// keeps its TCP connection in line with the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum SessionState {
     /// No connection: waits after a failure.
     Idle,
     /// No connection: the driver has to open one.
@@ -83,14 +83,14 @@ pub enum State {
     Established,
 }
 
-impl State {
+impl SessionState {
     /// Whether the session has a TCP connection in this state.
     pub fn is_connected(self) -> bool {
         matches!(self, Self::OpenSent | Self::OpenConfirm | Self::Established)
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for SessionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Idle => "idle",

@@ -27,7 +27,7 @@ use super::extension::{self, u16_at, u32_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
 use super::passage::{BaseChain, IPV4, IPV6};
-use super::refusal::{FilterHook, Refusal};
+use super::refusal::{ChainRefusal, FilterHook};
 use super::steps::{
     DecodedRule, Field, Header, IpHeader, Step, Verdict, compare_masked, has_any_bit,
 };
@@ -77,11 +77,11 @@ impl LegacyTable {
     }
 
     /// Why the chain at a hook refuses the packet, if it does.
-    pub fn refusal(&self, hook: FilterHook, packet: &FirstPacket) -> Option<Refusal> {
+    pub fn refusal(&self, hook: FilterHook, packet: &FirstPacket) -> Option<ChainRefusal> {
         let mut chains = self.base_chains.iter();
         let base = chains.find(|base| base.hook == hook.number())?;
         // Only reading a chain can fail, and these chains are in memory.
-        Refusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
+        ChainRefusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
     }
 
     /// All rules, as far as they translate destinations.

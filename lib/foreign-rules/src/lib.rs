@@ -45,7 +45,7 @@ pub use self::legacy::LegacyTable;
 pub use self::nat::{NatRule, nat_rules};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
-pub use self::refusal::{FilterHook, Refusal, RefusingChain, RulePosition, refusing_chains};
+pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
 use self::steps::DecodedRule;
 

@@ -22,12 +22,12 @@ pub struct RefusingChain {
     /// Name of the chain.
     pub name: String,
     /// Why the chain refuses the packet.
-    pub refusal: Refusal,
+    pub refusal: ChainRefusal,
 }
 
 /// Why a chain drops or rejects a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ChainRefusal {
     /// The refusing rule; `None` for the policy.
     pub rule: Option<RulePosition>,
     /// Whether an earlier rule, whose conditions cannot be evaluated, may accept the packet.
@@ -82,7 +82,7 @@ pub fn refusing_chains(
     for family in [own_family, Family::Inet] {
         for base in chains.iter().filter(|base| base.family == family.number()) {
             let mut read = |chain: &str| Ok(nftables::rules(socket, base, chain)?.into());
-            if let Some(refusal) = Refusal::find(base, packet, &mut read)? {
+            if let Some(refusal) = ChainRefusal::find(base, packet, &mut read)? {
                 found.push(RefusingChain {
                     family,
                     table: base.table.clone(),
@@ -95,7 +95,7 @@ pub fn refusing_chains(
     Ok(found)
 }
 
-impl Refusal {
+impl ChainRefusal {
     /// Follows the packet through the chain `base`; `None` unless a rule that certainly matches, or the policy, refuses
     /// it.
     pub(super) fn find(
@@ -252,7 +252,7 @@ mod tests {
                 })
                 .collect())
         };
-        let refusal = Refusal::find(&base, &packet, &mut read).unwrap()?;
+        let refusal = ChainRefusal::find(&base, &packet, &mut read).unwrap()?;
         Some((
             refusal.rule.map(|rule| rule.chain).unwrap_or_default(),
             refusal.has_exceptions,

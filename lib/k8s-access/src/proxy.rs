@@ -84,7 +84,7 @@ impl Proxy {
     pub fn authorization(&self) -> Option<HeaderValue> {
         let ProxyCredentials { user, password } = self.credentials.as_ref()?;
         let encoded = STANDARD.encode(format!("{user}:{password}"));
-        // This cannot fail: base64 has only characters that a header may contain.
+        // The conversion cannot fail: base64 has only characters that a header may contain.
         let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
         value.set_sensitive(true);
         Some(value)

@@ -20,7 +20,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Doubles the delay, and returns the time to wait after `error`: at least the server's `Retry-After`.
-    pub fn after(&mut self, error: &ApiError) -> Duration {
+    pub fn advance_after(&mut self, error: &ApiError) -> Duration {
         self.advance().max(error.retry_after)
     }
 

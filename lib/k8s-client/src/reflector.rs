@@ -397,7 +397,7 @@ impl Reflector {
 
     /// Publishes a failure and backs off. A repetition of the previous problem is not logged.
     fn fail(&mut self, error: ApiError) {
-        self.not_before = Instant::now() + self.backoff.after(&error);
+        self.not_before = Instant::now() + self.backoff.advance_after(&error);
         let previous = self.failure.borrow().clone();
         let is_repeated = previous
             .as_ref()

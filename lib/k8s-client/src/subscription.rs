@@ -340,7 +340,8 @@ impl<T: Resource> Subscription<T> {
 fn decode<T: Resource>(raw: &RawObject) -> Option<T> {
     serde_json::from_slice(&raw.json)
         .inspect_err(|error| {
-            let (plural, key) = (T::KIND.plural(), &raw.key);
+            let plural = T::KIND.plural();
+            let key = &raw.key;
             tracing::warn!("{plural}: this version of {key} is ignored: {error}");
         })
         .ok()

@@ -55,7 +55,7 @@ impl Turn {
     }
 
     pub fn is_over(&self) -> bool {
-        // This cannot fail: `standing` keeps the sender alive.
+        // `has_changed` cannot fail: `standing` keeps the sender alive.
         self.end.has_changed().unwrap_or(true)
     }
 
@@ -71,7 +71,7 @@ impl Turn {
     pub fn redirect(&self, uri: &mut Uri) {
         let mut parts = self.url.clone().into_parts();
         parts.path_and_query = uri.path_and_query().cloned();
-        // This cannot fail: the server's URL has a scheme and an authority, and each request has a path.
+        // `from_parts` cannot fail: the server's URL has a scheme and an authority, and each request has a path.
         if let Ok(redirected) = Uri::from_parts(parts) {
             *uri = redirected;
         }

@@ -14,7 +14,7 @@ use crate::netns::{self, Netns};
 use crate::nexthop::{self, Nexthop};
 use crate::request::Request;
 use crate::route::{self, RejectRoute, ResolvedRoute, Route, RouteFilter};
-use crate::rule::{self, Rule};
+use crate::rule::{self, SourceRule};
 use crate::socket::Socket;
 use crate::{multipath, tc, wait};
 
@@ -233,7 +233,7 @@ impl Handle {
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn rules(&mut self) -> Result<Vec<Rule>> {
+    pub fn rules(&mut self) -> Result<Vec<SourceRule>> {
         rule::list(&mut self.0)
     }
 

@@ -72,4 +72,4 @@ pub use nexthop::Nexthop;
 pub use remedy::netlink_problem;
 pub use request::Request;
 pub use route::{RejectRoute, RejectType, ResolvedRoute, Route, RouteFilter};
-pub use rule::{DestinationRule, Rule};
+pub use rule::{DestinationRule, SourceRule};

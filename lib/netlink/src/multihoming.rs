@@ -21,7 +21,7 @@ use crate::handle::Handle;
 use crate::netns::Netns;
 use crate::request::Request;
 use crate::route::Route;
-use crate::rule::Rule;
+use crate::rule::SourceRule;
 use crate::{Link, address, link, sysctl};
 
 /// The protocol number that marks the routing rules of this module.
@@ -59,7 +59,7 @@ impl AdditionalInterface {
             own_rules.partition(|rule| has_address(rule.source.ip()));
 
         let mut batch = vec![link::set_up_by_name("lo"), link::set_up(link.index)];
-        batch.extend(stale_rules.iter().map(Rule::delete));
+        batch.extend(stale_rules.iter().map(SourceRule::delete));
         for &(own, gateway) in &self.addresses {
             if !has_address(own.ip()) {
                 let flags = address::Flags {
@@ -70,7 +70,7 @@ impl AdditionalInterface {
                 batch.push(address::add(link.index, own, flags));
             }
             self.push_routes(&mut batch, link.index, own, gateway);
-            let rule = Rule {
+            let rule = SourceRule {
                 source: own.ip().into(),
                 table: BASE + link.index,
                 priority: Some(PRIORITY),

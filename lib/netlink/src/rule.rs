@@ -1,4 +1,4 @@
-//! Routing policy rules, which select a routing table: [`Rule`] by source address, [`DestinationRule`] by destination
+//! Routing policy rules, which select a routing table: [`SourceRule`] by source address, [`DestinationRule`] by destination
 //! address.
 
 mod destination;
@@ -34,7 +34,7 @@ const FRA_PROTOCOL: u16 = 21;
 
 /// A rule that selects a table by the source address, existing or new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rule {
+pub struct SourceRule {
     /// Source addresses; `0.0.0.0/0` and `::/0` match all addresses of the family.
     pub source: IpNetwork,
     /// Routing table.
@@ -45,7 +45,7 @@ pub struct Rule {
     pub protocol: Option<u8>,
 }
 
-impl Rule {
+impl SourceRule {
     /// Adds the rule; fails if an identical one exists. Equals
     /// `ip rule add from SOURCE table TABLE [priority N] [protocol P]`.
     pub fn create(&self) -> Request {
@@ -81,7 +81,7 @@ impl Rule {
 }
 
 /// The IPv4 and IPv6 rules that select a table. Conditions other than the source address are ignored.
-pub(crate) fn list(socket: &mut Socket) -> Result<Vec<Rule>> {
+pub(crate) fn list(socket: &mut Socket) -> Result<Vec<SourceRule>> {
     let message = RuleMessage::default();
     socket.dump(RTM_GETRULE, &emit(&message), "rules", |_, payload| {
         parse(payload)
@@ -89,7 +89,7 @@ pub(crate) fn list(socket: &mut Socket) -> Result<Vec<Rule>> {
 }
 
 /// Parses a rule; `None` unless it is an IPv4 or IPv6 rule that selects a table.
-pub(crate) fn parse(payload: &[u8]) -> Result<Option<Rule>> {
+pub(crate) fn parse(payload: &[u8]) -> Result<Option<SourceRule>> {
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     let [family, _, prefix_length, _, table, _, _, action, ..] = *header;
     // A rule for all sources has no `FRA_SRC`.
@@ -116,7 +116,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Rule>> {
     let Ok(source) = IpNetwork::new(source, prefix_length) else {
         return Ok(None);
     };
-    Ok(Some(Rule {
+    Ok(Some(SourceRule {
         source,
         table,
         priority,

@@ -43,7 +43,7 @@ impl fmt::Debug for PrivateKey {
 
 /// The configuration of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Device {
+pub struct DeviceConfig {
     /// The public key that corresponds to the private key; `None` if the device has none.
     pub public_key: Option<PublicKey>,
     /// The UDP port on which the device receives.
@@ -71,7 +71,7 @@ pub struct Peer {
 
 /// A change of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum DeviceChange {
     /// Replaces the private key, and removes all peers.
     SetKey(PrivateKey),
     /// Sets the UDP port.
@@ -87,7 +87,7 @@ pub enum Change {
         /// The peer's addresses within the tunnel.
         allowed_ips: BTreeSet<IpNetwork>,
     },
-    /// Sets the endpoint of an existing peer. Unlike [`Change::SetPeer`], it drops no packet.
+    /// Sets the endpoint of an existing peer. Unlike [`DeviceChange::SetPeer`], it drops no packet.
     SetEndpoint(PublicKey, SocketAddr),
     /// Sets [`Peer::keepalive`] of an existing peer.
     SetKeepalive(PublicKey, u16),
@@ -121,7 +121,7 @@ impl Handle {
     ///
     /// # Errors
     /// The kernel's error.
-    pub fn device(&mut self, index: u32) -> Result<Option<Device>> {
+    pub fn device(&mut self, index: u32) -> Result<Option<DeviceConfig>> {
         let query = message(
             WireguardCmd::GetDevice,
             vec![WireguardAttribute::IfIndex(index)],
@@ -135,7 +135,7 @@ impl Handle {
             Err(error) if error.is_not_found() => return Ok(None),
             parts => parts?,
         };
-        let mut device = Device::default();
+        let mut device = DeviceConfig::default();
         for attribute in parts.into_iter().flat_map(|part| part.attributes) {
             match attribute {
                 WireguardAttribute::PublicKey(key) => device.public_key = Some(key),
@@ -155,12 +155,12 @@ impl Handle {
     ///
     /// # Errors
     /// The kernel's error for the first request that failed.
-    pub fn change(&mut self, index: u32, changes: &[Change]) -> Result<()> {
-        let remove_temporary_peer = Change::RemovePeer(DISCARDED);
-        let mut all_changes: Vec<&Change> = changes.iter().collect();
+    pub fn change(&mut self, index: u32, changes: &[DeviceChange]) -> Result<()> {
+        let remove_temporary_peer = DeviceChange::RemovePeer(DISCARDED);
+        let mut all_changes: Vec<&DeviceChange> = changes.iter().collect();
         if changes
             .iter()
-            .any(|change| matches!(change, Change::RemoveAllowedIps(_)))
+            .any(|change| matches!(change, DeviceChange::RemoveAllowedIps(_)))
         {
             all_changes.push(&remove_temporary_peer);
         }
@@ -175,40 +175,40 @@ impl Handle {
 }
 
 /// The attributes of one request that applies `changes` to the device `index`.
-fn device_attributes(index: u32, changes: &[&Change]) -> Vec<WireguardAttribute> {
+fn device_attributes(index: u32, changes: &[&DeviceChange]) -> Vec<WireguardAttribute> {
     let mut attributes = vec![WireguardAttribute::IfIndex(index)];
     let mut peers = Vec::new();
     for change in changes {
         match change {
-            Change::SetKey(key) => attributes.extend([
+            DeviceChange::SetKey(key) => attributes.extend([
                 WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers),
                 WireguardAttribute::PrivateKey(key.0),
             ]),
-            Change::SetPort(port) => attributes.push(WireguardAttribute::ListenPort(*port)),
-            Change::SetPeer {
+            DeviceChange::SetPort(port) => attributes.push(WireguardAttribute::ListenPort(*port)),
+            DeviceChange::SetPeer {
                 key,
                 endpoint,
                 keepalive,
                 allowed_ips,
             } => peers.extend(peer_replacement(*key, *endpoint, *keepalive, allowed_ips)),
-            Change::SetEndpoint(key, endpoint) => {
+            DeviceChange::SetEndpoint(key, endpoint) => {
                 peers.push(peer_update(
                     *key,
                     WireguardPeerAttribute::Endpoint(*endpoint),
                 ));
             }
-            Change::SetKeepalive(key, seconds) => {
+            DeviceChange::SetKeepalive(key, seconds) => {
                 let keepalive = WireguardPeerAttribute::PersistentKeepalive(*seconds);
                 peers.push(peer_update(*key, keepalive));
             }
-            Change::AddAllowedIps(key, networks) => {
+            DeviceChange::AddAllowedIps(key, networks) => {
                 peers.push(peer_update(*key, allowed_ips_attribute(networks)));
             }
-            Change::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
+            DeviceChange::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
                 WireguardPeerAttribute::PublicKey(DISCARDED),
                 allowed_ips_attribute(networks),
             ])),
-            Change::RemovePeer(key) => peers.push(WireguardPeer(vec![
+            DeviceChange::RemovePeer(key) => peers.push(WireguardPeer(vec![
                 WireguardPeerAttribute::PublicKey(*key),
                 WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
             ])),
@@ -220,7 +220,7 @@ fn device_attributes(index: u32, changes: &[&Change]) -> Vec<WireguardAttribute>
     attributes
 }
 
-impl Device {
+impl DeviceConfig {
     /// Adds a peer from the kernel's reply, or completes it: the kernel repeats a peer in the next message if its allowed
     /// addresses do not fit into one.
     fn merge_peer(&mut self, attributes: Vec<WireguardPeerAttribute>) {
@@ -252,7 +252,7 @@ impl Device {
     }
 }
 
-/// The two list entries for [`Change::SetPeer`]. The first one switches keepalives on if the peer has an endpoint: the
+/// The two list entries for [`DeviceChange::SetPeer`]. The first one switches keepalives on if the peer has an endpoint: the
 /// kernel then sends one at once, which starts a handshake (`set_peer` in drivers/net/wireguard/netlink.c). The second
 /// one sets the real interval.
 fn peer_replacement(

@@ -7,7 +7,7 @@ use base::Protocol;
 
 /// A port with one purpose.
 #[derive(Clone, Copy, Debug)]
-pub struct Port {
+pub struct ReceivingPort {
     /// The key of the configuration that contains the number, or that enables the port.
     pub key: &'static str,
     /// Where the number comes from.
@@ -33,7 +33,7 @@ pub enum Number {
     Fixed(u16),
 }
 
-impl Port {
+impl ReceivingPort {
     /// The number of a port that is [`Number::Fixed`], for a constant.
     ///
     /// # Panics
@@ -60,9 +60,9 @@ pub fn heartbeat_group(family: IpFamily) -> IpAddr {
 }
 
 catalog! {
-    Port;
+    ReceivingPort;
     /// VXLAN.
-    VXLAN = Port {
+    VXLAN = ReceivingPort {
         key: "vxlan_port",
         number: Number::SameOnAllNodes,
         protocols: UDP,
@@ -70,7 +70,7 @@ catalog! {
         reached_by: "all nodes",
     };
     /// Probes, path queries, summaries, the addresses of new pods, names, and multicast groups.
-    CHANNEL = Port {
+    CHANNEL = ReceivingPort {
         key: "probe_port",
         number: Number::SameOnAllNodes,
         protocols: UDP,
@@ -78,7 +78,7 @@ catalog! {
         reached_by: "all nodes",
     };
     /// The flows of the cluster.
-    FLOWS = Port {
+    FLOWS = ReceivingPort {
         key: "probe_port",
         number: Number::SameOnAllNodes,
         protocols: TCP,
@@ -86,7 +86,7 @@ catalog! {
         reached_by: "all nodes, through the overlay",
     };
     /// Gossip.
-    GOSSIP = Port {
+    GOSSIP = ReceivingPort {
         key: "gossip_port",
         number: Number::SameOnAllNodes,
         protocols: UDP,
@@ -94,7 +94,7 @@ catalog! {
         reached_by: "all nodes",
     };
     /// Joining with a token.
-    JOIN = Port {
+    JOIN = ReceivingPort {
         key: "gossip_port",
         number: Number::SameOnAllNodes,
         protocols: TCP,
@@ -102,7 +102,7 @@ catalog! {
         reached_by: "new nodes",
     };
     /// WireGuard, which also uses the next port. Relayed packets use two more, but only inside the tunnel.
-    WIREGUARD = Port {
+    WIREGUARD = ReceivingPort {
         key: "wireguard_port",
         number: Number::SameOnAllNodes,
         protocols: UDP,
@@ -110,7 +110,7 @@ catalog! {
         reached_by: "all nodes",
     };
     /// DNS on the gateway addresses. Their port 53 is redirected to it. A family without a gateway has it on the loopback address.
-    DNS = Port {
+    DNS = ReceivingPort {
         key: "names_port",
         number: Number::OfNode,
         protocols: BOTH,
@@ -118,7 +118,7 @@ catalog! {
         reached_by: "containers and nodes",
     };
     /// The status page and the health checks.
-    HTTP = Port {
+    HTTP = ReceivingPort {
         key: "http",
         number: Number::OfNode,
         protocols: TCP,
@@ -126,7 +126,7 @@ catalog! {
         reached_by: "the node itself",
     };
     /// Metrics, on the underlay addresses.
-    METRICS = Port {
+    METRICS = ReceivingPort {
         key: "metrics_port",
         number: Number::OfNode,
         protocols: TCP,
@@ -134,7 +134,7 @@ catalog! {
         reached_by: "Prometheus",
     };
     /// BGP. The node connects to this port of its peers, and listens on it if a peer is `passive`.
-    BGP = Port {
+    BGP = ReceivingPort {
         key: "bgp",
         number: Number::Fixed(179),
         protocols: TCP,
@@ -142,7 +142,7 @@ catalog! {
         reached_by: "routers",
     };
     /// BFD, from source ports above 49151.
-    BFD = Port {
+    BFD = ReceivingPort {
         key: "bfd_milliseconds",
         number: Number::Fixed(3784),
         protocols: UDP,
@@ -150,7 +150,7 @@ catalog! {
         reached_by: "routers",
     };
     /// Heartbeats of the nodes that hold addresses, to 224.0.0.1 and ff02::1. It is below the ports that masqueraded pods and RPC clients use.
-    HEARTBEAT = Port {
+    HEARTBEAT = ReceivingPort {
         key: "load_balancer",
         number: Number::Fixed(596),
         protocols: UDP,
@@ -158,7 +158,7 @@ catalog! {
         reached_by: "the nodes of the segment",
     };
     /// The health of the node's Services, as kube-proxy reports it.
-    PROXY_HEALTH = Port {
+    PROXY_HEALTH = ReceivingPort {
         key: "services",
         number: Number::Fixed(10_256),
         protocols: TCP,
@@ -166,7 +166,7 @@ catalog! {
         reached_by: "external load balancers",
     };
     /// kube-proxy's `/proxyMode`, on 127.0.0.1.
-    PROXY_MODE = Port {
+    PROXY_MODE = ReceivingPort {
         key: "services",
         number: Number::Fixed(10_249),
         protocols: TCP,
@@ -174,7 +174,7 @@ catalog! {
         reached_by: "the node itself",
     };
     /// The `healthCheckNodePort` of each Service.
-    SERVICE_HEALTH = Port {
+    SERVICE_HEALTH = ReceivingPort {
         key: "services",
         number: Number::OfService,
         protocols: TCP,

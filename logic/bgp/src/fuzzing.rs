@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use crate::message::{self, Kind};
-use crate::{BfdSession, Session, Settings, State, bfd};
+use crate::{BfdSession, Session, SessionState, Settings, bfd};
 
 /// Settings of an external session of AS 64512 with AS 64500.
 pub(crate) fn settings() -> Settings {
@@ -39,7 +39,11 @@ pub(crate) fn peer_settings() -> Settings {
 /// Bytes of a peer, in each state of a session: unchanged, and as the content of each type of message.
 pub fn session(bytes: &[u8]) {
     let now = Instant::now();
-    for state in [State::OpenSent, State::OpenConfirm, State::Established] {
+    for state in [
+        SessionState::OpenSent,
+        SessionState::OpenConfirm,
+        SessionState::Established,
+    ] {
         receive(state, bytes, now);
         use Kind::{Keepalive, Notification, Open, RouteRefresh, Update};
         for kind in [Open, Update, Notification, Keepalive, RouteRefresh] {
@@ -67,7 +71,7 @@ pub fn path(bytes: &[u8]) {
 }
 
 /// A session is either alive, or has sent a reason and tries again.
-fn receive(state: State, bytes: &[u8], now: Instant) {
+fn receive(state: SessionState, bytes: &[u8], now: Instant) {
     let mut session = in_state(state, now);
     let sent = session.output().len();
     session.record_sent(sent);
@@ -86,17 +90,17 @@ fn receive(state: State, bytes: &[u8], now: Instant) {
         let has_received = matches!(session.failure(), Some(crate::Failure::Received(_)));
         assert!(has_received || last == Some(Kind::Notification));
         session.advance(now + Duration::from_secs(60));
-        assert_eq!(session.state(), State::Connect);
+        assert_eq!(session.state(), SessionState::Connect);
     }
 }
 
 /// A session that has exchanged messages with a correct peer until it has reached this state.
-fn in_state(state: State, now: Instant) -> Session {
+fn in_state(state: SessionState, now: Instant) -> Session {
     let has_restarted = false;
     let mut session = Session::new(settings(), has_restarted, now);
     let mut peer = Session::new(peer_settings(), has_restarted, now);
-    session.connected(now);
-    peer.connected(now);
+    session.record_connection(now);
+    peer.record_connection(now);
     while session.state() != state {
         // One message at a time, to stop in the requested state.
         let length = match message::first(peer.output()) {

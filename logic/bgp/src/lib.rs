@@ -27,4 +27,4 @@ pub mod wire;
 pub use bfd::{BfdSession, BfdState};
 pub use feature_types::bgp::Community;
 pub use notification::Notification;
-pub use session::{Failure, Routes, Session, Settings, State};
+pub use session::{Failure, Routes, Session, SessionState, Settings};

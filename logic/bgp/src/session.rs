@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::IpFamily;
-pub use feature_types::bgp::State;
+pub use feature_types::bgp::SessionState;
 use ipnetwork::IpNetwork;
 
 use crate::Community;
@@ -121,7 +121,7 @@ pub enum Failure {
 #[derive(Debug)]
 pub struct Session {
     settings: Settings,
-    state: State,
+    state: SessionState,
     /// The state of the current connection.
     connection: Connection,
     routes: Routes,
@@ -163,7 +163,7 @@ impl Session {
         Self {
             stale_until: has_restarted.then(|| now + settings.restart_period()),
             settings,
-            state: State::Idle,
+            state: SessionState::Idle,
             connection: Connection::default(),
             routes: Routes::new(),
             has_restarted,
@@ -174,7 +174,7 @@ impl Session {
     }
 
     /// The state.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> SessionState {
         self.state
     }
 
@@ -190,7 +190,7 @@ impl Session {
 
     /// Whether the session is established and has sent its first routes.
     pub fn has_announced(&self) -> bool {
-        self.state == State::Established && self.connection.routes_at.is_none()
+        self.state == SessionState::Established && self.connection.routes_at.is_none()
     }
 
     /// Whether the end of the connection would remove routes that the peer has kept from the previous one: it keeps
@@ -258,9 +258,9 @@ impl Session {
             // A peer that keeps the routes of a lost connection may not connect, so a passive speaker does.
             let peer_keeps_routes = self.stale_until.is_some_and(|end| now < end);
             self.state = if self.settings.is_passive && !peer_keeps_routes {
-                State::Active
+                SessionState::Active
             } else {
-                State::Connect
+                SessionState::Connect
             };
         }
         if is_due(self.connection.hold_until) {
@@ -283,7 +283,7 @@ impl Session {
     }
 
     /// Starts over with a new connection, which replaces the current one, and queues the OPEN message.
-    pub fn connected(&mut self, now: Instant) {
+    pub fn record_connection(&mut self, now: Instant) {
         self.connection = Connection {
             hold_until: Some(now + OPEN_TIMEOUT),
             ..Connection::default()
@@ -299,11 +299,11 @@ impl Session {
             has_extended_next_hop: self.settings.has_extended_next_hop,
         };
         message::put(&mut self.connection.output, Kind::Open, &open.content());
-        self.state = State::OpenSent;
+        self.state = SessionState::OpenSent;
     }
 
     /// Records that the connection could not be opened or was lost, and plans the next attempt.
-    pub fn disconnected(&mut self, failure: Failure, now: Instant) {
+    pub fn record_disconnection(&mut self, failure: Failure, now: Instant) {
         self.connection = Connection::default();
         self.fail(failure, now);
     }
@@ -354,7 +354,7 @@ impl Session {
     /// Replaces the routes.
     pub fn set_routes(&mut self, routes: Routes) {
         self.routes = routes;
-        if self.state == State::Established {
+        if self.state == SessionState::Established {
             self.put_routes();
         }
     }
@@ -366,27 +366,27 @@ impl Session {
                 self.handle_notification(message::parse_notification(content), now);
                 return Ok(());
             }
-            (State::OpenSent, Kind::Open) => {
+            (SessionState::OpenSent, Kind::Open) => {
                 let open = PeerOpen::parse(content)?;
                 self.accept(open)?;
                 self.put_keepalive(now);
-                self.state = State::OpenConfirm;
+                self.state = SessionState::OpenConfirm;
             }
-            (State::OpenConfirm, Kind::Keepalive) => {
-                self.state = State::Established;
+            (SessionState::OpenConfirm, Kind::Keepalive) => {
+                self.state = SessionState::Established;
                 self.retry_delay = MIN_RETRY_DELAY;
                 self.has_restarted = false;
                 self.connection.routes_at = Some(now + FIRST_ROUTES_DELAY);
             }
-            (State::Established, Kind::Keepalive) => {}
-            (State::Established, Kind::Update) => {
+            (SessionState::Established, Kind::Keepalive) => {}
+            (SessionState::Established, Kind::Update) => {
                 self.connection.received += update::count_routes(content)?;
                 // The peer has evidently established the session, so the first routes need not wait.
                 if self.connection.routes_at.is_some() {
                     self.connection.routes_at = Some(now);
                 }
             }
-            (State::Established, Kind::RouteRefresh) => {
+            (SessionState::Established, Kind::RouteRefresh) => {
                 if let Some(requested) = message::parse_route_refresh(content) {
                     // Routes that do not count as announced are sent again.
                     let announced = &mut self.connection.announced;
@@ -397,8 +397,8 @@ impl Session {
             (state, kind) => {
                 // The subcode names the state (RFC 6608, section 3).
                 let subcode = match state {
-                    State::OpenSent => 1,
-                    State::OpenConfirm => 2,
+                    SessionState::OpenSent => 1,
+                    SessionState::OpenConfirm => 2,
                     _ => 3,
                 };
                 return Err(Notification::unexpected_message(subcode, kind as u8));
@@ -416,10 +416,10 @@ impl Session {
             Notification::MALFORMED_OPEN,
             Notification::UNSUPPORTED_PARAMETER,
         ];
-        if self.state == State::OpenSent && format_errors.contains(&notification) {
+        if self.state == SessionState::OpenSent && format_errors.contains(&notification) {
             self.settings.has_extended_parameters = !self.settings.has_extended_parameters;
         }
-        self.disconnected(Failure::Received(notification), now);
+        self.record_disconnection(Failure::Received(notification), now);
     }
 
     /// Sets the time limit for the peer's next message. A hold time of zero means none, but only once the session is
@@ -428,7 +428,7 @@ impl Session {
         let hold_time = self.connection.hold_time;
         self.connection.hold_until = if !hold_time.is_zero() {
             Some(now + hold_time)
-        } else if self.state == State::Established {
+        } else if self.state == SessionState::Established {
             None
         } else {
             Some(now + OPEN_TIMEOUT)
@@ -536,12 +536,12 @@ impl Session {
 
     /// Enters the state `Idle`, and plans the next attempt with a growing delay.
     fn fail(&mut self, failure: Failure, now: Instant) {
-        if self.state == State::Established {
+        if self.state == SessionState::Established {
             // The peer keeps the routes only if the connection has ended without a NOTIFICATION message (RFC 4724).
             let is_graceful = matches!(failure, Failure::Lost(_) | Failure::Closed);
             self.stale_until = is_graceful.then(|| now + self.settings.restart_period());
         }
-        self.state = State::Idle;
+        self.state = SessionState::Idle;
         self.failure = Some(failure);
         self.retry_at = Some(now + self.retry_delay);
         self.retry_delay = MAX_RETRY_DELAY.min(self.retry_delay * 2);

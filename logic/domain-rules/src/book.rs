@@ -149,7 +149,7 @@ impl Book {
     }
 
     /// The pods that have rules with names.
-    pub fn selected(&self) -> BTreeSet<IpAddr> {
+    pub fn pods_with_rules(&self) -> BTreeSet<IpAddr> {
         self.pods_with(|pod| !pod.has_ended && !pod.lists.is_empty())
     }
 

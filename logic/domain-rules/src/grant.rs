@@ -12,7 +12,7 @@ pub struct Grant {
     pub pod: IpAddr,
     /// The destination.
     pub address: IpAddr,
-    /// See [`policy::Domains::number`].
+    /// See [`policy::Domains::valid_number`] and [`policy::Domains::expired_number`].
     pub number: u64,
     /// The TTL and the matching name, from which the next daemon continues. Empty in a removed grant.
     pub comment: String,

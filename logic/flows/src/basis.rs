@@ -29,7 +29,7 @@ pub struct Basis {
     pub problems: Vec<String>,
     /// Periods and connections that are missing from the records.
     pub gaps: Vec<String>,
-    /// Those of the gaps that can hide a refusal. With one, a preview does not have the exit code 0.
+    /// The gaps that can hide a refusal. With one, a preview does not have the exit code 0.
     pub decisive_gaps: Vec<String>,
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct End {
-    /// Its address. For another node, this is its underlay address, also if its packets had that of its VXLAN device or bridge.
+    /// The address of the end. For another node, this is its underlay address, also if its packets had that of its VXLAN device or bridge.
     pub address: IpAddr,
     /// Whether the address is one of a node, which includes pods in the node's network.
     pub is_node: bool,
@@ -26,15 +26,15 @@ pub struct End {
 pub struct Pod {
     /// The UID of the pod, or the id of the container.
     pub uid: Arc<str>,
-    /// Its namespace; `null` without Kubernetes.
+    /// The pod's namespace; `null` without Kubernetes.
     pub namespace: Option<Arc<str>>,
-    /// Its name.
+    /// The pod's name.
     pub name: Arc<str>,
     /// What has created it.
     pub workload: Option<Workload>,
-    /// Its labels.
+    /// The pod's labels.
     pub labels: Arc<Labels>,
-    /// Its ports that have a name.
+    /// The pod's ports that have a name.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<schemars::Schema>"))]
     pub ports: Arc<[NamedPort]>,
 }
@@ -45,6 +45,6 @@ pub struct Pod {
 pub struct Workload {
     /// For example `Deployment`.
     pub kind: Arc<str>,
-    /// Its name, in the namespace of its pods.
+    /// The workload's name, in the namespace of its pods.
     pub name: Arc<str>,
 }

@@ -85,7 +85,7 @@ pub struct Service {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// It has passed the nodes that report it.
+    /// The connection has passed the nodes that report it.
     Allowed,
     /// A policy or a guard has rejected or dropped it.
     Refused,
@@ -97,7 +97,7 @@ pub enum Verdict {
 pub struct Reason {
     /// The policy of the client that allows or denies it, or those that isolate the client without allowing it.
     pub egress: Vec<Arc<str>>,
-    /// The same for the server.
+    /// The policy of the server that allows or denies the connection, or those that isolate the server without allowing it.
     pub ingress: Vec<Arc<str>>,
     /// The guard that has dropped it, or `no common network` or `internal network`.
     pub guard: Option<Arc<str>>,

@@ -77,9 +77,9 @@ impl Coverage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Departure {
-    /// Its name.
+    /// The node's name.
     pub node: Arc<str>,
-    /// When.
+    /// When the node has left.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub time: Timestamp,
 }
@@ -88,10 +88,10 @@ pub struct Departure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Gap {
-    /// Its start.
+    /// The start of the period.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub from: Timestamp,
-    /// Its end.
+    /// The end of the period.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub to: Timestamp,
 }
@@ -100,7 +100,7 @@ pub struct Gap {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MissingNode {
-    /// Its name.
+    /// The node's name.
     pub node: Arc<str>,
     /// Why, and the remedy.
     pub cause: String,

@@ -127,7 +127,7 @@ impl<'a> Replay<'a> {
             self.owners.remove(&address);
             self.compiler.remove_pod(&uid);
         }
-        // This updates the chains. No kernel needs the difference.
+        // Taking the changes updates the chains. No kernel needs the difference.
         self.compiler.take_changes();
     }
 

@@ -1,6 +1,6 @@
 //! The encryption keys in force: those of the configuration, until a rotation replaces them.
 //!
-//! A rotation has three [`Phase`]s, and each begins when all nodes have stored the one before. A node only ever moves
+//! A rotation has three [`RotationPhase`]s, and each begins when all nodes have stored the one before. A node only ever moves
 //! to a higher [`Step`], so of two concurrent rotations the higher one wins, and no node drops a key with which another
 //! one still encrypts.
 
@@ -15,7 +15,7 @@ const MAX_FORMER_KEYS: usize = 4;
 
 /// What a node does with the new key. The order of the variants is part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Phase {
+pub enum RotationPhase {
     /// The node decrypts with the new key.
     Added,
     /// The node also encrypts with the new key.
@@ -32,7 +32,7 @@ pub struct Step {
     /// [`Key::fingerprint`] of the new key.
     pub fingerprint: u64,
     /// The phase.
-    pub phase: Phase,
+    pub phase: RotationPhase,
 }
 
 /// What becomes of the keys that a complete rotation drops.
@@ -127,22 +127,22 @@ impl Keyring {
             return false;
         }
         let former = match (step.phase, dropped) {
-            (Phase::Added | Phase::Used, _) => self.former().to_vec(),
-            (Phase::Complete, DroppedKeys::Discard) => Vec::new(),
-            (Phase::Complete, DroppedKeys::Remember) => {
+            (RotationPhase::Added | RotationPhase::Used, _) => self.former().to_vec(),
+            (RotationPhase::Complete, DroppedKeys::Discard) => Vec::new(),
+            (RotationPhase::Complete, DroppedKeys::Remember) => {
                 let all = self.keys.iter().chain(self.former());
                 let others = all.filter(|other| **other != key);
                 others.take(MAX_FORMER_KEYS).cloned().collect()
             }
         };
         match step.phase {
-            Phase::Added if self.keys.contains(&key) => {}
-            Phase::Added => self.keys.push(key.clone()),
-            Phase::Used => {
+            RotationPhase::Added if self.keys.contains(&key) => {}
+            RotationPhase::Added => self.keys.push(key.clone()),
+            RotationPhase::Used => {
                 self.keys.retain(|other| *other != key);
                 self.keys.insert(0, key.clone());
             }
-            Phase::Complete => self.keys = vec![key.clone()],
+            RotationPhase::Complete => self.keys = vec![key.clone()],
         }
         if self.keys.len() > MAX_KEYS {
             // The first key encrypts, and the second is the oldest of the others.
@@ -173,10 +173,10 @@ mod tests {
         let mut keyring = Keyring::new(&keys("old"), None);
         let key = Key::from_secret(b"new");
         for (phase, expected) in [
-            (Phase::Added, "old new"),
-            (Phase::Used, "new old"),
-            (Phase::Complete, "new"),
-            (Phase::Added, "new"),
+            (RotationPhase::Added, "old new"),
+            (RotationPhase::Used, "new old"),
+            (RotationPhase::Complete, "new"),
+            (RotationPhase::Added, "new"),
         ] {
             let step = Step {
                 generation: 1,

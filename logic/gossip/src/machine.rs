@@ -46,7 +46,7 @@ use crate::elector::Elector;
 use crate::interface::{
     Arrival, Input, Member, Output, PersistentState, RotationProgress, Settings, Time,
 };
-use crate::keyring::{Keyring, Phase};
+use crate::keyring::{Keyring, RotationPhase};
 use crate::node::{Liveness, Reach};
 use crate::owner::{ElectorMessages, Owner};
 use crate::record::{Record, name_hash};
@@ -328,7 +328,8 @@ impl Machine {
             // A node that had the new key before it knew of a removal would pass the key to the removed node. The step
             // is therefore ignored until the removals agree; its sender repeats it.
             Message::Key(KeyMessage { step, .. })
-                if step.phase != Phase::Complete && self.has_other_removals(sender, summary) =>
+                if step.phase != RotationPhase::Complete
+                    && self.has_other_removals(sender, summary) =>
             {
                 self.exchange_removals(sender);
             }

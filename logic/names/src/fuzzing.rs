@@ -26,7 +26,7 @@ pub fn datagram(bytes: &[u8]) {
         },
     );
     replica.advance(now);
-    let Some(Output::Send(_, query)) = replica.next_output() else {
+    let Some(Output::Send(_, query)) = replica.take_output() else {
         unreachable!("a new peer is queried");
     };
     let Some(query) = Message::decode(&query) else {
@@ -79,7 +79,7 @@ pub fn datagram(bytes: &[u8]) {
 fn receive(replica: &mut Replica, bytes: &[u8]) {
     replica.receive(PEER, bytes, Duration::ZERO);
     replica.advance(Duration::ZERO);
-    while let Some(output) = replica.next_output() {
+    while let Some(output) = replica.take_output() {
         if let Output::Send(_, datagram) = output {
             assert!(datagram.len() <= MAX_DATAGRAM && Message::decode(&datagram).is_some());
         }

@@ -16,7 +16,7 @@ use crate::table::Table;
 
 /// A table with what membership says about its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct NodeTable {
     /// Records with addresses outside these CIDRs are refused.
     pub cidrs: Vec<IpNetwork>,
     /// The records of a node that is down are kept, but not found.
@@ -25,7 +25,7 @@ pub struct Entry {
     pub table: Arc<Table>,
 }
 
-impl Entry {
+impl NodeTable {
     /// Whether the node may publish this address.
     pub fn owns(&self, address: IpAddr) -> bool {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
@@ -43,7 +43,7 @@ impl Entry {
 pub struct Index {
     /// The position in `entries` for the name of each node.
     positions: BTreeMap<String, u32>,
-    entries: Vec<Entry>,
+    entries: Vec<NodeTable>,
     free_positions: Vec<u32>,
     /// Pairs of a hash and the position of a table: for each name in the table, and for each of its suffixes that begin
     /// with a dot.
@@ -80,23 +80,23 @@ impl Index {
     /// Whether another name ends with a dot and this name.
     pub fn has_descendants(&self, name: &str) -> bool {
         let suffix = format!(".{name}");
-        let mut records = self.candidates(&suffix).flat_map(Entry::records);
+        let mut records = self.candidates(&suffix).flat_map(NodeTable::records);
         records.any(|record| record.name.ends_with(&suffix))
     }
 
     /// All nodes, sorted by name.
-    pub fn entries(&self) -> impl Iterator<Item = (&str, &Entry)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &NodeTable)> {
         let positions = self.positions.iter();
         positions.map(|(node, position)| (node.as_str(), &self.entries[*position as usize]))
     }
 
     /// The entry of a node.
-    pub fn get(&self, node: &str) -> Option<&Entry> {
+    pub fn get(&self, node: &str) -> Option<&NodeTable> {
         self.entries.get(*self.positions.get(node)? as usize)
     }
 
     /// Adds or replaces the entry of a node.
-    pub fn insert(&mut self, node: &str, entry: Entry) {
+    pub fn insert(&mut self, node: &str, entry: NodeTable) {
         let position = match self.positions.get(node) {
             Some(position) => *position,
             None => {
@@ -113,20 +113,20 @@ impl Index {
         if let Some(position) = self.free_positions.pop() {
             return position;
         }
-        self.entries.push(Entry::default());
+        self.entries.push(NodeTable::default());
         self.entries.len() as u32 - 1
     }
 
     /// Forgets a node.
     pub fn remove(&mut self, node: &str) {
         if let Some(position) = self.positions.remove(node) {
-            self.replace(position, Entry::default());
+            self.replace(position, NodeTable::default());
             self.free_positions.push(position);
         }
     }
 
     /// Puts an entry at a position, and updates the keys in which its table differs from the former one.
-    fn replace(&mut self, position: u32, entry: Entry) {
+    fn replace(&mut self, position: u32, entry: NodeTable) {
         let old_table = &self.entries[position as usize].table;
         if old_table.hash() != entry.table.hash() {
             let old_hashes = self.hashes(old_table);
@@ -152,7 +152,7 @@ impl Index {
 
     /// The entries that are not hidden and may contain a name or suffix. Hashes can collide, so the caller has to
     /// search their tables.
-    fn candidates(&self, key: &str) -> impl Iterator<Item = &Entry> {
+    fn candidates(&self, key: &str) -> impl Iterator<Item = &NodeTable> {
         let hash = self.hash(key);
         let keys = self.keys.range((hash, 0)..=(hash, u32::MAX));
         keys.map(|(_, position)| &self.entries[*position as usize])
@@ -174,13 +174,13 @@ mod tests {
     }
 
     /// The entry of `node`, whose records have the addresses of the given nodes.
-    fn entry(node: u8, records: &[(&str, u8, Origin)]) -> Entry {
+    fn entry(node: u8, records: &[(&str, u8, Origin)]) -> NodeTable {
         let records = records.iter().map(|&(name, node, origin)| Record {
             name,
             address: address(node),
             origin,
         });
-        Entry {
+        NodeTable {
             cidrs: vec![format!("10.32.{node}.0/24").parse().unwrap()],
             is_hidden: false,
             table: Arc::new(Table::new(records).0),
@@ -200,7 +200,7 @@ mod tests {
 
         index.insert(
             "n1",
-            Entry {
+            NodeTable {
                 is_hidden: true,
                 ..first
             },

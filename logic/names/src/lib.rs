@@ -11,7 +11,7 @@ mod record;
 mod replica;
 mod table;
 
-pub use self::index::{Entry, Index};
+pub use self::index::{Index, NodeTable};
 pub use self::message::{MAGIC, MAX_DATAGRAM};
 pub use self::record::{Origin, Record, is_valid_name};
 pub use self::replica::{Counters, Output, PeerTable, Replica};

@@ -228,7 +228,7 @@ impl Replica {
     }
 
     /// Takes the oldest output.
-    pub fn next_output(&mut self) -> Option<Output> {
+    pub fn take_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 

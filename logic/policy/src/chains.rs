@@ -16,7 +16,7 @@ use crate::output::Output;
 use crate::policy::{Policy, Tier};
 use crate::ports::{self, PortName, PortRange};
 use crate::rule::{Action, PolicyRule};
-use crate::rules::{Chain, Peer, Ports, Rule, Verdict};
+use crate::rules::{Chain, ChainRule, Peer, Ports, Verdict};
 use crate::sets::Sets;
 
 /// What pods that share a chain have in common.
@@ -329,7 +329,7 @@ impl UsedChain {
                     }
                     // The pending rule precedes the sets, because the address of a listed pod can belong to a newer one
                     // that is still missing.
-                    destination.push(Rule {
+                    destination.push(ChainRule {
                         peer: peer_of(unlisted, &mut acquire),
                         ports: pending_ports,
                         verdict: Verdict::Pending,
@@ -337,7 +337,7 @@ impl UsedChain {
                     });
                 }
                 for (peer, ports) in matches_of(rule, ports.as_ref(), &mut acquire) {
-                    destination.push(Rule {
+                    destination.push(ChainRule {
                         peer,
                         ports,
                         verdict: verdict.clone(),

@@ -8,7 +8,7 @@ use crate::direction::Direction;
 use crate::elements::Element;
 use crate::names::SetBase;
 use crate::object::Protocol;
-use crate::rules::{Peer, Ports, Rule, RuleSet, Verdict};
+use crate::rules::{ChainRule, Peer, Ports, RuleSet, Verdict};
 
 /// Whether a connection is allowed, as far as the node of the rule set decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,16 +16,16 @@ pub enum Decision {
     /// Both directions allow the connection.
     Allowed {
         /// The deciding rule for the source; `None` if it is no local pod or no policy restricts this connection.
-        egress: Option<Rule>,
+        egress: Option<ChainRule>,
         /// The deciding rule for the destination; `None` if it is no local pod or no policy restricts this connection.
-        ingress: Option<Rule>,
+        ingress: Option<ChainRule>,
     },
     /// A rule denies the connection, or a NetworkPolicy isolates the pod and none allows the connection.
     Refused {
         /// `Egress` if the source is refused, `Ingress` if the destination is.
         direction: Direction,
         /// The rule of a ClusterNetworkPolicy that denies the connection.
-        rule: Option<Rule>,
+        rule: Option<ChainRule>,
         /// The policies that select the pod, as `namespace/name`. Without `rule`, they are the reason for the refusal.
         policies: Vec<Arc<str>>,
     },
@@ -110,7 +110,7 @@ impl RuleSet {
         &self,
         direction: Direction,
         connection: &Connection<'_>,
-    ) -> ControlFlow<Decision, Option<Rule>> {
+    ) -> ControlFlow<Decision, Option<ChainRule>> {
         let Connection {
             source,
             destination,

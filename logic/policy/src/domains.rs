@@ -12,7 +12,7 @@ use crate::problem::Reason;
 const MAX_NAME: usize = 253;
 const MAX_LABEL: usize = 63;
 
-/// The bit of a [number](Domains::number) that is set for an expired answer.
+/// The bit of a [number](Domains::expired_number) that is set for an expired answer.
 const EXPIRED_BIT: u64 = 1;
 
 /// The names and wildcards of one rule. They are in hash sets, because a pod's DNS answer waits for a search in each of
@@ -66,17 +66,17 @@ impl Domains {
         })
     }
 
-    /// The number that stands for this list in the kernel's grants. A grant whose DNS answer has expired has another
-    /// number, because only open connections may use it.
-    pub fn number(&self, is_expired: bool) -> u64 {
-        if is_expired {
-            self.number | EXPIRED_BIT
-        } else {
-            self.number
-        }
+    /// The number that stands for this list in the kernel's grants, while their DNS answers are valid.
+    pub fn valid_number(&self) -> u64 {
+        self.number
     }
 
-    /// Whether a [number](Self::number) is that for an expired answer.
+    /// The number in a grant whose DNS answer has expired. It is another one, because only open connections may use it.
+    pub fn expired_number(&self) -> u64 {
+        self.number | EXPIRED_BIT
+    }
+
+    /// Whether the number of a grant is an [expired number](Self::expired_number).
     pub fn is_expired(number: u64) -> bool {
         number & EXPIRED_BIT != 0
     }

@@ -22,13 +22,13 @@ pub enum Elements {
     /// Disjoint CIDRs. They change only together with the name of the set.
     Networks(BTreeSet<IpNetwork>),
     /// Named ports of pods.
-    Services(BTreeSet<Service>),
+    Services(BTreeSet<PodPort>),
     /// Named ports of pods, with the numbers of the selectors that share the set.
-    SharedServices(BTreeSet<(u32, Service)>),
+    SharedServices(BTreeSet<(u32, PodPort)>),
 }
 
 /// A port of a pod: address, protocol and port number.
-pub type Service = (IpAddr, Protocol, u16);
+pub type PodPort = (IpAddr, Protocol, u16);
 
 impl Elements {
     /// Number of elements.
@@ -186,7 +186,7 @@ impl Elements {
 #[derive(Clone, Copy, Debug)]
 pub enum Element {
     Address(IpAddr),
-    Service(Service),
+    Service(PodPort),
 }
 
 impl Element {

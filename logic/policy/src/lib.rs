@@ -73,7 +73,7 @@ pub use compiler::Compiler;
 pub use decide::Decision;
 pub use direction::Direction;
 pub use domains::{Domains, domain_name};
-pub use elements::{Elements, Service};
+pub use elements::{Elements, PodPort};
 pub use lookup::{Lookup, Lookups};
 pub use names::{ChainName, SetBase, SetName};
 pub use object::{
@@ -81,7 +81,7 @@ pub use object::{
 };
 pub use ports::PortRange;
 pub use problem::{PolicyProblem, Reason};
-pub use rules::{Chain, Peer, Ports, Rule, RuleSet, Verdict};
+pub use rules::{Chain, ChainRule, Peer, Ports, RuleSet, Verdict};
 pub use spec::{
     EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, NetworkPolicy, PolicyPeer,
     PolicyPort, PolicySpec, PortValue,

@@ -14,7 +14,7 @@ const MAX_NAMES: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Lookup {
-    /// Those that it has asked a trusted resolver for, the latest first.
+    /// The names that the pod has asked a trusted resolver for, the latest first.
     pub names: Vec<Arc<str>>,
     /// The other names of their CNAME chains.
     pub aliases: Vec<Arc<str>>,

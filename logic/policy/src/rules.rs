@@ -55,7 +55,7 @@ pub struct Chain {
     /// The policies that select the pods, as `namespace/name` or `ClusterNetworkPolicy/name`.
     pub policies: Vec<Arc<str>>,
     /// The first matching rule decides.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<ChainRule>,
     /// Applies if no rule matches.
     pub otherwise: Verdict,
 }
@@ -79,7 +79,7 @@ pub enum Verdict {
 
 /// Matches connections that match both `peer` and `ports`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct ChainRule {
     /// The source for ingress, the destination for egress.
     pub peer: Peer,
     /// Destination ports.

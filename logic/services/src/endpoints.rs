@@ -100,12 +100,12 @@ fn addresses(merged: &Merged, is_wanted: impl Fn(&Endpoint) -> bool) -> Vec<Sock
 
 /// A kind of topology hints, with the name that this node has in them.
 #[derive(Clone, Copy)]
-enum Hints<'a> {
+enum HintKind<'a> {
     Node(&'a str),
     Zone(&'a str),
 }
 
-impl Hints<'_> {
+impl HintKind<'_> {
     /// The endpoint's hints of this kind.
     fn of(self, endpoint: &Endpoint) -> &[Box<str>] {
         match self {
@@ -123,19 +123,19 @@ impl Hints<'_> {
 
 /// The hints that apply: those for nodes, or else those for zones. A kind applies only if each ready endpoint has hints
 /// of it, and one of these endpoints is meant for this node.
-fn usable_hints<'a>(merged: &Merged, environment: &'a Environment) -> Option<Hints<'a>> {
+fn usable_hints<'a>(merged: &Merged, environment: &'a Environment) -> Option<HintKind<'a>> {
     let ready = || merged.values().filter(|endpoint| endpoint.is_ready);
-    let is_usable = |hints: &Hints<'_>| {
+    let is_usable = |hints: &HintKind<'_>| {
         ready().all(|endpoint| !hints.of(endpoint).is_empty())
             && ready().any(|endpoint| hints.include(endpoint))
     };
-    let for_node = Hints::Node(&environment.node);
+    let for_node = HintKind::Node(&environment.node);
     if is_usable(&for_node) {
         return Some(for_node);
     }
     environment
         .zone
         .as_deref()
-        .map(Hints::Zone)
+        .map(HintKind::Zone)
         .filter(is_usable)
 }

@@ -30,7 +30,7 @@ pub(super) async fn step(session: &mut Session, stream: &TcpStream) {
         }
     };
     if let Err(error) = ignore_would_block(result) {
-        session.disconnected(Failure::Lost(Arc::new(error)), now());
+        session.record_disconnection(Failure::Lost(Arc::new(error)), now());
     }
 }
 
@@ -94,7 +94,7 @@ fn send(session: &mut Session, stream: &TcpStream) -> io::Result<()> {
 fn receive(session: &mut Session, stream: &TcpStream) -> io::Result<()> {
     let mut buffer = [0; BUFFER_SIZE];
     match stream.try_read(&mut buffer)? {
-        0 => session.disconnected(Failure::Closed, now()),
+        0 => session.record_disconnection(Failure::Closed, now()),
         length => session.receive(&buffer[..length], now()),
     }
     Ok(())

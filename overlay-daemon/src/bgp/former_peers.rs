@@ -113,7 +113,7 @@ async fn end_session(record: &SessionRecord) -> bool {
     let settings = settings(record.asn, record.router_id, &record.peer, Some(record));
     let has_restarted = true;
     let mut session = Session::new(settings, has_restarted, now());
-    session.connected(now());
+    session.record_connection(now());
     connection::settle(&mut session, &stream).await;
     let has_ended = session.has_announced();
     if has_ended {

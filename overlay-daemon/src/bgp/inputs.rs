@@ -13,7 +13,7 @@ use super::state::BgpState;
 use crate::core::State;
 use crate::core::health::{Health, Verdict};
 use crate::membership::Membership;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// The state of the daemon on which the announcements depend.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(super) struct AnnouncementInputs {
     /// Whether this node carries pod traffic. If it does not, its routes are withdrawn.
     health: watch::Receiver<Health>,
     /// The programmed pod CIDRs and the underlay addresses.
-    report: watch::Receiver<Report>,
+    report: watch::Receiver<OverlayReport>,
     /// Whether the Node may receive the traffic of Services.
     membership: watch::Receiver<Membership>,
     /// Whether pods can have addresses of this node's CIDRs: the bridge existed at the start, or the claim has been
@@ -133,7 +133,7 @@ mod tests {
         let cidrs = vec!["10.32.1.0/24".parse().unwrap()];
         state.update_health();
         state
-            .output::<Report>()
+            .output::<OverlayReport>()
             .send_modify(|report| report.programmed_cidrs = Some(cidrs.clone()));
         let mut inputs = AnnouncementInputs::new(&config, &state);
         let mut announced = |is_confirmed| {

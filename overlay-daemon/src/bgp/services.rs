@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use crate::core::cache::Cache;
 use crate::core::{self, State};
 use crate::kube;
-use crate::kube::external_addresses::{ExternalAddresses, Ranges};
+use crate::kube::external_addresses::{ExternalAddresses, ExternalRanges};
 use crate::kube::progress::Origin;
-use crate::kube::service_store::{Reader, ServiceStore};
+use crate::kube::service_store::{ServiceReader, ServiceStore};
 use crate::membership::NodeFacts;
 
 /// What the API server has reported.
@@ -61,14 +61,14 @@ pub(super) async fn run(
 /// Publishes and stores the addresses after each change of Services or Nodes. Until both are known, it publishes the
 /// addresses that an earlier daemon has stored.
 async fn follow(
-    reader: Reader,
+    reader: ServiceReader,
     mut nodes: watch::Receiver<NodeFacts>,
     config: &Config,
     speaker: &Bgp,
     cache: &Cache<StoredAddresses>,
     out: &watch::Sender<ServiceAddresses>,
 ) -> Infallible {
-    let ranges = Ranges {
+    let ranges = ExternalRanges {
         load_balancers: speaker.services.clone(),
         external_ips: speaker.external_ips.clone(),
     };

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bgp::{BfdState, Failure, Notification, Session, Settings, State};
+use bgp::{BfdState, Failure, Notification, Session, SessionState, Settings};
 use netlink::Address;
 use node_api::config::BgpPeer;
 use tokio::net::TcpStream;
@@ -117,9 +117,9 @@ impl SessionTask {
             .borrow_and_update()
             .contains(&socket::family(&self.peer));
         let connects = match self.session.state() {
-            State::Connect => true,
+            SessionState::Connect => true,
             // Another process holds the port.
-            State::Active => !is_listening,
+            SessionState::Active => !is_listening,
             _ => false,
         };
         let peer = self.peer.clone();
@@ -130,10 +130,10 @@ impl SessionTask {
                 Some(stream) = self.incoming.recv() => return Some(stream),
                 result = &mut connecting, if connects => match result {
                     Ok(stream) => return Some(stream),
-                    Err(error) => self.session.disconnected(Failure::NotConnected(Arc::new(error)), now()),
+                    Err(error) => self.session.record_disconnection(Failure::NotConnected(Arc::new(error)), now()),
                 },
                 () = connection::wait_for_timer(&self.session) => self.session.advance(now()),
-                Ok(()) = self.listening.changed(), if self.session.state() == State::Active => {}
+                Ok(()) = self.listening.changed(), if self.session.state() == SessionState::Active => {}
                 Ok(()) = self.path.changed() => {
                     self.publish();
                     continue;
@@ -198,7 +198,7 @@ impl SessionTask {
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%error, "cannot set TCP_NODELAY on a BGP connection");
         }
-        self.session.connected(now());
+        self.session.record_connection(now());
         let had_address = false;
         self.follow_addresses(stream, had_address)
     }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use base::IpFamily;
-use bgp::{BfdState, Failure, Session, State};
+use bgp::{BfdState, Failure, Session, SessionState};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use node_api::config::BgpPeer;
@@ -49,7 +49,7 @@ pub(super) fn update_status(
         missing_routes: missing.map(|missing| missing.text),
         state: session.state(),
         bfd,
-        since: if status.is_established() == (session.state() == State::Established) {
+        since: if status.is_established() == (session.state() == SessionState::Established) {
             status.since
         } else {
             Timestamp::now()
@@ -167,7 +167,7 @@ fn session_warning(session: &BgpSession) -> Option<Warning> {
             format!("no BGP session with {peer}: {error}"),
             session.remedy.clone()?,
         )
-    } else if session.state == State::Active {
+    } else if session.state == SessionState::Active {
         (
             format!("no BGP session with {peer}: it has not connected"),
             format!("make {peer} connect to this node, or remove \"passive\""),

@@ -72,6 +72,7 @@ impl Feature for Cni {
     }
 
     fn status(&self, state: &State, status: &mut Status) {
+        // `conditions` reports why there is no conflist.
         status.conflist = state.watch::<ConflistState>().borrow().path.clone().ok();
     }
 

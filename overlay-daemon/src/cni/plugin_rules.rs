@@ -73,7 +73,7 @@ pub fn start(state: &State) -> Result<(), Problem> {
     let report = |change: Change| {
         let sender = sender.clone();
         move || {
-            // This fails only if the thread has ended, which it does only with the daemon.
+            // Sending fails only if the thread has ended, which it does only with the daemon.
             let _ = sender.send(change);
         }
     };

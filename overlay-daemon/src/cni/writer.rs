@@ -18,7 +18,7 @@ use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
 use crate::fast_path::{Availability, PluginChain};
 use crate::membership::Membership;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::underlay::Underlay;
 
 /// The interval at which the files are checked without another reason.
@@ -70,7 +70,7 @@ pub(super) async fn run(mut config: Config, state: State) -> Infallible {
 struct FileWriter {
     state: State,
     membership: watch::Receiver<Membership>,
-    report: watch::Receiver<Report>,
+    report: watch::Receiver<OverlayReport>,
     health: watch::Receiver<Health>,
     conflist: Conflist,
     status_file: StatusFile,

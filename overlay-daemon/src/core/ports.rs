@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::IpFamily;
 use base::Protocol;
 use node_api::Severity;
-use node_api::ports::{Number, Port};
+use node_api::ports::{Number, ReceivingPort};
 use node_api::status::{About, Warning};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub struct Binding {
     /// The port in the list of all ports.
-    pub port: Port,
+    pub port: ReceivingPort,
     /// The transport protocol of the socket.
     pub protocol: Protocol,
     /// The address family, if each has its own socket that fails separately.
@@ -35,7 +35,7 @@ pub struct Binding {
 
 impl Binding {
     /// A socket for the first protocol of a port, in both address families.
-    pub fn new(port: Port, number: u16, effect: &'static str) -> Self {
+    pub fn new(port: ReceivingPort, number: u16, effect: &'static str) -> Self {
         let protocol = port.protocols.first().copied().unwrap_or_default();
         Self {
             port,

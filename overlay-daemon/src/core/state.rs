@@ -105,7 +105,7 @@ impl State {
         let mut values = self.0.values.lock();
         let create = || -> Box<dyn Any + Send> {
             if let Err(problem) = check_producer::<T>(self.0.features) {
-                // This fails if a problem is already set, and that one ends the daemon.
+                // `set` fails if a problem is already set, and that one ends the daemon.
                 let _ = self.0.missing_producer.set(problem);
             }
             Box::new(V::default())

@@ -1,7 +1,7 @@
 //! Which differences cause which events.
 #![allow(clippy::unwrap_used)]
 
-use bgp::State;
+use bgp::SessionState;
 use node_api::config::{BgpPeer, Config};
 use node_api::status::{About, BgpSession, Peer, PeerPath, PeerState, Status, Warning};
 use node_api::{Problem, Severity};
@@ -217,9 +217,9 @@ fn bgp_sessions_cause_events_when_they_start_and_end() {
             ..established()
         }
     };
-    let connecting = with_session(State::Connect, None);
-    let established = with_session(State::Established, None);
-    let lost = with_session(State::Idle, Some("hold timer expired"));
+    let connecting = with_session(SessionState::Connect, None);
+    let established = with_session(SessionState::Established, None);
+    let lost = with_session(SessionState::Idle, Some("hold timer expired"));
     let event = |severity, text: &str| vec![(EventKind::BgpSession, severity, text.to_owned())];
     assert_eq!(
         diff(
@@ -245,7 +245,7 @@ fn bgp_sessions_cause_events_when_they_start_and_end() {
             "192.0.2.1: BGP session lost: hold timer expired"
         )
     );
-    let refused = with_session(State::Connect, Some("connection refused"));
+    let refused = with_session(SessionState::Connect, Some("connection refused"));
     assert_eq!(
         events(&lost, &refused),
         event(

@@ -16,7 +16,7 @@ use crate::cni::plugin_calls::CallCounter;
 use crate::core::State;
 use crate::core::events::{EventDetails, EventKind};
 use crate::membership::RequestCounts;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// The metrics of a node on which every series has a value.
 fn complete_text() -> String {
@@ -37,9 +37,9 @@ fn complete_text() -> String {
         }),
         ..Status::default()
     };
-    let report = Report {
+    let report = OverlayReport {
         changes: [("route", 1)].into(),
-        ..Report::default()
+        ..OverlayReport::default()
     };
     let state = State::new(&Config::default(), FEATURES);
     state.output().send_replace(report);

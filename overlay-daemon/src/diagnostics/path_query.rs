@@ -13,7 +13,7 @@ use tokio::task;
 use tracing::debug;
 
 use crate::core::State;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::peers::Channel;
 
 /// Each lookup occupies a thread for about a millisecond. Queries above this limit are dropped, and the client repeats them.
@@ -22,7 +22,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 4;
 /// Answers each query in a task of its own.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
     let channel = state.shared::<Channel>();
-    let report = state.watch::<Report>();
+    let report = state.watch::<OverlayReport>();
     let mut queries = channel.register(&[Kind::PathQuery], MAX_CONCURRENT_LOOKUPS);
     let lookups = Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS));
     while let Some(datagram) = queries.recv().await {

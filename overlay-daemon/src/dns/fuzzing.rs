@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::Protocol;
 use hickory_proto::op::Message;
-use names::{Entry, Origin, Record, Table};
+use names::{NodeTable, Origin, Record, Table};
 use node_host::resolver_files::{ChosenServers, parse_servers};
 
 use super::host_files::Hosts;
@@ -67,7 +67,7 @@ pub(super) fn zone() -> Zone {
         address: IpAddr::from([10, 32, 0, host]),
         origin: Origin::Container,
     });
-    let entry = Entry {
+    let entry = NodeTable {
         cidrs: cidrs.clone(),
         is_hidden: false,
         table: Arc::new(Table::new(records).0),

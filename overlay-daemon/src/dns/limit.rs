@@ -25,7 +25,7 @@ struct Used {
 
 /// One unit of the resource, until it is dropped.
 #[derive(Debug)]
-pub struct Permit {
+pub struct ClientPermit {
     limit: ClientLimit,
     client: IpAddr,
 }
@@ -40,7 +40,7 @@ impl ClientLimit {
     }
 
     /// Takes one unit for a client; `None` if the client or all clients together have reached their limit.
-    pub fn acquire(&self, client: IpAddr) -> Option<Permit> {
+    pub fn acquire(&self, client: IpAddr) -> Option<ClientPermit> {
         let mut used = self.lock();
         let is_scarce = used.total > self.total / 2;
         let client_limit = if is_scarce {
@@ -54,7 +54,7 @@ impl ClientLimit {
         }
         used.by_client.insert(client, used_by_client + 1);
         used.total += 1;
-        Some(Permit {
+        Some(ClientPermit {
             limit: self.clone(),
             client,
         })
@@ -69,7 +69,7 @@ impl ClientLimit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for ClientPermit {
     fn drop(&mut self) {
         let mut used = self.limit.lock();
         used.total -= 1;

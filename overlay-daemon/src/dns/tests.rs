@@ -145,7 +145,7 @@ fn reverse_names_for_docker_are_those_of_its_own_resolver() {
         address: [10, 32, 1, 2].into(),
         origin: names::Origin::Container,
     };
-    let entry = names::Entry {
+    let entry = names::NodeTable {
         cidrs: zone.cluster_cidrs.clone(),
         is_hidden: false,
         table: names::Table::new([record]).0.into(),

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use netlink::nft::{Element, Expr, IpFamily, Key, Transaction, Type, Value};
 use policy::{
-    ChainName, Changes, Direction, Elements, Peer, Ports, Rule, RuleSet, Service, SetBase, SetName,
-    Verdict,
+    ChainName, ChainRule, Changes, Direction, Elements, Peer, PodPort, Ports, RuleSet, SetBase,
+    SetName, Verdict,
 };
 
 /// The table's own chain that rejects what no NetworkPolicy allows.
@@ -169,7 +169,7 @@ fn numbered_service_type(family: IpFamily) -> Type {
 /// The elements of a set of addresses or services. A set of networks never changes.
 fn keys(elements: &Elements) -> Vec<Element> {
     let service =
-        |(address, protocol, port): &Service| Key::service_at(*address, protocol.number(), *port);
+        |(address, protocol, port): &PodPort| Key::service_at(*address, protocol.number(), *port);
     let keys: Vec<Key> = match elements {
         Elements::Addresses(elements) => elements.iter().copied().map(Key::from).collect(),
         Elements::SharedAddresses(elements) => elements
@@ -235,7 +235,7 @@ fn verdicts(verdict: &Verdict) -> Vec<Expr> {
 }
 
 /// The matches for a rule of a policy: one for each address family and port range.
-fn matches(rule: &Rule, direction: Direction) -> Vec<Expr> {
+fn matches(rule: &ChainRule, direction: Direction) -> Vec<Expr> {
     let ports = port_matches(&rule.ports);
     peer_matches(&rule.peer, direction)
         .iter()

@@ -35,7 +35,7 @@ pub trait Bypass: Send {
 
 /// Ends the connections that changed rules refuse. The owner calls [`Self::end_refused`] after each change, and passes
 /// each reported dump to [`Self::end_refused_udp`].
-pub struct Connections {
+pub struct ConnectionEnforcer {
     paths: Box<dyn Bypass>,
     conntrack: Handle,
     book: SharedBook,
@@ -45,7 +45,7 @@ pub struct Connections {
     ended: BTreeSet<IpAddr>,
 }
 
-impl Connections {
+impl ConnectionEnforcer {
     /// Starts the thread. It calls `report` with each dump of the UDP connections.
     ///
     /// # Errors

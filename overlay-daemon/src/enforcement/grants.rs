@@ -24,7 +24,8 @@ pub fn add_sets(transaction: &mut Transaction) {
 /// The alternative matches for a rule with domain names. A valid grant admits any connection, an expired one only those
 /// that are open. No answer opens an address of this host, including those that its Node does not list.
 pub(super) fn matches(domains: &Domains) -> Vec<Expr> {
-    let [valid, expired] = [false, true].map(|is_expired| domains.number(is_expired));
+    let valid = domains.valid_number();
+    let expired = domains.expired_number();
     let mut matches = Vec::new();
     for family in IpFamily::ALL {
         matches.push(is_granted(family, valid).then(Expr::destination_is_remote(Op::Equal)));

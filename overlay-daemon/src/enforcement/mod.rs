@@ -1,7 +1,7 @@
 //! What policies and networks share to put compiled rules in force.
 //!
 //! - [`compiled`], [`grants`]: the rules and the resolved addresses in a table
-//! - [`Connections`]: ends existing connections that new rules refuse
+//! - [`ConnectionEnforcer`]: ends existing connections that new rules refuse
 //! - [`SharedBook`]: the DNS answers on which rules with domain names depend
 
 mod book;
@@ -10,4 +10,4 @@ mod connections;
 pub mod grants;
 
 pub use self::book::SharedBook;
-pub use self::connections::{Bypass, Connections};
+pub use self::connections::{Bypass, ConnectionEnforcer};

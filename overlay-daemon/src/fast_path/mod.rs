@@ -45,7 +45,7 @@ use self::permit::{PermitMap, RecordedPeers};
 use self::programs::{Maps, Programs};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
-use crate::overlay::{Report, RouteCache};
+use crate::overlay::{OverlayReport, RouteCache};
 
 produces!(FastPathFeature: Availability, DnsClients, RecordedPaths, Option<FastPathState>);
 
@@ -64,7 +64,7 @@ impl Feature for FastPathFeature {
         }
         context.spawn(async move {
             // The verifier needs more CPU time than the rest of the start, so the overlay goes first.
-            let mut report = state.watch::<Report>();
+            let mut report = state.watch::<OverlayReport>();
             // The state has the sender, so the wait does not fail.
             drop(report.wait_for(|report| report.passes > 0).await);
             let output = state.output();

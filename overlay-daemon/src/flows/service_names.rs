@@ -19,7 +19,7 @@ use super::records::SharedRecords;
 use crate::core::State;
 use crate::kube;
 use crate::kube::progress::Origin;
-use crate::kube::service_store::{Reader, ServiceStore};
+use crate::kube::service_store::{ServiceReader, ServiceStore};
 
 /// The watch ends after this time without a translated connection.
 const IDLE_TIME: Duration = Duration::from_secs(3600);
@@ -74,7 +74,7 @@ impl ServiceNames {
 
     /// Keeps the frontends current, and names the recent flows of the history when the Services are first known.
     /// Returns after [`IDLE_TIME`] without a lookup.
-    async fn follow(&self, services: Reader, records: &SharedRecords) {
+    async fn follow(&self, services: ServiceReader, records: &SharedRecords) {
         let mut by_service = HashMap::<Key, Arc<Service>>::new();
         let started = Timestamp::now();
         let mut is_named = false;

@@ -10,17 +10,17 @@ use node_api::config::Config;
 use services::{Key, Served, Service, Store, within};
 
 use super::progress::{Origin, WatchProgress};
-use super::service_store::Reader;
+use super::service_store::ServiceReader;
 
 /// The addresses of interest. Controllers assign those of load balancers, but everyone who may create a Service can choose its
 /// `externalIPs`. Therefore both have their own ranges.
 #[derive(Clone, Debug)]
-pub struct Ranges {
+pub struct ExternalRanges {
     pub load_balancers: Vec<IpNetwork>,
     pub external_ips: Vec<IpNetwork>,
 }
 
-impl Ranges {
+impl ExternalRanges {
     pub fn contains(&self, address: IpAddr) -> bool {
         within(&self.load_balancers, address) || within(&self.external_ips, address)
     }
@@ -39,7 +39,7 @@ pub struct ExternalAddress {
 /// The external addresses of all Services that are in certain ranges, kept up to date from the store.
 #[derive(Debug)]
 pub struct ExternalAddresses {
-    reader: Reader,
+    reader: ServiceReader,
     filter: AddressFilter,
     by_service: BTreeMap<Key, Vec<ExternalAddress>>,
     progress: WatchProgress,
@@ -50,13 +50,13 @@ pub struct ExternalAddresses {
 struct AddressFilter {
     /// The name of this node.
     node: String,
-    ranges: Ranges,
+    ranges: ExternalRanges,
     /// The `externalIPs` that the proxy serves; `None` for all.
     allowed: Option<Vec<IpNetwork>>,
 }
 
 impl ExternalAddresses {
-    pub fn new(reader: Reader, config: &Config, ranges: Ranges) -> Self {
+    pub fn new(reader: ServiceReader, config: &Config, ranges: ExternalRanges) -> Self {
         // The setting restricts only Heddle's own proxy.
         let allowed = if config.services {
             config.external_ip_ranges.clone()

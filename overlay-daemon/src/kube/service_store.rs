@@ -55,7 +55,7 @@ pub struct ChangedKeys {
 
 /// One feature's access to the store, from any thread.
 #[derive(Debug)]
-pub struct Reader {
+pub struct ServiceReader {
     running: Arc<RunningStore>,
     inbox: Arc<ReaderInbox>,
 }
@@ -63,7 +63,7 @@ pub struct Reader {
 impl ServiceStore {
     /// A new reader. The first one starts the watches. Unless the configuration needs endpoints, the store has neither
     /// slices nor journals.
-    pub fn reader(&self, client: &Client, config: &Config) -> Reader {
+    pub fn reader(&self, client: &Client, config: &Config) -> ServiceReader {
         let mut current = self.0.lock();
         let running = match current.upgrade() {
             Some(running) => running,
@@ -71,7 +71,7 @@ impl ServiceStore {
         };
         *current = Arc::downgrade(&running);
         let inbox = running.content.lock().add_reader();
-        Reader { running, inbox }
+        ServiceReader { running, inbox }
     }
 }
 
@@ -87,7 +87,7 @@ impl RunningStore {
     }
 }
 
-impl Reader {
+impl ServiceReader {
     /// Returns when [`Self::read`] may have news. Cancel-safe.
     pub async fn changed(&self) {
         self.inbox.wake.notified().await;

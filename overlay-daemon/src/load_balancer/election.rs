@@ -78,7 +78,7 @@ pub(super) enum Phase {
 
 /// What a heartbeat says about one address. The order of the fields is a wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(super) struct AddressClaim {
     pub address: IpAddr,
     pub phase: Phase,
     pub term: u32,
@@ -86,7 +86,7 @@ pub(super) struct Claim {
 
 /// The results of the probes of the previous tick.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct ProbeResults {
     /// The probed addresses for which a host has answered.
     pub addresses: BTreeSet<IpAddr>,
     /// Whether a router or another node has answered, so that this node is not cut off.
@@ -96,7 +96,7 @@ pub(super) struct Answers {
 /// What to send after a tick.
 #[derive(Debug, Default)]
 pub(super) struct Actions {
-    pub heartbeat: Vec<Claim>,
+    pub heartbeat: Vec<AddressClaim>,
     pub announcements: Vec<IpAddr>,
     pub probes: BTreeSet<IpAddr>,
     /// Whether routers and other nodes have to be probed too, to learn if this node is cut off.
@@ -110,14 +110,14 @@ pub(super) struct Election {
     node: String,
     /// The number of ticks so far.
     now: u64,
-    seats: BTreeMap<IpAddr, Seat>,
+    candidacies: BTreeMap<IpAddr, Candidacy>,
     /// The claims of the previous tick. A change is sent at once.
-    last_claims: Vec<Claim>,
+    last_claims: Vec<AddressClaim>,
 }
 
 /// The election for one address. Times are ticks.
 #[derive(Debug)]
-struct Seat {
+struct Candidacy {
     role: Role,
     /// The [`rank`] of this node for the address.
     rank: u64,
@@ -131,7 +131,7 @@ struct Seat {
     highest_term: u32,
     /// The last other node that held the address.
     holder: Option<String>,
-    /// The last sign of any holder, or the creation of the seat.
+    /// The last sign of any holder, or the creation of the candidacy.
     seen: u64,
     /// Whether `seen` is the sign of another holder.
     is_ever_seen: bool,
@@ -139,12 +139,12 @@ struct Seat {
     vacant_from: u64,
     /// Until when the holder asks for a successor.
     offered_until: u64,
-    probe: SeatProbe,
+    probe: BidProbe,
 }
 
 /// The probes of one bid.
 #[derive(Debug, Default)]
-struct SeatProbe {
+struct BidProbe {
     /// The address whose answer counts for this one in the next tick.
     target: Option<IpAddr>,
     /// When this address itself was probed.
@@ -163,64 +163,70 @@ impl Election {
             node: node.to_owned(),
             now: 0,
             standing: Standing::default(),
-            seats: BTreeMap::new(),
+            candidacies: BTreeMap::new(),
             last_claims: Vec::new(),
         }
     }
 
     /// Sets the addresses. A new one that is in `inherited` is held at once, because the kernel already answers for it.
     pub fn configure(&mut self, roles: &BTreeMap<IpAddr, Role>, inherited: &BTreeSet<IpAddr>) {
-        self.seats.retain(|address, _| roles.contains_key(address));
+        self.candidacies
+            .retain(|address, _| roles.contains_key(address));
         for (address, role) in roles {
-            let seat = self.seats.entry(*address).or_insert_with(|| Seat {
-                role: *role,
-                rank: rank(&self.node, *address),
-                phase: inherited.contains(address).then_some(Phase::Holding),
-                since: self.now + 1,
-                term: ADOPTED_TERM,
-                highest_term: ADOPTED_TERM,
-                holder: None,
-                seen: self.now,
-                is_ever_seen: false,
-                vacant_from: self.now + SILENCE,
-                offered_until: 0,
-                probe: SeatProbe::default(),
-            });
-            seat.role = *role;
+            let candidacy = self
+                .candidacies
+                .entry(*address)
+                .or_insert_with(|| Candidacy {
+                    role: *role,
+                    rank: rank(&self.node, *address),
+                    phase: inherited.contains(address).then_some(Phase::Holding),
+                    since: self.now + 1,
+                    term: ADOPTED_TERM,
+                    highest_term: ADOPTED_TERM,
+                    holder: None,
+                    seen: self.now,
+                    is_ever_seen: false,
+                    vacant_from: self.now + SILENCE,
+                    offered_until: 0,
+                    probe: BidProbe::default(),
+                });
+            candidacy.role = *role;
         }
     }
 
     /// Handles a claim in the heartbeat of another node.
-    pub fn receive(&mut self, sender: &str, handicap: Handicap, mut claim: Claim) {
-        let Some(seat) = self.seats.get_mut(&claim.address) else {
+    pub fn receive(&mut self, sender: &str, handicap: Handicap, mut claim: AddressClaim) {
+        let Some(candidacy) = self.candidacies.get_mut(&claim.address) else {
             return;
         };
         // A less suited holder counts as leaving. Its successor gets a higher term, to which the holder yields.
         let is_less_suited = handicap > self.standing.as_successor;
-        if claim.phase == Phase::Holding && is_less_suited && !seat.is_answering() {
+        if claim.phase == Phase::Holding && is_less_suited && !candidacy.is_answering() {
             claim.phase = Phase::Leaving;
         }
-        seat.receive(sender, claim, self.now);
+        candidacy.receive(sender, claim, self.now);
     }
 
-    /// Advances the clock and all seats by one tick, and returns what has to be sent.
-    pub fn tick(&mut self, answers: &Answers) -> Actions {
+    /// Advances the clock and all candidacies by one tick, and returns what has to be sent.
+    pub fn tick(&mut self, answers: &ProbeResults) -> Actions {
         self.now += 1;
         let now = self.now;
         let mut actions = Actions::default();
         let mut claims = Vec::new();
-        for (&address, seat) in &mut self.seats {
-            seat.advance(address, answers, now);
-            let Some(phase) = seat.phase else { continue };
-            claims.push(Claim {
+        for (&address, candidacy) in &mut self.candidacies {
+            candidacy.advance(address, answers, now);
+            let Some(phase) = candidacy.phase else {
+                continue;
+            };
+            claims.push(AddressClaim {
                 address,
                 phase,
-                term: seat.term,
+                term: candidacy.term,
             });
             if phase == Phase::Bidding {
                 actions.needs_witness = true;
             }
-            let age = now.saturating_sub(seat.since);
+            let age = now.saturating_sub(candidacy.since);
             let is_due = age.is_multiple_of(ANNOUNCEMENT_PERIOD) || REPETITIONS.contains(&age);
             if phase == Phase::Holding && is_due {
                 actions.announcements.push(address);
@@ -236,29 +242,32 @@ impl Election {
 
     /// The addresses for which the kernel has to answer.
     pub fn held(&self) -> impl Iterator<Item = IpAddr> {
-        self.seats
+        self.candidacies
             .iter()
-            .filter(|(_, seat)| seat.is_answering())
+            .filter(|(_, candidacy)| candidacy.is_answering())
             .map(|(address, _)| *address)
     }
 
     /// The addresses that are answered without a heartbeat, and that this node would take otherwise.
     pub fn probed(&self) -> impl Iterator<Item = IpAddr> {
-        self.seats
+        self.candidacies
             .iter()
-            .filter(|(_, seat)| seat.phase == Some(Phase::Standby))
+            .filter(|(_, candidacy)| candidacy.phase == Some(Phase::Standby))
             .map(|(address, _)| *address)
     }
 
     /// Who holds each address, as far as this node can tell.
     pub fn holders(&self) -> impl Iterator<Item = (IpAddr, Holder)> {
-        self.seats.iter().map(|(address, seat)| {
-            let holder = if seat.is_answering() {
+        self.candidacies.iter().map(|(address, candidacy)| {
+            let holder = if candidacy.is_answering() {
                 Holder::Node(self.node.clone())
-            } else if self.now > seat.seen + PATIENCE {
+            } else if self.now > candidacy.seen + PATIENCE {
                 Holder::Nobody
-            } else if seat.is_ever_seen {
-                seat.holder.clone().map_or(Holder::Unknown, Holder::Node)
+            } else if candidacy.is_ever_seen {
+                candidacy
+                    .holder
+                    .clone()
+                    .map_or(Holder::Unknown, Holder::Node)
             } else {
                 Holder::Pending
             };
@@ -266,40 +275,43 @@ impl Election {
         })
     }
 
-    /// Chooses the addresses to probe in this tick, and tells each bidding seat whose answer counts for it. The
+    /// Chooses the addresses to probe in this tick, and tells each bidding candidacy whose answer counts for it. The
     /// addresses of one holder are lost together, so one of them is probed for all, in turn.
     fn choose_probes(&mut self) -> BTreeSet<IpAddr> {
         let mut probes = BTreeSet::new();
         let mut probe_by_holder: BTreeMap<String, IpAddr> = BTreeMap::new();
-        let bids = self.seats.iter_mut().filter(|(_, seat)| seat.is_bidding());
+        let bids = self
+            .candidacies
+            .iter_mut()
+            .filter(|(_, candidacy)| candidacy.is_bidding());
         // The address that has waited longest for a probe of its own comes first.
-        for (&address, seat) in bids.sorted_by_key(|(_, seat)| seat.probe.sent) {
+        for (&address, candidacy) in bids.sorted_by_key(|(_, candidacy)| candidacy.probe.sent) {
             // An address whose own probe has failed may have been lost alone, so it shares no probe.
-            let holder = if seat.probe.has_failed {
+            let holder = if candidacy.probe.has_failed {
                 None
             } else {
-                seat.holder.as_ref()
+                candidacy.holder.as_ref()
             };
-            seat.probe.target = holder
+            candidacy.probe.target = holder
                 .and_then(|holder| probe_by_holder.get(holder))
                 .copied();
-            if seat.probe.target.is_some() || probes.len() >= MAX_PROBES {
+            if candidacy.probe.target.is_some() || probes.len() >= MAX_PROBES {
                 continue;
             }
             probes.insert(address);
             if let Some(holder) = holder {
                 probe_by_holder.insert(holder.clone(), address);
             }
-            seat.probe.target = Some(address);
-            seat.probe.sent = self.now;
+            candidacy.probe.target = Some(address);
+            candidacy.probe.sent = self.now;
         }
         probes
     }
 }
 
-impl Seat {
+impl Candidacy {
     /// Handles the claim of another node for this address.
-    fn receive(&mut self, sender: &str, claim: Claim, now: u64) {
+    fn receive(&mut self, sender: &str, claim: AddressClaim, now: u64) {
         if self.phase == Some(Phase::Holding) && self.prevails_over(sender, claim) {
             // The other node has announced the address too, so the announcements start again in the next tick, to
             // correct the caches of the clients.
@@ -315,7 +327,7 @@ impl Seat {
     }
 
     /// Whether a claim is that of a former or a weaker holder, if this node holds the address.
-    fn prevails_over(&self, sender: &str, claim: Claim) -> bool {
+    fn prevails_over(&self, sender: &str, claim: AddressClaim) -> bool {
         match claim.phase {
             Phase::Leaving | Phase::Yielding => true,
             // The higher term wins, and among equal terms the higher rank.
@@ -347,7 +359,7 @@ impl Seat {
     }
 
     /// Handles a node that wants the address too. This one starts no bid while a better node bids, or any stands by.
-    fn receive_bid(&mut self, sender: &str, claim: Claim, now: u64) {
+    fn receive_bid(&mut self, sender: &str, claim: AddressClaim, now: u64) {
         let is_answered = claim.phase == Phase::Standby;
         if is_answered {
             self.note_answer(now);
@@ -363,11 +375,11 @@ impl Seat {
     }
 
     /// Takes the step of the diagram that the time, the role and the answers to the probes ask for.
-    fn advance(&mut self, address: IpAddr, answers: &Answers, now: u64) {
+    fn advance(&mut self, address: IpAddr, answers: &ProbeResults, now: u64) {
         let age = now.saturating_sub(self.since);
         match (self.phase, self.role) {
             (None, Role::Candidate) if now >= self.vacant_from + self.backoff() => {
-                self.probe = SeatProbe::default();
+                self.probe = BidProbe::default();
                 self.enter(Phase::Bidding, now);
             }
             (Some(Phase::Bidding | Phase::Standby), Role::Candidate) => {
@@ -389,7 +401,7 @@ impl Seat {
     }
 
     /// Evaluates the last probe: stands by if it was answered, and takes the address after [`MISSES`] misses.
-    fn continue_bid(&mut self, address: IpAddr, answers: &Answers, now: u64) {
+    fn continue_bid(&mut self, address: IpAddr, answers: &ProbeResults, now: u64) {
         // An offer proves that this node is not cut off. The answers of the leaving holder do not count.
         let is_offered = now < self.offered_until;
         self.probe.is_witnessed |= answers.is_witnessed || is_offered;

@@ -19,7 +19,7 @@ use super::announcement::Announcer;
 use super::election::{Role, TICK};
 use super::holders::{Holder, Holders};
 use super::interfaces;
-use super::leases::{self, LIFETIME, Leases, SOLE_LIFETIME};
+use super::leases::{self, AddressLeases, LIFETIME, SOLE_LIFETIME};
 use super::report::{self, BalancerReport};
 use super::segment::Segment;
 use super::standing::{Contact, ContactHistory, Handicap, Standing};
@@ -46,7 +46,7 @@ pub(super) struct BalancerLoop {
     handle: Handle,
     /// The events of links, and those of addresses.
     monitors: [Monitor; 2],
-    leases: Leases,
+    leases: AddressLeases,
     segments: Vec<Segment>,
     /// The addresses that an earlier daemon held, until the wanted ones are known.
     inherited: BTreeSet<LeasedAddress>,
@@ -75,7 +75,7 @@ impl BalancerLoop {
             contact: ContactHistory::default(),
             handle,
             monitors: [Monitor::links()?, Monitor::addresses()?],
-            leases: Leases::new(state)?,
+            leases: AddressLeases::new(state)?,
             segments: Vec::new(),
             inherited,
             elsewhere: Vec::new(),
@@ -290,7 +290,7 @@ impl BalancerLoop {
 
     /// Updates `has_remote_peers` and the lifetime of the leases, and returns the addresses of the other nodes.
     fn read_membership(&mut self) -> BTreeSet<IpAddr> {
-        let overlay = self.state.watch::<crate::overlay::Report>();
+        let overlay = self.state.watch::<crate::overlay::OverlayReport>();
         let underlay = overlay.borrow().underlay.clone();
         let is_on_link = |address: &IpAddr| {
             underlay

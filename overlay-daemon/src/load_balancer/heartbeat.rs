@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 use tracing::debug;
 
-use super::election::Claim;
+use super::election::AddressClaim;
 use super::standing::Handicap;
 
 pub(super) const PORT: u16 = node_api::ports::HEARTBEAT.fixed_number();
@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 2 << 20;
 struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
-    claims: Vec<Claim>,
+    claims: Vec<AddressClaim>,
     /// Nodes of the release 8ead46c2 neither send nor read this field, so [`decode`] reads it separately.
     #[serde(skip_deserializing)]
     handicap: Handicap,
@@ -73,7 +73,7 @@ impl HeartbeatSocket {
     }
 
     /// Sends the claims in as many datagrams as they need. A failure counts as a lost datagram.
-    pub fn send(&self, handicap: Handicap, claims: &[Claim]) {
+    pub fn send(&self, handicap: Handicap, claims: &[AddressClaim]) {
         for claims in claims.chunks(CLAIMS_PER_DATAGRAM) {
             let sent = encode(&self.node, handicap, claims)
                 .and_then(|bytes| self.socket.send_to(&bytes, self.group));
@@ -84,7 +84,7 @@ impl HeartbeatSocket {
     }
 
     /// Calls `each` with the claims that other nodes have sent, without blocking.
-    pub fn receive(&self, mut each: impl FnMut(&str, Handicap, Claim)) {
+    pub fn receive(&self, mut each: impl FnMut(&str, Handicap, AddressClaim)) {
         let mut buffer = [0; MAX_LENGTH];
         for _ in 0..MAX_DATAGRAMS {
             let (length, sender) = match self.socket.recv_from(&mut buffer) {
@@ -109,7 +109,7 @@ impl HeartbeatSocket {
     }
 }
 
-fn encode(node: &str, handicap: Handicap, claims: &[Claim]) -> io::Result<Vec<u8>> {
+fn encode(node: &str, handicap: Handicap, claims: &[AddressClaim]) -> io::Result<Vec<u8>> {
     postcard::to_allocvec(&Heartbeat {
         magic: MAGIC,
         node,
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn longest_heartbeat_fits_and_damaged_ones_are_ignored() {
-        let claims = [Claim {
+        let claims = [AddressClaim {
             address: std::net::Ipv6Addr::LOCALHOST.into(),
             phase: Phase::Holding,
             term: u32::MAX,

@@ -34,13 +34,13 @@ const HELD_V6: &str = "held6";
 
 /// The writer of addresses and table. Dropping it extends their lifetime.
 #[derive(Debug)]
-pub(super) struct Leases {
+pub(super) struct AddressLeases {
     table: KernelTable,
     held: BTreeSet<LeasedAddress>,
     pub lifetime: Duration,
 }
 
-impl Leases {
+impl AddressLeases {
     pub fn new(state: &State) -> netlink::Result<Self> {
         Ok(Self {
             // Drift needs no notification, because each tick calls `is_current`.
@@ -93,7 +93,7 @@ impl Leases {
     }
 }
 
-impl Drop for Leases {
+impl Drop for AddressLeases {
     fn drop(&mut self) {
         self.lifetime = self.lifetime.max(EXIT_LIFETIME);
         if let Err(error) = Handle::new().and_then(|mut handle| self.renew(&mut handle)) {

@@ -9,7 +9,7 @@ use node_api::Problem;
 use tracing::debug;
 
 use super::announcement::Announcer;
-use super::election::{Actions, Answers, Election};
+use super::election::{Actions, Election, ProbeResults};
 use super::heartbeat::{HeartbeatSocket, PORT};
 use super::interfaces::SegmentInterface;
 use super::standing::Standing;
@@ -73,8 +73,8 @@ impl Segment {
     }
 
     /// Reads the results of the last tick's probes from the neighbour table, and deletes the probed addresses there.
-    fn collect_answers(&mut self, handle: &mut Handle) -> Answers {
-        let mut answers = Answers::default();
+    fn collect_answers(&mut self, handle: &mut Handle) -> ProbeResults {
+        let mut answers = ProbeResults::default();
         let probed = take(&mut self.probed);
         for address in &probed {
             if self.has_answered(handle, *address) {

@@ -18,7 +18,7 @@ use super::report::BalancerReport;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::kube;
-use crate::kube::external_addresses::{ExternalAddress, ExternalAddresses, Ranges};
+use crate::kube::external_addresses::{ExternalAddress, ExternalAddresses, ExternalRanges};
 use crate::kube::notices::{self, Notice};
 use crate::kube::progress::Origin;
 use crate::kube::service_store::ServiceStore;
@@ -55,7 +55,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
         // The membership source reports the same problem and ends the daemon.
         return std::future::pending().await;
     };
-    let ranges = Ranges {
+    let ranges = ExternalRanges {
         load_balancers: pools,
         external_ips: Vec::new(),
     };

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::host::identity::{Identity, is_copied};
+use node_api::host::identity::{StoredIdentity, is_copied};
 use node_host::host_addresses;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
@@ -46,13 +46,13 @@ use self::failure::FailureStreak;
 use self::ownership::{Ownership, StateOrigin, random_id};
 use self::peers::Peers;
 use self::records::{EtcdRecords, NodeRecord};
-use self::refusal::Refusal;
-use self::registration::{Obstacle, OwnRegistration, next_update, own_cidrs};
+use self::refusal::EtcdRefusal;
+use self::registration::{OwnRegistration, RegistrationObstacle, next_update, own_cidrs};
 use self::stranded::Stranded;
 use self::watch::{Changes, Watch};
 use super::cache;
-use super::reachability::Reachability;
-use super::source::{Command, Inputs, Membership, publish_problem, wait_for_endpoint};
+use super::reachability::AnsweringPeers;
+use super::source::{Command, Membership, SourceInputs, publish_problem, wait_for_endpoint};
 use crate::system::clocks::boot_time;
 pub use flannel::{Imported, import_flannel};
 
@@ -86,8 +86,8 @@ pub fn check_tls(config: &Config) -> Result<(), Problem> {
 }
 
 /// Runs the source: waits for an underlay address and the stored ownership, and then follows etcd without end.
-pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
-    let Inputs {
+pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
+    let SourceInputs {
         config,
         state,
         key,
@@ -105,7 +105,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         key,
     };
     let ownership = wait_for_ownership(&config, &out).await;
-    let identity = Identity::load(&config.state_dir);
+    let identity = StoredIdentity::load(&config.state_dir);
     let may_be_clone = identity.is_some_and(|identity| identity.is_elsewhere(&record.endpoints));
     let (cached, caching) = cache::open(
         &state,
@@ -134,7 +134,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         failure: None,
         retry_at: Duration::ZERO,
         peers: Peers::new(cached.map(|cached| cached.nodes).unwrap_or_default()),
-        reachability: Reachability::default(),
+        reachability: AnsweringPeers::default(),
         is_settled: false,
         may_be_clone,
         config,
@@ -211,12 +211,12 @@ struct EtcdDriver {
     owner_lease: Option<HeldLease>,
     /// Nodes that are still to be removed.
     forgotten: BTreeSet<String>,
-    obstacle: Option<Obstacle>,
+    obstacle: Option<RegistrationObstacle>,
     /// Why the last requests have failed.
     failure: Option<FailureStreak>,
     retry_at: Duration,
     peers: Peers,
-    reachability: Reachability,
+    reachability: AnsweringPeers,
     /// Whether all keys have been listed since the start.
     is_settled: bool,
     /// The state is from a host with other addresses, and this node has not registered yet.
@@ -399,7 +399,7 @@ impl EtcdDriver {
                 continue;
             }
             self.obstacle = next.err();
-            if !matches!(self.obstacle, Some(Obstacle::DuplicateName(_))) {
+            if !matches!(self.obstacle, Some(RegistrationObstacle::DuplicateName(_))) {
                 let cidrs = own_cidrs(&self.records, &own, &self.config);
                 self.may_be_clone = false;
                 self.ownership
@@ -484,7 +484,7 @@ impl EtcdDriver {
             }
             return;
         };
-        if error.refusal() == Some(Refusal::MissingLease) {
+        if error.refusal() == Some(EtcdRefusal::MissingLease) {
             self.presence = None;
             self.owner_lease = None;
             self.watch = None;

@@ -38,10 +38,10 @@ use self::api::Order;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
 pub use self::installation::{Standing, begin_installation, end_installation, standing};
-use self::state_file::{Datagram, GossipFile, RETRY_INTERVAL};
-use super::reachability::Reachability;
+use self::state_file::{GossipFile, OutgoingDatagram, RETRY_INTERVAL};
+use super::reachability::AnsweringPeers;
 use super::source::{
-    Command, GossipInForce, Inputs, Membership, OwnNode, publish_problem, wait_for_endpoint,
+    Command, GossipInForce, Membership, OwnNode, SourceInputs, publish_problem, wait_for_endpoint,
 };
 use crate::core::{ExitGuard, publish};
 use crate::system::clocks::{boot_time, wall_time};
@@ -80,8 +80,8 @@ fn configured_keys(config: &Config) -> Vec<Key> {
 
 /// Runs the source: waits for the stored state, an underlay address and the electors' addresses, and then gossips until
 /// the daemon exits.
-pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
-    let Inputs {
+pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
+    let SourceInputs {
         config,
         state: daemon,
         mut endpoints,
@@ -138,7 +138,7 @@ pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
         config,
         rejections_logged_at: Instant::now(),
         rejections_logged: 0,
-        reachability: Reachability::default(),
+        reachability: AnsweringPeers::default(),
     };
     let events = GossipEvents {
         endpoints,
@@ -252,7 +252,7 @@ struct GossipDriver {
     rejections_logged_at: Instant,
     /// The number of rejected datagrams at that time.
     rejections_logged: u64,
-    reachability: Reachability,
+    reachability: AnsweringPeers,
 }
 
 /// Sources of events, except the socket and the timer.
@@ -394,7 +394,7 @@ impl GossipDriver {
     }
 
     /// Sends datagrams, through a relay where necessary. Those without a path are dropped, like lost ones.
-    async fn send(&self, datagrams: Vec<Datagram>) {
+    async fn send(&self, datagrams: Vec<OutgoingDatagram>) {
         for (to, bytes) in datagrams {
             let Some(to) = nat::destination(to, &self.gossip, &self.config, &self.lanes.borrow())
             else {

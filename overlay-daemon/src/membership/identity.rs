@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
-use node_api::host::identity::{Identity, listed_original};
+use node_api::host::identity::{StoredIdentity, listed_original};
 use node_host::host_addresses;
 use node_host::state_file::{self, IfDamaged};
 
-use super::source::{Inputs, Membership, OwnNode, publish_problem};
+use super::source::{Membership, OwnNode, SourceInputs, publish_problem};
 use crate::core::{State, state_files};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits while `nodes_file` lists this node at an address that it had and has no more. The BGP announcements and
 /// WireGuard handshakes of a clone would divert the traffic of the original.
-pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs) {
+pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &SourceInputs) {
     let name = &config.node_name;
     while let Some(address) =
         listed_original(&config.state_dir, name, &config.nodes_file, host_addresses)
@@ -28,7 +28,7 @@ pub(super) async fn wait_for_listed_address(Inputs { config, out, .. }: &Inputs)
         let remedy = format!(
             "give a clone its own name and its own entry in {}; otherwise correct the entry, or remove {} if a router translates the address",
             config.nodes_file.display(),
-            Identity::path(&config.state_dir).display()
+            StoredIdentity::path(&config.state_dir).display()
         );
         publish_problem(out, Problem::new(name, cause).with_remedy(remedy));
         tokio::time::sleep(RETRY_DELAY).await;
@@ -43,17 +43,17 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
     }
     let mut membership = state.watch::<Membership>();
     let mut endpoints = state.shared::<OwnNode>().endpoints.subscribe();
-    let mut stored = Identity::load(&config.state_dir);
+    let mut stored = StoredIdentity::load(&config.state_dir);
     loop {
-        let current = Identity {
+        let current = StoredIdentity {
             name: config.node_name.clone(),
             endpoints: endpoints.borrow_and_update().clone(),
         };
         let is_member = membership.borrow_and_update().may_assign_addresses;
         if is_member && !current.endpoints.is_empty() && stored.as_ref() != Some(&current) {
-            let path = Identity::path(&config.state_dir);
+            let path = StoredIdentity::path(&config.state_dir);
             // The content is not needed: loading keeps a damaged file from being overwritten.
-            state_file::load::<Identity>(&path, IfDamaged::SetAside);
+            state_file::load::<StoredIdentity>(&path, IfDamaged::SetAside);
             // Serializing a name and addresses cannot fail.
             let bytes = serde_json::to_vec(&current).unwrap_or_default();
             if let Err(error) = state_files::write(path.clone(), bytes).await {

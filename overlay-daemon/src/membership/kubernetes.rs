@@ -39,7 +39,7 @@ use super::ABOUT_API;
 use super::ABOUT_POLICY;
 use super::cache::{self, Cached};
 use super::own_record;
-use super::source::{Inputs, Membership};
+use super::source::{Membership, SourceInputs};
 use crate::core::{self, State};
 use crate::kube;
 use crate::kube::progress::Origin;
@@ -47,8 +47,8 @@ use crate::kube::progress::Origin;
 /// The first change is published at once; further changes within this time are published together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
-    let Inputs {
+pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
+    let SourceInputs {
         state,
         config,
         key,

@@ -34,7 +34,7 @@ use node_api::status::Status;
 use tracing::warn;
 
 pub use self::request_counts::RequestCounts;
-pub use self::source::{Command, Inputs, Membership, NodeFacts, OwnNode, PeerLiveness};
+pub use self::source::{Command, Membership, NodeFacts, OwnNode, PeerLiveness, SourceInputs};
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
@@ -70,7 +70,7 @@ impl Feature for MembershipFeature {
         }
         context.spawn_endless(identity::record(config.clone(), state.clone()));
         // In the task, because the other features fill in the `OwnNode` when they start.
-        context.spawn(async move { run(Inputs::new(config, state)).await });
+        context.spawn(async move { run(SourceInputs::new(config, state)).await });
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl Feature for MembershipFeature {
 ///
 /// # Errors
 /// Why the source cannot continue.
-pub async fn run(inputs: Inputs) -> Result<(), Problem> {
+pub async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     match inputs.config.membership {
         MembershipKind::Static => {
             identity::wait_for_listed_address(&inputs).await;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Debug, Default)]
-pub(super) struct Reachability {
+pub(super) struct AnsweringPeers {
     current: BTreeSet<String>,
     /// When the other peers stopped answering.
     lost: BTreeMap<String, Duration>,
 }
 
-impl Reachability {
+impl AnsweringPeers {
     /// Replaces the set of peers that answer. `now` and the results are times of the monotonic clock.
     pub fn update(&mut self, current: BTreeSet<String>, now: Duration) {
         let lost = self.current.difference(&current);

@@ -6,18 +6,18 @@ use prometheus_client::metrics::family::Family;
 
 /// The labels of the metric.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub struct Labels {
+pub struct RequestLabels {
     result: &'static str,
 }
 
 /// Requests by result. Clones count together.
 #[derive(Clone, Debug, Default)]
-pub struct RequestCounts(pub Family<Labels, Counter>);
+pub struct RequestCounts(pub Family<RequestLabels, Counter>);
 
 impl RequestCounts {
     /// Counts one request, as successful or failed.
     pub fn count(&self, is_ok: bool) {
         let result = if is_ok { "ok" } else { "failed" };
-        self.0.get_or_create(&Labels { result }).inc();
+        self.0.get_or_create(&RequestLabels { result }).inc();
     }
 }

@@ -181,7 +181,7 @@ pub struct OwnNode {
 
 /// Inputs of a source.
 #[derive(Debug)]
-pub struct Inputs {
+pub struct SourceInputs {
     /// The configuration.
     pub config: Config,
     /// The state of the daemon.
@@ -204,7 +204,7 @@ pub struct Inputs {
     pub out: watch::Sender<Membership>,
 }
 
-impl Inputs {
+impl SourceInputs {
     /// Connects a source to the other features.
     pub fn new(config: Config, state: State) -> Self {
         let own = state.shared::<OwnNode>();

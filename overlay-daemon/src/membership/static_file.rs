@@ -23,14 +23,14 @@ use tracing::debug;
 
 use self::entries::{Entries, invalid};
 use super::own_record;
-use super::source::{Inputs, Membership, publish_problem};
+use super::source::{Membership, SourceInputs, publish_problem};
 
 /// How often the file's metadata are compared, in case inotify is not available.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the source: reads the file at the start and after each change.
-pub(super) async fn run(inputs: Inputs) -> Result<(), Problem> {
-    let Inputs { config, out, .. } = inputs;
+pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
+    let SourceInputs { config, out, .. } = inputs;
     let changes = watch_directory(&config.nodes_file);
     let mut poll = ticks::every(POLL_INTERVAL);
     let mut last_version = None;

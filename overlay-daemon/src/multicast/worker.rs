@@ -28,7 +28,7 @@ use super::report::MulticastReport;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 use crate::nft::{KernelTable, ManagedTable, Monitor};
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::peers::{Channel, Datagram, Sockets};
 use crate::system::readiness::Readiness;
 
@@ -68,7 +68,7 @@ async fn follow(
     let drift = Arc::new(Notify::new());
     let mut worker = MulticastWorker::new(config, state, Arc::clone(&drift))?;
     // The current values of both count as changes.
-    let mut overlay = state.watch::<Report>();
+    let mut overlay = state.watch::<OverlayReport>();
     let mut membership = state.watch::<Membership>();
     loop {
         let next_datagram = worker.exchange.next_datagram();
@@ -145,7 +145,7 @@ impl<'a> MulticastWorker<'a> {
     }
 
     /// Takes the peers and the desired device from the overlay, as soon as it has a device and guards.
-    fn set_overlay(&mut self, report: &Report) -> netlink::Result<()> {
+    fn set_overlay(&mut self, report: &OverlayReport) -> netlink::Result<()> {
         let Some(port) = MulticastPort::read(&mut self.handle, self.config)? else {
             return Ok(());
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::sync::RwLock;
 use cni::networks::Networks;
-use names::{Entry, Index};
+use names::{Index, NodeTable};
 use tokio::sync::watch;
 
 use super::members::{self, Member, Members};
@@ -31,7 +31,7 @@ pub struct Content {
 
 impl Content {
     /// Adds or replaces the entry of a node.
-    pub fn insert(&mut self, node: &str, entry: Entry) {
+    pub fn insert(&mut self, node: &str, entry: NodeTable) {
         let records = entry.table.essential_records();
         let members = members::decode(records.filter(|record| entry.owns(record.address)));
         self.set_members(node, members);

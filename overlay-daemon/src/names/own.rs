@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use names::{Entry, MAX_TABLE_SIZE, Origin, Record, Table, is_valid_name};
+use names::{MAX_TABLE_SIZE, NodeTable, Origin, Record, Table, is_valid_name};
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::socket::names::{ListedName, NameState, Selection};
+use node_api::socket::names::{ListedName, NameSelection, NameState};
 use node_api::status::Warning;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -62,7 +62,7 @@ pub(super) enum NameAction {
 #[derive(Debug)]
 pub(super) struct NameCommand {
     pub action: NameAction,
-    pub selection: Selection,
+    pub selection: NameSelection,
     pub reply: oneshot::Sender<Result<(), Problem>>,
 }
 
@@ -176,7 +176,11 @@ impl OwnNames {
     }
 
     /// Applies a command to a copy of the operator's changes, which comes into force when it is on disk.
-    async fn execute(&mut self, action: NameAction, selection: &Selection) -> Result<(), Problem> {
+    async fn execute(
+        &mut self,
+        action: NameAction,
+        selection: &NameSelection,
+    ) -> Result<(), Problem> {
         let name = self.relative_name(&selection.name)?;
         self.manual.expect_readable()?;
         let mut manual = self.manual.content().clone();
@@ -326,7 +330,7 @@ impl OwnNames {
 
     /// Gives the table to the directory and to the replication.
     fn publish_table(&self, table: Arc<Table>) {
-        let entry = Entry {
+        let entry = NodeTable {
             cidrs: self.cidrs.clone(),
             is_hidden: false,
             table: Arc::clone(&table),

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use node_api::{Node, same_family};
 
 use crate::membership::{Membership, PeerLiveness};
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// A node with which this one exchanges tables.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct NamePeer {
 /// The peers by address. `None` until membership has reported and this node has its addresses.
 pub(super) fn peers(
     membership: &Membership,
-    report: &Report,
+    report: &OverlayReport,
 ) -> Option<BTreeMap<IpAddr, NamePeer>> {
     let own_cidrs = report.programmed_cidrs.as_ref()?;
     if !membership.is_known || own_cidrs.is_empty() {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_util::ticks;
-use names::{Counters, Entry, Output, PeerTable, Replica};
+use names::{Counters, NodeTable, Output, PeerTable, Replica};
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::status::Warning;
@@ -31,7 +31,7 @@ use super::transport::Transport;
 use super::warning;
 use crate::core::State;
 use crate::membership::Membership;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::peers::Datagram;
 use crate::system::random::random;
 
@@ -104,7 +104,7 @@ impl<T: Transport> Replication<T> {
     pub async fn run(mut self) -> Infallible {
         let mut own = self.state.watch::<OwnTable>();
         let mut membership = self.state.watch::<Membership>();
-        let mut report = self.state.watch::<Report>();
+        let mut report = self.state.watch::<OverlayReport>();
         let counters = self.state.output::<Counters>();
         loop {
             tokio::select! {
@@ -145,7 +145,7 @@ impl<T: Transport> Replication<T> {
     }
 
     /// Brings the replica and the directory in line with the current peers. Does nothing while they are unknown.
-    fn set_peers(&mut self, membership: &Membership, report: &Report) {
+    fn set_peers(&mut self, membership: &Membership, report: &OverlayReport) {
         let Some(peers) = peers(membership, report) else {
             return;
         };
@@ -224,7 +224,7 @@ impl<T: Transport> Replication<T> {
 
     /// Sends the replica's datagrams, and copies the tables that have changed to the directory.
     async fn handle_outputs(&mut self) {
-        while let Some(output) = self.replica.next_output() {
+        while let Some(output) = self.replica.take_output() {
             match output {
                 Output::Changed(address) => self.update_entry(address),
                 Output::Send(to, bytes) => {
@@ -258,7 +258,7 @@ impl<T: Transport> Replication<T> {
         let Some(copy) = self.replica.copy(address) else {
             return;
         };
-        let entry = Entry {
+        let entry = NodeTable {
             cidrs: node.pod_cidrs.clone(),
             is_hidden: copy.is_hidden,
             table: Arc::clone(&copy.table),

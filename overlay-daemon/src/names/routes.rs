@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use cni::networks::DEFAULT;
-use node_api::socket::names::{ListedName, NameState, PATH, Selection};
+use node_api::socket::names::{ListedName, NameSelection, NameState, PATH};
 use tokio::sync::oneshot;
 
 use super::directory::Directory;
@@ -58,7 +58,7 @@ async fn change(
     query: Option<String>,
     action: NameAction,
 ) -> Result<StatusCode, Rejection> {
-    let Some(selection) = query.as_deref().and_then(Selection::parse) else {
+    let Some(selection) = query.as_deref().and_then(NameSelection::parse) else {
         let text = "the query needs a name, and may have an address";
         return Err((StatusCode::BAD_REQUEST, text.to_owned()));
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ipnetwork::IpNetwork;
-use names::{Entry, Table};
+use names::{NodeTable, Table};
 use node_api::config::Config;
 use node_api::state_files::StateFile;
 use serde::{Deserialize, Serialize};
@@ -42,9 +42,9 @@ struct StoredNode {
 
 impl StoredNode {
     /// `None` if the table is damaged, which the caller logs.
-    fn to_entry(&self) -> Option<Entry> {
+    fn to_entry(&self) -> Option<NodeTable> {
         let bytes = BASE64_STANDARD.decode(&self.table).ok()?;
-        Some(Entry {
+        Some(NodeTable {
             cidrs: self.cidrs.clone(),
             is_hidden: self.is_hidden,
             table: Arc::new(Table::decode(&bytes)?),
@@ -159,13 +159,13 @@ mod tests {
     use crate::core::Context;
 
     /// A node whose only container has these records.
-    fn entry(names: &[String]) -> Entry {
+    fn entry(names: &[String]) -> NodeTable {
         let records = names.iter().map(|name| Record {
             name,
             address: [10, 32, 1, 2].into(),
             origin: Origin::Manual,
         });
-        Entry {
+        NodeTable {
             cidrs: vec!["10.32.1.0/24".parse().unwrap()],
             is_hidden: false,
             table: Arc::new(Table::new(records).0),

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipam::{NameStore, read_lease};
-use names::{Entry, Origin, Record, Table};
+use names::{NodeTable, Origin, Record, Table};
 use node_api::config::Config;
-use node_api::socket::names::Selection;
+use node_api::socket::names::NameSelection;
 use node_api::state_files;
 use serde_json::json;
 use tempfile::TempDir;
@@ -76,7 +76,7 @@ impl TestNode {
             address: ip(9),
             origin: Origin::Manual,
         });
-        let entry = Entry {
+        let entry = NodeTable {
             cidrs: vec![CIDR.parse().unwrap()],
             is_hidden: false,
             table: Arc::new(Table::new(records).0),
@@ -153,7 +153,7 @@ impl TestNode {
         address: Option<IpAddr>,
     ) -> Result<(), String> {
         let (reply, result) = oneshot::channel();
-        let selection = Selection {
+        let selection = NameSelection {
             name: name.to_owned(),
             address,
         };
@@ -183,7 +183,7 @@ impl TestNode {
             .collect()
     }
 
-    fn entry_in_directory(&self) -> Entry {
+    fn entry_in_directory(&self) -> NodeTable {
         let directory = self.state.shared::<Directory>();
         directory.read().index.get("n1").unwrap().clone()
     }

@@ -87,7 +87,7 @@ fn duplicate_warning(service: &str, container: &str, nodes: &BTreeSet<&str>) -> 
 mod tests {
     use std::sync::Arc;
 
-    use names::{Entry, Origin, Record, Table};
+    use names::{NodeTable, Origin, Record, Table};
 
     use super::*;
 
@@ -101,7 +101,7 @@ mod tests {
                 address: [10, 32, number, 2].into(),
                 origin: Origin::Manual,
             });
-            let entry = Entry {
+            let entry = NodeTable {
                 cidrs: vec![format!("10.32.{number}.0/24").parse().unwrap()],
                 is_hidden: false,
                 table: Arc::new(Table::new(records).0),

@@ -102,7 +102,7 @@ fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(),
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use names::{Entry, Origin, Record, Table};
+    use names::{NodeTable, Origin, Record, Table};
 
     use super::*;
 
@@ -123,7 +123,7 @@ mod tests {
         let mut directory = Content::default();
         directory.insert(
             "n1",
-            Entry {
+            NodeTable {
                 cidrs: vec!["10.32.0.0/24".parse().unwrap()],
                 is_hidden: false,
                 table,

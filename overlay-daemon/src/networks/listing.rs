@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cni::networks::Access;
-use names::{Entry, Origin};
+use names::{NodeTable, Origin};
 use node_api::socket::networks::{ListedContainer, ListedNetwork};
 
 use crate::names::directory::Content;
@@ -53,7 +53,7 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
 
 /// The addresses of a node that are listed, each with the name of its container. A member without a name is called by
 /// its address.
-fn container_names(entry: &Entry, members: &Members) -> BTreeMap<IpAddr, String> {
+fn container_names(entry: &NodeTable, members: &Members) -> BTreeMap<IpAddr, String> {
     let mut names = BTreeMap::new();
     for record in entry.records() {
         if record.origin == Origin::Container

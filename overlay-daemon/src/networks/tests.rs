@@ -10,7 +10,7 @@ use std::time::Duration;
 use base::sync::Mutex;
 use cni::admission::{self, Admission};
 use ipnetwork::IpNetwork;
-use names::{Entry, Origin, Record};
+use names::{NodeTable, Origin, Record};
 use netlink::conntrack::Addresses;
 use netlink::nft::{Key, Table};
 use nix::errno::Errno;
@@ -282,7 +282,7 @@ fn member(networks: &str) -> Member {
     }
 }
 
-fn entry(node: u8, members: &[MemberSpec]) -> Entry {
+fn entry(node: u8, members: &[MemberSpec]) -> NodeTable {
     let mut names = Vec::new();
     for &(host, networks) in members {
         let member = member(networks);
@@ -297,7 +297,7 @@ fn entry(node: u8, members: &[MemberSpec]) -> Entry {
         address: *address,
         origin: Origin::Manual,
     });
-    Entry {
+    NodeTable {
         cidrs: vec![cidr(node)],
         is_hidden: false,
         table: Arc::new(names::Table::new(records).0),
@@ -631,7 +631,7 @@ async fn an_interface_in_the_default_network_waits_for_no_peer() {
 async fn a_peer_that_is_down_is_not_waited_for_and_is_forgotten_when_it_leaves() {
     let node = TestNode::running_with_peer().await;
     let directory = node.state.shared::<Directory>();
-    let down = Entry {
+    let down = NodeTable {
         is_hidden: true,
         ..entry(2, &[(2, "shop")])
     };

@@ -36,13 +36,13 @@ pub struct Monitor(Arc<Mutex<Subscriptions>>);
 struct Subscriptions {
     /// A duplicate of the thread's socket; `None` until the thread runs.
     socket: Option<OwnedFd>,
-    writers: Vec<TableWriter>,
+    writers: Vec<OpenTable>,
     list: Vec<Subscription>,
 }
 
 /// An open [`KernelTable`]. A shared table has several writers.
 #[derive(Debug)]
-struct TableWriter {
+struct OpenTable {
     /// The port id of the writer's socket.
     port_id: u32,
     expected: Arc<Expectation>,
@@ -144,7 +144,7 @@ impl Monitor {
             port_id,
         });
         let mut subscriptions = self.0.lock();
-        subscriptions.writers.push(TableWriter {
+        subscriptions.writers.push(OpenTable {
             port_id,
             expected: table.expectation(),
         });
@@ -247,7 +247,7 @@ impl Subscriptions {
 
 /// A program in classic BPF that discards the notifications about the transactions of the writers, and about those of
 /// the plugins, so that a new pod does not wake the thread.
-fn filter_program(writers: &[TableWriter]) -> Vec<SockFilter> {
+fn filter_program(writers: &[OpenTable]) -> Vec<SockFilter> {
     /// The offset of `nlmsg_pid`, which has the port id of the socket that has sent the transaction.
     const SENDER_OFFSET: u32 = 12;
     /// The bits that the port ids of all plugins have in common.

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::core::Context;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::firewall::limits::{self, BLOCK_TIMEOUT, POD_CONNECTIONS, blocked_set};
 
 const TABLE_SIZE: &str = "net/netfilter/nf_conntrack_count";
@@ -44,7 +44,7 @@ const MAX_ADDRESSES: usize = 65_536;
 /// If the thread cannot be created.
 pub fn start(context: &mut Context) -> Result<(), Problem> {
     let config = &context.config;
-    let report = context.state.watch::<Report>();
+    let report = context.state.watch::<OverlayReport>();
     let Some(limit) = config.connection_limit() else {
         return Ok(());
     };
@@ -126,7 +126,7 @@ impl ConnectionCount {
 
 impl Limiter {
     /// The loop of the thread. Polls while a pod is blocked or may be soon, and otherwise sleeps until it is woken.
-    fn run(mut self, report: &watch::Receiver<Report>) {
+    fn run(mut self, report: &watch::Receiver<OverlayReport>) {
         let mut has_failed = false;
         // `has_changed` fails when the daemon's state is dropped, which ends the thread.
         while report.has_changed().is_ok() {

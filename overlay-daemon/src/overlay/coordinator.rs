@@ -16,7 +16,7 @@ use tracing::debug;
 use super::detours::Detours;
 use super::underlay::ProbeFindings;
 use super::wireguard::devices::OwnKeys;
-use super::{Reconciler, ReconcilerInput, Report};
+use super::{OverlayReport, Reconciler, ReconcilerInput};
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
 
@@ -27,7 +27,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
     let mut tunnel_keys = state.watch::<Option<OwnKeys>>();
     let mut findings = state.watch::<Arc<ProbeFindings>>();
     let mut detours = state.watch::<Arc<Detours>>();
-    let mut report = state.watch::<Report>();
+    let mut report = state.watch::<OverlayReport>();
     let endpoints = state.shared::<OwnNode>().endpoints;
     let grace = Duration::from_secs(config.grace_seconds);
     let mut views = ViewTracker::new(config.cluster_cidrs.clone(), grace);
@@ -88,7 +88,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
 /// no uplink, and until a pass has used the addresses under which the source knows this node.
 fn publish_endpoints(
     config: &Config,
-    report: &Report,
+    report: &OverlayReport,
     membership: &Membership,
     endpoints: &watch::Sender<Vec<IpAddr>>,
 ) {

@@ -198,7 +198,7 @@ impl HostAccess<'_> {
         let was_off = self.sysctl_is(all, "0");
         ensure(self.config, all, "1")?;
         if was_off && !is_global(self.config) {
-            // This marks the global switch as Heddle's: see the table at the top of this file.
+            // This value marks the global switch as Heddle's: see the table at the top of this file.
             Tree::new(&self.config.sysctl_dir).set(IPV6_DEFAULT, "0")?;
         }
         // These interfaces are routers in neighbour discovery.

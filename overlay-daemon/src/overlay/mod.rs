@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Membership, ProbeFindings, keys ──▶ coordinator ──▶ reconciler (own thread): plan ──▶ diff ──▶ kernel
-//!                                                         └──▶ Report
+//!                                                         └──▶ OverlayReport
 //! ```
 //!
 //! [`plan`] and [`diff`] are pure functions.
@@ -44,7 +44,7 @@ use node_api::status::Status;
 use node_host::tables::TABLE;
 
 use self::reconciler::Reconciler;
-pub use self::report::{ReconcilerInput, Report};
+pub use self::report::{OverlayReport, ReconcilerInput};
 use self::roster::RoutedNodes;
 pub(crate) use self::route_cache::RouteCache;
 use crate::core::conditions::Conditions;
@@ -53,9 +53,9 @@ use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::peers::Channel;
 
-produces!(Overlay: Report, RouteCache);
+produces!(Overlay: OverlayReport, RouteCache);
 
-/// The entry point. Its output is the [`Report`].
+/// The entry point. Its output is the [`OverlayReport`].
 #[derive(Debug)]
 pub struct Overlay;
 
@@ -69,7 +69,7 @@ impl Feature for Overlay {
         connection_limit::start(context)?;
         let roster = RoutedNodes::new(state.watch(), state.watch());
         state.shared::<Channel>().set_roster(roster);
-        context.track::<Report>();
+        context.track::<OverlayReport>();
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())
     }

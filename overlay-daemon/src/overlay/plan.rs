@@ -212,7 +212,7 @@ impl Desired {
                 .iter()
                 .any(|ip| underlay.findings.filtered.contains(ip));
 
-        let ways = Ways {
+        let ways = PossiblePaths {
             peer,
             underlay,
             config,
@@ -250,8 +250,8 @@ impl Desired {
 
     /// Adds the route to one pod CIDR of a peer, with its nexthop. Records in `paths` the path and its MTU, or why
     /// there is none.
-    fn add_route(&mut self, cidr: IpNetwork, ways: &Ways, paths: &mut PeerPaths) {
-        let Ways { peer, underlay, .. } = *ways;
+    fn add_route(&mut self, cidr: IpNetwork, ways: &PossiblePaths, paths: &mut PeerPaths) {
+        let PossiblePaths { peer, underlay, .. } = *ways;
         if ways.is_detoured(cidr) {
             self.firewall.detoured.insert(cidr);
         }
@@ -277,8 +277,12 @@ impl Desired {
 
     /// The nexthop for a pod CIDR: WireGuard if it is usable, else the uplink, else VXLAN. For VXLAN, this adds the
     /// FDB entry and the neighbour.
-    fn choose_nexthop(&mut self, cidr: IpNetwork, ways: &Ways) -> Result<PeerNexthop, NoPath> {
-        let Ways {
+    fn choose_nexthop(
+        &mut self,
+        cidr: IpNetwork,
+        ways: &PossiblePaths,
+    ) -> Result<PeerNexthop, NoPath> {
+        let PossiblePaths {
             peer,
             underlay,
             config,
@@ -393,7 +397,7 @@ struct NoPath(String);
 
 /// The ways in which one peer can be reached.
 #[derive(Clone, Copy)]
-struct Ways<'a> {
+struct PossiblePaths<'a> {
     peer: &'a Node,
     underlay: &'a Underlay,
     config: &'a Config,
@@ -407,7 +411,7 @@ struct Ways<'a> {
     is_filtered: bool,
 }
 
-impl Ways<'_> {
+impl PossiblePaths<'_> {
     /// The peer's underlay address in the family of `cidr`.
     fn endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
         let mut endpoints = self.peer.endpoints.iter().copied();

@@ -44,7 +44,7 @@ pub struct ReconcilerInput {
 
 /// The result of the passes so far.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct OverlayReport {
     /// The uplink and its addresses; `None` while there is no usable uplink.
     pub underlay: Option<Underlay>,
     /// The input with which `underlay` was selected.

@@ -7,7 +7,7 @@ use base::sync::Mutex;
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
-use super::Report;
+use super::OverlayReport;
 use super::plan::{PeerPaths, Peers};
 use crate::membership::Membership;
 use crate::peers::{Roster, Signer};
@@ -15,7 +15,7 @@ use crate::peers::{Roster, Signer};
 /// The [`Roster`] of the peers in the overlay's last report.
 #[derive(Debug)]
 pub(super) struct RoutedNodes {
-    report: watch::Receiver<Report>,
+    report: watch::Receiver<OverlayReport>,
     membership: watch::Receiver<Membership>,
     index: Mutex<AddressIndex>,
 }
@@ -28,7 +28,10 @@ struct AddressIndex {
 }
 
 impl RoutedNodes {
-    pub fn new(report: watch::Receiver<Report>, membership: watch::Receiver<Membership>) -> Self {
+    pub fn new(
+        report: watch::Receiver<OverlayReport>,
+        membership: watch::Receiver<Membership>,
+    ) -> Self {
         Self {
             report,
             membership,
@@ -99,7 +102,7 @@ mod tests {
     use crate::overlay::plan::Path;
 
     /// The peer with the number N has the CIDR 10.0.N.0/24 and the underlay address 192.0.2.N.
-    fn report(numbers: &[u8]) -> Report {
+    fn report(numbers: &[u8]) -> OverlayReport {
         let peer = |number: &u8| {
             let paths = PeerPaths {
                 paths: vec![(format!("10.0.{number}.0/24").parse().unwrap(), Path::Vxlan)],
@@ -108,13 +111,13 @@ mod tests {
             };
             (number.to_string().into(), Arc::new(paths))
         };
-        Report {
+        OverlayReport {
             peers: Arc::new(numbers.iter().map(peer).collect()),
-            ..Report::default()
+            ..OverlayReport::default()
         }
     }
 
-    fn roster(report: &watch::Sender<Report>) -> RoutedNodes {
+    fn roster(report: &watch::Sender<OverlayReport>) -> RoutedNodes {
         let keys =
             [1, 2].map(|number| (number.to_string(), PrivateKey::new([number; 32]).public()));
         let membership = Membership {

@@ -4,7 +4,7 @@ use itertools::Itertools;
 use node_api::Severity;
 use node_api::status::{About, Peer, PeerPath, PeerState, Status, Warning};
 
-use super::Report;
+use super::OverlayReport;
 use super::plan::{Path, PeerPaths};
 use super::underlay::Underlay;
 use super::wireguard::counters::TunnelCounters;
@@ -16,7 +16,7 @@ use crate::membership::{Membership, PeerLiveness};
 /// Adds the problems and warnings of the last pass. A peer that cannot be programmed is no condition: otherwise
 /// one invalid node would make all others unready.
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
-    let report = state.watch::<Report>();
+    let report = state.watch::<OverlayReport>();
     let report = report.borrow();
     if report.programmed_cidrs.is_none() && report.problems.is_empty() {
         conditions.wait(Impact::NoTraffic);
@@ -40,7 +40,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
 
 /// A warning if the uplink has none of the addresses under which the other nodes know this one. This is no
 /// problem, because a router may translate the known address.
-fn unknown_endpoints(report: &Report) -> Option<Warning> {
+fn unknown_endpoints(report: &OverlayReport) -> Option<Warning> {
     let underlay = report.underlay.as_ref()?;
     let known = &report.known_addresses;
     if known.is_empty() || known.iter().any(|ip| underlay.endpoints.contains(&ip)) {
@@ -62,7 +62,7 @@ fn unknown_endpoints(report: &Report) -> Option<Warning> {
 
 /// Adds the peers, the uplink, the state of the encryption and the counters of the reconciler to the status.
 pub(super) fn fill(state: &State, status: &mut Status) {
-    let report = state.watch::<Report>();
+    let report = state.watch::<OverlayReport>();
     let membership = state.watch::<Membership>();
     let counters = state.watch::<TunnelCounters>();
     let report = report.borrow();
@@ -153,7 +153,7 @@ fn summarize_paths(paths: &PeerPaths) -> PeerPath {
 }
 
 /// Adds the number of peers by state and path, and the counters of the reconciler.
-pub(super) fn metrics(report: &Report, status: &Status, metrics: &mut Metrics) {
+pub(super) fn metrics(report: &OverlayReport, status: &Status, metrics: &mut Metrics) {
     let peers = status
         .peers
         .values()

@@ -80,7 +80,7 @@ impl Enforcer {
     }
 
     pub fn send(&self, input: PolicyInput) {
-        // This fails only if the thread has ended, which ends the daemon.
+        // Sending fails only if the thread has ended, which ends the daemon.
         let _ = self.inputs.send(input);
     }
 }

@@ -31,9 +31,9 @@ use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{PolicyInput, WatchEvent};
 use super::inventory::Inventory;
-use super::progress::{ListOrigin, WatchProgress};
+use super::progress::{ListOrigin, PolicyProgress};
 use super::store::{ObjectStore, WatchedKind};
-use super::writer::{TableWriter, Written};
+use super::writer::{TableWriter, WriteOutcome};
 use crate::core::{State, cache, publish};
 use crate::enforcement::SharedBook;
 use crate::nft::ManagedTable;
@@ -47,7 +47,7 @@ const MAX_BATCH: usize = 1000;
 
 pub(super) struct EventLoop<T, H> {
     inventory: Inventory,
-    progress: WatchProgress,
+    progress: PolicyProgress,
     admissions: Admissions,
     writer: TableWriter<T>,
     host: H,
@@ -78,7 +78,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
         let event_loop = Self {
             inventory: Inventory::new(config, admitted),
-            progress: WatchProgress::new(),
+            progress: PolicyProgress::new(),
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config),
             host,
@@ -284,13 +284,13 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let pods = needs_names.then(|| self.inventory.local_addresses());
         book.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
         let written = self.writer.write(rules, &changes, &mut book, others)?;
-        let selected = book.selected();
+        let pods_with_rules = book.pods_with_rules();
         drop(book);
-        self.domain_problem = self.host.hold_answers(selected);
+        self.domain_problem = self.host.hold_answers(pods_with_rules);
         match written {
-            Written::Nothing => {}
-            Written::Patch => self.host.end_refused(Some(&changes), rules),
-            Written::Table => self.host.end_refused(None, rules),
+            WriteOutcome::Nothing => {}
+            WriteOutcome::Patch => self.host.end_refused(Some(&changes), rules),
+            WriteOutcome::Table => self.host.end_refused(None, rules),
         }
         if self.is_provisional() {
             // The version of a local pod says nothing about older changes of remote ones.

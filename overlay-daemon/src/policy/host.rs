@@ -9,15 +9,15 @@ use tracing::warn;
 
 use super::answers::Answers;
 use super::ports::BridgePorts;
-use crate::enforcement::Connections;
+use crate::enforcement::ConnectionEnforcer;
 
 /// The loop's access to connections, DNS answers and bridge ports. Unit tests of the loop replace it, so that they
 /// leave the conntrack entries and links of their machine alone.
 pub(super) trait Host {
-    /// See [`Connections::end_refused`].
+    /// See [`ConnectionEnforcer::end_refused`].
     fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet);
 
-    /// See [`Connections::end_refused_udp`].
+    /// See [`ConnectionEnforcer::end_refused_udp`].
     fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet);
 
     /// See [`Answers::hold`].
@@ -32,7 +32,7 @@ pub(super) trait Host {
 }
 
 pub(super) struct KernelHost {
-    pub connections: Connections,
+    pub connections: ConnectionEnforcer,
     pub answers: Answers,
     pub ports: BridgePorts,
 }

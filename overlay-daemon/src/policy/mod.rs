@@ -69,7 +69,7 @@ use crate::core::conditions::Conditions;
 use crate::core::events::{self, EventDetails};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::enforcement::{Connections, SharedBook};
+use crate::enforcement::{ConnectionEnforcer, SharedBook};
 use crate::fast_path::RecordedPaths;
 use crate::kube;
 use crate::membership::OwnNode;
@@ -198,7 +198,7 @@ fn open_event_loop(
     ));
     let report = move |connections| on_dump.send(PolicyInput::UdpConnections(connections));
     let host = KernelHost {
-        connections: Connections::start(state.shared::<RecordedPaths>(), report)
+        connections: ConnectionEnforcer::start(state.shared::<RecordedPaths>(), report)
             .map_err(cannot_start)?
             .with_names(state.shared()),
         answers: Answers::new(

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::enforcer::Enforcer;
 use super::input::PolicyInput;
 use super::new_pod::NewPod;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::peers::{SignedInbox, SignedMessage, Sockets, sign};
 
 /// The maximum number of pods in a datagram. Each needs up to 62 bytes, so that 16 fit into the minimum MTU of IPv6.
@@ -52,7 +52,7 @@ pub(super) async fn send(
     mut new_pods: mpsc::Receiver<NewPod>,
     sockets: Sockets,
     port: u16,
-    report: watch::Receiver<Report>,
+    report: watch::Receiver<OverlayReport>,
 ) -> Infallible {
     let mut sequence = 0;
     loop {

@@ -12,7 +12,7 @@ use super::store::WatchedKind;
 const REPORTED_FAILURES: u32 = 3;
 
 #[derive(Debug)]
-pub(super) struct WatchProgress {
+pub(super) struct PolicyProgress {
     /// The kinds of which all objects are known.
     complete: BTreeMap<WatchedKind, ListOrigin>,
     /// The scope in which the pods are complete.
@@ -34,7 +34,7 @@ struct WatchFailure {
     consecutive_rejections: u32,
 }
 
-impl WatchProgress {
+impl PolicyProgress {
     pub fn new() -> Self {
         Self {
             complete: BTreeMap::new(),

@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use super::enforcer::Enforcer;
 use super::input::PolicyInput;
 use crate::membership::Membership;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 pub(super) async fn run(
     enforcer: Enforcer,
     mut membership: watch::Receiver<Membership>,
-    mut report: watch::Receiver<Report>,
+    mut report: watch::Receiver<OverlayReport>,
 ) -> Infallible {
     membership.mark_changed();
     report.mark_changed();

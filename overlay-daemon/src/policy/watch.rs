@@ -21,7 +21,7 @@ pub(super) async fn run(
     enforcer: &Enforcer,
     scopes: ScopeSelector,
 ) -> Infallible {
-    let forwarder = || Forwarder {
+    let forwarder = || EventForwarder {
         node: &config.node_name,
         enforcer,
         static_pods: StaticPods::default(),
@@ -40,13 +40,13 @@ pub(super) async fn run(
 }
 
 /// Passes the events of one subscription to the policy thread.
-struct Forwarder<'a> {
+struct EventForwarder<'a> {
     node: &'a str,
     enforcer: &'a Enforcer,
     static_pods: StaticPods,
 }
 
-impl Forwarder<'_> {
+impl EventForwarder<'_> {
     async fn follow<T: Watched>(mut self, mut objects: Subscription<T>) -> Infallible {
         loop {
             let event = objects.next().await;

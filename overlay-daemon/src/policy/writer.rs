@@ -24,7 +24,7 @@ pub(super) struct TableWriter<T> {
 
 /// What a write has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Written {
+pub(super) enum WriteOutcome {
     Nothing,
     Patch,
     Table,
@@ -69,14 +69,14 @@ impl<T: ManagedTable> TableWriter<T> {
         changes: &Changes,
         book: &mut Book,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
-    ) -> netlink::Result<Written> {
+    ) -> netlink::Result<WriteOutcome> {
         if let Some(written) = &self.others
             && written.iter().eq(others.clone())
             && self.table.is_intact()
         {
             let grants = book.take_changes();
             if changes.is_empty() && grants == GrantChanges::default() {
-                return Ok(Written::Nothing);
+                return Ok(WriteOutcome::Nothing);
             }
             let is_patched = self.table.try_patch(|transaction| {
                 for (operation, known) in [
@@ -89,14 +89,14 @@ impl<T: ManagedTable> TableWriter<T> {
                 grants::change(transaction, &grants);
             });
             if is_patched {
-                return Ok(Written::Patch);
+                return Ok(WriteOutcome::Patch);
             }
         }
         let others: BTreeSet<IpAddr> = others.copied().collect();
         let known = &rules.known | &others;
         self.others = Some(others);
         self.replace(&known, rules, &book.take_all())?;
-        Ok(Written::Table)
+        Ok(WriteOutcome::Table)
     }
 
     /// Writes the whole table. Leaves out what the kernel does not allow, as far as the policies do not need it.

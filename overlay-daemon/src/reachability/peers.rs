@@ -12,7 +12,7 @@ use node_api::status::{Peer, PeerPath, PeerState, Status};
 use super::probe::ProbeTable;
 use crate::core::{State, publish};
 use crate::membership::OwnNode;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::underlay::ProbeFindings;
 
 /// The names of the encrypted peers to which all probes are lost, or packets of the minimum MTU.
@@ -45,7 +45,7 @@ pub(super) async fn publish_results(state: State) -> Infallible {
 
 /// Completes the peers that the overlay has put into the status.
 pub(super) fn add_results(state: &State, status: &mut Status) {
-    let programmed = Arc::clone(&state.watch::<Report>().borrow().peers);
+    let programmed = Arc::clone(&state.watch::<OverlayReport>().borrow().peers);
     let probes = state.watch::<ProbeTable>();
     let probes = probes.borrow();
     let now = Instant::now();

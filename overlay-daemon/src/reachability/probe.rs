@@ -37,7 +37,7 @@ use self::opinion::Opinion;
 pub use self::table::ProbeTable;
 use crate::core::State;
 use crate::membership::{Membership, PeerLiveness};
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::plan::Peers;
 use crate::peers::{Channel, Datagram};
 
@@ -81,7 +81,7 @@ fn id_of(datagram: &[u8]) -> u64 {
 /// Probes all peers, replies to their probes, and publishes the results.
 pub(super) async fn run(config: Config, state: State) -> Infallible {
     let channel = state.shared::<Channel>();
-    let mut report = state.watch::<Report>();
+    let mut report = state.watch::<OverlayReport>();
     let mut datagrams = channel.register(&KINDS, MAX_QUEUED_DATAGRAMS);
     channel.opened().await;
     let mut requests = state.open_queue::<MeasureMtus>(MAX_QUEUED_REQUESTS);
@@ -161,7 +161,7 @@ impl Prober {
     }
 
     /// Takes the peers and this node's addresses from a report of the overlay, if they have changed.
-    fn set_peers(&mut self, report: &Report) {
+    fn set_peers(&mut self, report: &OverlayReport) {
         let now = Instant::now();
         let own_cidrs = report.programmed_cidrs.iter().flatten();
         let mut sources: Vec<IpAddr> = own_cidrs.map(IpNetwork::network).collect();

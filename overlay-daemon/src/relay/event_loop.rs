@@ -24,7 +24,7 @@ use super::status::Causes;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::detours::Detours;
 use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::peers::{Channel, Datagram};
@@ -115,7 +115,7 @@ impl EventLoop {
     /// uplink.
     async fn tick(&mut self) {
         self.sources = None;
-        let report = self.state.watch::<Report>();
+        let report = self.state.watch::<OverlayReport>();
         let mtu = match &report.borrow().underlay {
             Some(underlay) => {
                 self.paths.local.clone_from(&underlay.endpoints);

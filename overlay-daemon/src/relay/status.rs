@@ -7,7 +7,7 @@ use node_api::Severity;
 use node_api::status::{About, PeerState, Relay, RelayCause, Status, Warning};
 
 use crate::core::State;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// Why the probes have chosen a relay.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Causes {
 
 /// Adds to each peer in the status whether it is hidden, and which relay carries its packets and why.
 pub(super) fn fill(state: &State, status: &mut Status) {
-    let report = state.watch::<Report>();
+    let report = state.watch::<OverlayReport>();
     let causes = state.watch::<Causes>();
     let report = report.borrow();
     let causes = causes.borrow();
@@ -87,7 +87,7 @@ fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
 /// A warning if the cluster has a hidden node, but the tunnels of this node have no IPv6: hidden nodes are
 /// reached at transit addresses, which are IPv6.
 pub(super) fn missing_ipv6(state: &State) -> Option<Warning> {
-    let report = state.watch::<Report>();
+    let report = state.watch::<OverlayReport>();
     let report = report.borrow();
     let tunnels = report.tunnels.as_ref()?;
     if tunnels.has_ipv6 {

@@ -26,7 +26,7 @@ use super::outputs::{HealthAnswers, SharedCompiler, TableProgress};
 use super::settings::service_settings;
 use super::stale::StaleState;
 use super::statistics::Statistics;
-use super::writer::{ServiceWriter, Written};
+use super::writer::{ServiceWriter, WriteScope};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::{State, publish};
 use crate::nft::ManagedTable;
@@ -185,8 +185,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
     fn write(&mut self, compiler: &Compiler, changes: &Changes) {
         self.progress.write_problem = None;
         match self.writer.write(&mut self.kernel, compiler, changes) {
-            Ok(Written::Changes) => {}
-            Ok(Written::Everything(removed)) => self.stale.note_everything(compiler, removed),
+            Ok(WriteScope::Changes) => {}
+            Ok(WriteScope::Everything(removed)) => self.stale.note_everything(compiler, removed),
             Err(error) => {
                 self.progress.write_problem = Some(Problem {
                     subject: "Services".into(),

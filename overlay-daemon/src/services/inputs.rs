@@ -19,7 +19,7 @@ use super::environment;
 use crate::core::{State, cache};
 use crate::kube::former_copy::FormerCopy;
 use crate::kube::progress::{Origin, WatchProgress};
-use crate::kube::service_store::{Reader, ServiceStore};
+use crate::kube::service_store::{ServiceReader, ServiceStore};
 use crate::kube::{self, ApiServers};
 use crate::membership::NodeFacts;
 
@@ -41,7 +41,7 @@ pub(super) trait ServiceInputs {
 pub(super) struct ClusterInputs {
     config: Config,
     state: State,
-    store: Reader,
+    store: ServiceReader,
     nodes: watch::Receiver<NodeFacts>,
     api_servers: watch::Receiver<ApiServers>,
     addresses: watch::Receiver<Vec<Address>>,

@@ -16,7 +16,7 @@ pub struct InstalledTable(nft::Handle);
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ClientOrigin {
     /// A pod of this node.
     LocalPod,
     /// This node, or a pod of another one.
@@ -33,7 +33,7 @@ pub enum Treatment {
         /// The endpoints that it can get.
         endpoints: Vec<SocketAddr>,
         /// How one of the endpoints is chosen.
-        choice: Choice,
+        choice: EndpointChoice,
         /// Whether the client is masqueraded. A pod that reaches itself always is.
         is_masqueraded: bool,
     },
@@ -47,7 +47,7 @@ pub enum Treatment {
 
 /// How the endpoint is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum EndpointChoice {
     /// At random.
     Random,
     /// At random among those of this node, by `externalTrafficPolicy: Local`.
@@ -92,16 +92,17 @@ impl InstalledTable {
         &mut self,
         frontend: Frontend,
         client: IpAddr,
-        origin: Origin,
+        origin: ClientOrigin,
     ) -> netlink::Result<Treatment> {
         if self.has(Element::Restricted(frontend))? && !self.allows(frontend, client)? {
             return Ok(Treatment::Forbidden);
         }
-        let is_local = origin == Origin::Outside && self.has(Element::LocalPolicy(frontend))?;
+        let is_local =
+            origin == ClientOrigin::Outside && self.has(Element::LocalPolicy(frontend))?;
         let (endpoints, choice) = match self.affinity(frontend, client)? {
-            Some(endpoint) => (vec![endpoint], Choice::Affinity),
-            None if is_local => (self.slots(Group::Local, frontend)?, Choice::Local),
-            None => (self.slots(Group::Main, frontend)?, Choice::Random),
+            Some(endpoint) => (vec![endpoint], EndpointChoice::Affinity),
+            None if is_local => (self.slots(Group::Local, frontend)?, EndpointChoice::Local),
+            None => (self.slots(Group::Main, frontend)?, EndpointChoice::Random),
         };
         if endpoints.is_empty() {
             let is_rejected = self.has(Element::Rejected(frontend))?;
@@ -111,7 +112,7 @@ impl InstalledTable {
                 Treatment::NoLocalEndpoint
             });
         }
-        let may_keep_address = origin == Origin::LocalPod || is_local;
+        let may_keep_address = origin == ClientOrigin::LocalPod || is_local;
         let is_masqueraded = !may_keep_address || self.has(Element::Masqueraded(frontend))?;
         Ok(Treatment::Translated {
             endpoints,

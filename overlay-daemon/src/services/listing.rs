@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 
-use node_api::socket::services::Selection;
+use node_api::socket::services::ServiceSelection;
 use node_api::status::{
     BgpSession, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort,
     ListedProblem, ListedService, ServicePage,
@@ -57,7 +57,7 @@ impl Announcers {
 /// The next page of a selection. Its field `next` continues the listing, and is `None` after the last Service.
 pub(super) fn page(
     compiler: &SharedCompiler,
-    mut selection: Selection,
+    mut selection: ServiceSelection,
     announcers: &Announcers,
 ) -> ServicePage {
     let mut services = Vec::new();
@@ -123,7 +123,7 @@ fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> Lis
 }
 
 /// The first Service in the scope of a selection that follows `selection.after`.
-fn first_selected(selection: &Selection, compiler: &Compiler) -> Option<(Key, Extract)> {
+fn first_selected(selection: &ServiceSelection, compiler: &Compiler) -> Option<(Key, Extract)> {
     // The scope is one Service, a namespace, or all. The keys in it are adjacent, and begin with `prefix`.
     let (prefix, is_exact) = match &selection.scope {
         Some(name) if name.contains('/') => (name.clone(), true),

@@ -49,7 +49,7 @@ use tracing::warn;
 use self::conflicts::Conflicts;
 use self::event_loop::ServiceLoop;
 use self::inputs::ClusterInputs;
-pub use self::installed::{Choice, InstalledTable, Origin, Treatment};
+pub use self::installed::{ClientOrigin, EndpointChoice, InstalledTable, Treatment};
 use self::kernel::NetlinkKernel;
 pub use self::names::stored_service_names;
 use self::outputs::{BlockedPorts, TableProgress};

@@ -6,7 +6,7 @@ use axum::extract::{self, Path, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use node_api::socket::services::{Selection, ServiceNames};
+use node_api::socket::services::{ServiceNames, ServiceSelection};
 use node_api::status::ServicePage;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -28,7 +28,7 @@ async fn list(
     extract::State(state): extract::State<State>,
     RawQuery(query): RawQuery,
 ) -> Result<Json<ServicePage>, StatusCode> {
-    let selection = Selection::parse(&query.unwrap_or_default());
+    let selection = ServiceSelection::parse(&query.unwrap_or_default());
     let holders = state.watch::<Holders>().borrow().clone();
     let announcers = Announcers::new(&state.status().bgp, holders);
     respond(&state, move |compiler| {

@@ -23,7 +23,7 @@ pub(super) struct ServiceWriter<T> {
 
 /// How much a write has compared.
 #[derive(Debug, PartialEq)]
-pub(super) enum Written {
+pub(super) enum WriteScope {
     /// Only the changes.
     Changes,
     /// The whole table, from which it has removed these frontends.
@@ -52,7 +52,7 @@ impl<T: ManagedTable> ServiceWriter<T> {
         kernel: &mut impl ServiceKernel,
         compiler: &Compiler,
         changes: &Changes,
-    ) -> netlink::Result<Written> {
+    ) -> netlink::Result<WriteScope> {
         let layout = Layout::new(&self.bridge, compiler);
         let has_new_layout = self.layout.as_ref() != Some(&layout);
         self.layout = Some(layout.clone());
@@ -65,10 +65,10 @@ impl<T: ManagedTable> ServiceWriter<T> {
             }
         });
         if is_patched {
-            return Ok(Written::Changes);
+            return Ok(WriteScope::Changes);
         }
         let removed = self.repair(kernel, compiler, &layout)?;
-        Ok(Written::Everything(removed))
+        Ok(WriteScope::Everything(removed))
     }
 
     /// Corrects a table of unknown content. Returns the frontends that it had, and that were removed.

@@ -3,7 +3,7 @@
 
 use cni::{AddResult, IpConfig, Result};
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, Link, RouteFilter, Rule};
+use netlink::{Handle, Link, RouteFilter, SourceRule};
 
 use crate::error::kernel;
 use crate::subnet::is_ipv6_link_local;
@@ -22,7 +22,7 @@ pub fn add_to_result(
     host: &mut Handle,
     device: &Link,
     result: &mut AddResult,
-) -> Result<Vec<Rule>> {
+) -> Result<Vec<SourceRule>> {
     let mut addresses = host.addresses(Some(device.index)).map_err(kernel)?;
     addresses.retain(|address| address.permanent && !is_ipv6_link_local(address.network.ip()));
     let filter = RouteFilter {

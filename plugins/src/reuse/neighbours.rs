@@ -15,6 +15,7 @@ const FILE: &str = "other-macs";
 /// Records the MAC of a new pod, which is derived from the address `origin`, if from any. Returns those of its addresses whose previous pod
 /// had a MAC that was not derived from them, or all if that is unknown.
 pub fn record(addresses: &[IpAddr], origin: Option<IpAddr>) -> Vec<IpAddr> {
+    // If the file cannot be opened, the previous MACs are unknown, and all addresses are the safe answer.
     let Some(flags) = lock::open_file(FILE).ok().and_then(AddressFlags::new) else {
         return addresses.to_vec();
     };

@@ -2,7 +2,7 @@
 
 use cni::IpConfig;
 use netlink::route::MAIN_TABLE;
-use netlink::{Route, Rule};
+use netlink::{Route, SourceRule};
 
 use super::conf::SbrConf;
 use crate::routing_table::first_free;
@@ -23,7 +23,7 @@ pub struct Plan {
     /// Routes to add. A route in the main table is a source hint.
     pub routes: Vec<Route>,
     /// Rules to add.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<SourceRule>,
     /// Routes to delete from the main table.
     pub moved: Vec<Route>,
 }
@@ -34,7 +34,7 @@ pub struct PodState<'a> {
     /// Index of the attachment's interface.
     pub dev: u32,
     /// All rules.
-    pub rules: &'a [Rule],
+    pub rules: &'a [SourceRule],
     /// All routes, of all interfaces and tables.
     pub routes: &'a [Route],
 }
@@ -74,8 +74,8 @@ pub fn plan(conf: &SbrConf, ips: &[&IpConfig], pod: &PodState<'_>) -> Plan {
     plan
 }
 
-fn rule(ip: &IpConfig, table: u32) -> Rule {
-    Rule {
+fn rule(ip: &IpConfig, table: u32) -> SourceRule {
+    SourceRule {
         source: ip.address.ip().into(),
         table,
         priority: None,
@@ -184,7 +184,7 @@ mod tests {
                 ..route("10.3.0.0/24", None)
             },
         ];
-        let rule_with_table_100 = Rule {
+        let rule_with_table_100 = SourceRule {
             source: ANY_V4,
             table: 100,
             priority: None,
@@ -266,7 +266,7 @@ mod tests {
         }
     }
 
-    fn pod<'a>(rules: &'a [Rule], routes: &'a [Route]) -> PodState<'a> {
+    fn pod<'a>(rules: &'a [SourceRule], routes: &'a [Route]) -> PodState<'a> {
         PodState {
             dev: 2,
             rules,

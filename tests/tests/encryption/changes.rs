@@ -69,7 +69,7 @@ pub fn tunnel_outlasts_a_withdrawn_key() -> Result {
         wait_for_path(member, true)?;
     }
     // A daemon deletes nothing until it knows all nodes. A stale peer shows that n3 has begun.
-    let stale = wireguard::Change::SetPeer {
+    let stale = wireguard::DeviceChange::SetPeer {
         key: [9; 32],
         endpoint: None,
         keepalive: 0,
@@ -107,8 +107,8 @@ pub fn removed_addresses_interrupt_no_others() -> Result {
         for key in before.keys().cycle().take(200) {
             let changes = (0..50).flat_map(|_| {
                 [
-                    wireguard::Change::AddAllowedIps(*key, extra.clone()),
-                    wireguard::Change::RemoveAllowedIps(extra.clone()),
+                    wireguard::DeviceChange::AddAllowedIps(*key, extra.clone()),
+                    wireguard::DeviceChange::RemoveAllowedIps(extra.clone()),
                 ]
             });
             handle.change(index, &Vec::from_iter(changes))?;

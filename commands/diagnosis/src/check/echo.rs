@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::IpFamily;
@@ -50,7 +50,8 @@ impl EchoServer {
             .map_err(failed)?;
         let stop = Arc::new(AtomicBool::new(false));
         let stop_of_thread = stop.clone();
-        let thread = thread::spawn(move || serve(&socket, &stop_of_thread));
+        let thread =
+            base::spawn_thread("echo", move || serve(&socket, &stop_of_thread)).map_err(failed)?;
         Ok(Self {
             address,
             stop,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::IpFamily;
-use foreign_rules::{FilterHook, FirstPacket, Refusal, UDP};
+use foreign_rules::{ChainRefusal, FilterHook, FirstPacket, UDP};
 use node_api::config::Announce;
 use node_api::ports::{HEARTBEAT, heartbeat_group};
 
@@ -46,7 +46,7 @@ pub(super) fn problems(context: &mut Context) -> Vec<NodeProblem> {
 }
 
 /// An error if the chain certainly drops heartbeats; a warning if a rule that cannot be evaluated may accept them.
-fn problem(chain: String, refusal: &Refusal) -> NodeProblem {
+fn problem(chain: String, refusal: &ChainRefusal) -> NodeProblem {
     let effect =
         "the heartbeats of other nodes, so two nodes can answer for an address of a load balancer";
     let v4 = heartbeat_group(IpFamily::Ipv4);

@@ -143,10 +143,10 @@ fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
     }
     let path = peer.mtu?;
     let mut expected = status.mtu?;
-    let peer_uses_ipv6 = peer.endpoint.is_some_and(|endpoint| endpoint.is_ipv6());
-    let node_prefers_ipv6 = status.endpoints.first().is_some_and(IpAddr::is_ipv6);
+    let peer_family = peer.endpoint.map(IpFamily::of);
+    let preferred_family = status.endpoints.first().copied().map(IpFamily::of);
     // The MTU of the pods allows for an outer IPv4 header, whereas the tunnel to this peer has an IPv6 header.
-    if peer_uses_ipv6 && !node_prefers_ipv6 {
+    if peer_family == Some(IpFamily::Ipv6) && preferred_family != Some(IpFamily::Ipv6) {
         expected = expected.saturating_sub(IPV6_EXTRA_HEADER);
     }
     (path < expected).then(|| {

@@ -11,7 +11,7 @@ use super::result::Hop;
 /// The hop at which a packet without a usable route is lost, if a route of these types matches. Of all tables, the route with the
 /// longest prefix counts, then the one with the lowest metric.
 pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
-    // This only refines the cause. After an error, the callers still report that there is no route.
+    // These routes only refine the cause. After an error, the callers still report that there is no route.
     let routes = handle.reject_routes().ok()?;
     let matching = routes
         .into_iter()

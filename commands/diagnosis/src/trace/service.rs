@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use foreign_rules::{LegacyTable, nat_rules};
 use netlink::nft::{self, Family, IpFamily, Table};
 use node_api::socket::services::ServiceNames;
-use overlay_daemon::inspect::Origin;
+use overlay_daemon::inspect::ClientOrigin;
 
 use self::chains::Chains;
 pub use self::port::{Client, ClientPort};
@@ -56,7 +56,7 @@ pub fn ports_at(
         if taken.contains(&(port.port, port.protocol.keyword())) {
             continue;
         }
-        let endpoints = if client.origin == Origin::Outside {
+        let endpoints = if client.origin == ClientOrigin::Outside {
             port.backends.external
         } else {
             port.backends.all

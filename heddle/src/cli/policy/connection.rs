@@ -16,9 +16,9 @@ use node_api::config::Config;
 use node_api::escape;
 use node_api::names::DNS_CACHE_INTERFACE;
 use node_api::socket::services::ServiceNames;
-use overlay_daemon::inspect::Origin;
+use overlay_daemon::inspect::ClientOrigin;
 use policy::description::Description;
-use policy::{Decision, Direction, Lookup, Lookups, Protocol, Rule, domain_name};
+use policy::{ChainRule, Decision, Direction, Lookup, Lookups, Protocol, domain_name};
 
 use super::request;
 
@@ -244,11 +244,11 @@ impl Tracer<'_> {
             return Vec::new();
         }
         let origin = if self.description.pods.values().flatten().contains(&source) {
-            Origin::LocalPod
+            ClientOrigin::LocalPod
         } else if self.is_pod(source) || self.local.all.contains(&source) {
-            Origin::Cluster
+            ClientOrigin::Cluster
         } else {
-            Origin::Outside
+            ClientOrigin::Outside
         };
         let client = Client {
             address: source,
@@ -412,7 +412,7 @@ fn addresses_of(description: &Description, name: &str) -> Result<Vec<IpAddr>> {
 fn explain(decision: &Decision) -> String {
     match decision {
         Decision::Allowed { egress, ingress } => {
-            let by = |direction: &str, rule: &Option<Rule>| match rule {
+            let by = |direction: &str, rule: &Option<ChainRule>| match rule {
                 Some(rule) => format!("{direction} allowed by {}", rule.policy),
                 None => format!("{direction} not restricted on this node"),
             };

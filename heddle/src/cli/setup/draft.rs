@@ -6,7 +6,7 @@ use cli_common::output::{Failure, Result};
 use netlink::{Handle, features};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
-use node_api::host::identity::Identity;
+use node_api::host::identity::StoredIdentity;
 use node_host::host_addresses;
 use overlay_daemon::inspect;
 use toml::Table;
@@ -45,7 +45,7 @@ impl Draft {
         let mut local = provisional
             .parse(host_addresses)
             .map_err(Failure::configuration)?;
-        if Identity::load(&local.state_dir).is_some() {
+        if StoredIdentity::load(&local.state_dir).is_some() {
             return Err(Failure::new(format!(
                 "{} contains the state of a node, but {} names no cluster: restore this file, or run `heddle leave --force`",
                 local.state_dir.display(),

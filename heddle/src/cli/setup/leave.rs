@@ -7,7 +7,7 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use hyper::Method;
 use node_api::config::{Config, ConfigText, MembershipKind};
-use node_api::host::identity::Identity;
+use node_api::host::identity::StoredIdentity;
 use node_api::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
@@ -33,7 +33,7 @@ impl Leave {
     pub async fn run(self, settings: &Settings) -> Result {
         let mut text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         let config = settings.load_optional()?;
-        if !text.names_cluster() && Identity::load(&config.state_dir).is_none() {
+        if !text.names_cluster() && StoredIdentity::load(&config.state_dir).is_none() {
             print("this host is in no cluster")?;
             return Ok(ExitCode::SUCCESS);
         }

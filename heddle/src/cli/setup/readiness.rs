@@ -239,7 +239,7 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
 /// that accepts only replies would drop the latter.
 fn is_reached(peer: &Peer) -> bool {
     let arrives = |received| matches!(received, Some(Received::All | Received::Small));
-    // Both are `None` if the nodes have no address family in common.
+    // Both fields are `None` if the nodes have no address family in common.
     let is_unreported = peer.received_ipv4.is_none() && peer.received_ipv6.is_none();
     peer.state == PeerState::Established
         && (arrives(peer.received_ipv4) || arrives(peer.received_ipv6) || is_unreported)

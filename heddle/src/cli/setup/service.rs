@@ -111,7 +111,7 @@ impl Start {
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     if has_unit(settings) {
         if installer::has_docker() {
-            // This fails if Docker was installed after Heddle. The unit is then missing, and there is no driver to stop.
+            // The command fails if Docker was installed after Heddle. The unit is then missing, and there is no driver to stop.
             let _ = systemctl(&["stop", "heddle-docker"]);
         }
         systemctl(&["disable", "--now", "heddle"])?;

@@ -30,7 +30,7 @@ pub enum TokenCommand {
     },
     /// End a token of this node; the nodes that have used it stay
     Revoke {
-        /// Its id in `heddle token list`, or the token itself
+        /// The token's id in `heddle token list`, or the token itself
         token: String,
     },
 }

@@ -27,7 +27,7 @@ impl Reflector {
     /// Returns when the server may have the kind.
     pub(super) async fn wait_for_kind(&self, scope: &Scope) {
         let Presence::ByDefinition(name) = self.kind.presence else {
-            // This cannot fail: `self` keeps the sender alive.
+            // The wait cannot fail: `self` keeps the sender alive.
             let _ = self.signals.reconnected.subscribe().changed().await;
             return;
         };

@@ -19,7 +19,7 @@ use super::{BASE, PRIORITY, PROTOCOL};
 use crate::error::Result;
 use crate::handle::Handle;
 use crate::route::{MAIN_TABLE, Route, RouteFilter};
-use crate::rule::Rule;
+use crate::rule::SourceRule;
 
 /// The routing table with the routes to peers.
 const TABLE: u32 = BASE - 1;
@@ -86,10 +86,10 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
 
 /// The two rules that lead packets to [`TABLE`] unless they have a source in the subnet of `source`, in the order in
 /// which they must be added.
-fn rules(source: IpNetwork) -> impl Iterator<Item = Rule> {
+fn rules(source: IpNetwork) -> impl Iterator<Item = SourceRule> {
     // `IpNetwork::new` cannot fail: both prefix lengths are valid for the family.
     let rule = |address: IpAddr, prefix: u8, table: u32, priority: u32| {
-        Some(Rule {
+        Some(SourceRule {
             source: IpNetwork::new(address, prefix).ok()?,
             table,
             priority: Some(priority),

@@ -1,12 +1,12 @@
 //! Routing policy rules.
-use netlink::Rule;
+use netlink::SourceRule;
 use nix::errno::Errno;
 use serde_json::json;
 
 use crate::tools::*;
 
-fn rule(source: &str, table: u32) -> Rule {
-    Rule {
+fn rule(source: &str, table: u32) -> SourceRule {
+    SourceRule {
         source: source.parse().unwrap(),
         table,
         priority: None,

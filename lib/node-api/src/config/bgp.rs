@@ -52,9 +52,9 @@ pub struct Bgp {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BgpPeer {
-    /// Its address. A link-local one is on the uplink, unless it names an interface: `fe80::1%eth1`.
+    /// The router's address. A link-local one is on the uplink, unless it names an interface: `fe80::1%eth1`.
     pub address: PeerAddress,
-    /// Its AS number. If it is that of the node, the session is internal (iBGP).
+    /// The router's AS number. If it is that of the node, the session is internal (iBGP).
     pub asn: u32,
     /// The names of the nodes that use this peer; `rack1-*` means all names that start with `rack1-`. Default: all nodes.
     #[serde(default)]

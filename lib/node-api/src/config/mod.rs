@@ -228,12 +228,12 @@ pub enum LogFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Routing {
-    /// None.
+    /// No peer.
     #[serde(alias = "never")]
     Vxlan,
-    /// Those in the same layer 2 segment.
+    /// The peers in the same layer 2 segment.
     Auto,
-    /// All. The routers of the underlay need routes to the pod CIDRs.
+    /// All peers. The routers of the underlay need routes to the pod CIDRs.
     #[serde(alias = "always")]
     Native,
 }
@@ -426,7 +426,7 @@ impl Config {
         let mut config: Self = sources
             .extract()
             .map_err(|error| value_error(&error, &written, &keys, file))?;
-        // This cannot fail: all values, also paths, were read from UTF-8.
+        // Serializing cannot fail: all values, also paths, were read from UTF-8.
         let understood = serde_json::to_value(&config).unwrap_or_default();
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
         if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {

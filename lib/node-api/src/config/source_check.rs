@@ -17,11 +17,11 @@ const MAX_NAMESPACE_LENGTH: usize = 63;
 pub struct SourceExemption {
     /// The Kubernetes namespaces of the pods; empty for all pods.
     pub namespaces: Vec<String>,
-    /// They may request addresses within these ranges.
+    /// The pods may request addresses within these ranges.
     pub ranges: Vec<IpNetwork>,
-    /// They may request MACs.
+    /// The pods may request MACs.
     pub macs: bool,
-    /// They may request anything, also no check at all.
+    /// The pods may request anything, also no check at all.
     pub any: bool,
 }
 

@@ -11,14 +11,14 @@ pub type HostAddresses = fn() -> Vec<IpAddr>;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct StoredIdentity {
     /// The node name.
     pub name: String,
     /// The underlay addresses.
     pub endpoints: Vec<IpAddr>,
 }
 
-impl Identity {
+impl StoredIdentity {
     /// The path of the file.
     pub fn path(state_dir: &Path) -> PathBuf {
         crate::state_files::NODE.path(state_dir)
@@ -49,7 +49,7 @@ pub fn default_name(
     nodes_file: Option<&Path>,
     host_addresses: HostAddresses,
 ) -> String {
-    let Some(stored) = Identity::load(state_dir) else {
+    let Some(stored) = StoredIdentity::load(state_dir) else {
         return host_name;
     };
     if stored.name == host_name || stored.is_elsewhere(&host_addresses()) {
@@ -66,7 +66,7 @@ pub fn default_name(
 
 /// Whether the state is that of a node with another name and other addresses, whose keys and claims this one must not use.
 pub fn is_copied(state_dir: &Path, name: &str, host_addresses: HostAddresses) -> bool {
-    Identity::load(state_dir)
+    StoredIdentity::load(state_dir)
         .is_some_and(|stored| stored.name != name && stored.is_elsewhere(&host_addresses()))
 }
 
@@ -78,7 +78,7 @@ pub fn listed_original(
     nodes_file: &Path,
     host_addresses: HostAddresses,
 ) -> Option<IpAddr> {
-    let stored = Identity::load(state_dir)
+    let stored = StoredIdentity::load(state_dir)
         .filter(|stored| stored.name == name && stored.is_elsewhere(&host_addresses()))?;
     let mut listed = listed_endpoints(nodes_file, name)?.into_iter();
     listed.find(|ip| stored.endpoints.contains(ip))
@@ -89,7 +89,7 @@ pub fn listed_original(
 fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
     #[derive(Deserialize)]
     struct File {
-        node: Vec<Identity>,
+        node: Vec<StoredIdentity>,
     }
     let text = files::read_text_up_to(nodes_file, Limit::Nodes).ok()?;
     let file: File = toml::from_str(&text).ok()?;

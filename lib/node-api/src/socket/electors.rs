@@ -38,9 +38,9 @@ pub enum ChangeState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedElector {
-    /// Its current gossip address.
+    /// The elector's current gossip address.
     pub address: SocketAddr,
-    /// Its name, if it is a member.
+    /// The elector's name, if it is a member.
     pub node: Option<String>,
     /// Whether gossip is received from it.
     pub up: bool,

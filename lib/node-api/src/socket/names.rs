@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET` lists the names, `PUT` adds a [`Selection`] and `DELETE` removes one.
+/// `GET` lists the names, `PUT` adds a [`NameSelection`] and `DELETE` removes one.
 pub const PATH: &str = "/names";
 
 /// A name with one address.
@@ -44,9 +44,9 @@ pub enum NameOrigin {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NameState {
-    /// It does.
+    /// The name resolves.
     Active,
-    /// Its node is down, or does not answer.
+    /// The node of the name is down, or does not answer.
     Down,
     /// `heddle names remove` has withdrawn it from a running container. Only its own node lists it.
     Removed,
@@ -54,14 +54,14 @@ pub enum NameState {
 
 /// The records that a command is for.
 #[derive(Debug)]
-pub struct Selection {
+pub struct NameSelection {
     /// As the operator has typed it.
     pub name: String,
     /// `None` for all addresses of the name on this node.
     pub address: Option<IpAddr>,
 }
 
-impl Selection {
+impl NameSelection {
     /// The path of a request, with its query.
     pub fn path(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());

@@ -13,7 +13,7 @@ pub const REFUSAL_PATH: &str = "/networks/refusal";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedNetwork {
-    /// The same on all nodes.
+    /// The network's name, which is the same on all nodes.
     pub name: String,
     /// Sorted by node and name. In `heddle`, containers with neither a name nor another network are missing.
     pub containers: Vec<ListedContainer>,
@@ -23,11 +23,11 @@ pub struct ListedNetwork {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedContainer {
-    /// Its first name, or else its address.
+    /// The container's first name, or else its address.
     pub name: String,
     /// The node on which it runs.
     pub node: String,
-    /// Those of its interface in this network.
+    /// The addresses of the container's interface in this network.
     pub addresses: Vec<IpAddr>,
     /// Whether its runtime has declared the network as internal.
     pub internal: bool,

@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 /// The parameters of `GET /services`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct ServiceSelection {
     /// `NAMESPACE` or `NAMESPACE/NAME`; `None` for all.
     pub scope: Option<String>,
     /// [`crate::status::ServicePage::next`] of the previous page.
     pub after: Option<String>,
 }
 
-impl Selection {
+impl ServiceSelection {
     /// The path of the request.
     pub fn path(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());

@@ -79,7 +79,7 @@ pub struct Status {
     pub passes: u64,
     /// The number of changed kernel objects since the daemon started.
     pub writes: u64,
-    /// The same by kind of object.
+    /// The number of changed kernel objects by kind of object.
     #[serde(default)]
     pub changes: BTreeMap<String, u64>,
 }

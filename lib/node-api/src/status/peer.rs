@@ -16,9 +16,9 @@ pub struct Peer {
     pub state: PeerState,
     /// How the peer is reached.
     pub path: PeerPath,
-    /// Its underlay address.
+    /// The peer's underlay address.
     pub endpoint: Option<IpAddr>,
-    /// Its reachable pod CIDRs.
+    /// The peer's reachable pod CIDRs.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub pod_cidrs: Vec<IpNetwork>,
     /// The measured path MTU in bytes.
@@ -38,7 +38,7 @@ pub struct Peer {
     /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
     #[serde(default)]
     pub is_direct_path_filtered: bool,
-    /// Its other underlay address, if that one does not respond.
+    /// The peer's other underlay address, if that one does not respond.
     #[serde(default)]
     pub unreachable_endpoint: Option<IpAddr>,
     /// The encrypted connection; null if packets to this peer are not encrypted.
@@ -50,10 +50,10 @@ pub struct Peer {
     /// The relay that carries the packets; null if they travel directly.
     #[serde(default)]
     pub relay: Option<Relay>,
-    /// Which IPv4 packets from it arrive; null if one of the nodes has no IPv4 pod CIDR.
+    /// Which IPv4 packets from the peer arrive; null if one of the nodes has no IPv4 pod CIDR.
     #[serde(default)]
     pub received_ipv4: Option<Received>,
-    /// The same for IPv6.
+    /// Which IPv6 packets from the peer arrive; null if one of the nodes has no IPv6 pod CIDR.
     #[serde(default)]
     pub received_ipv6: Option<Received>,
 }
@@ -62,11 +62,11 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Relay {
-    /// Its node name.
+    /// The relay's node name.
     pub node: String,
     /// Why there is no direct path.
     pub cause: RelayCause,
-    /// The same as a sentence.
+    /// The cause as a sentence.
     pub reason: String,
 }
 
@@ -75,7 +75,7 @@ pub struct Relay {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RelayCause {
-    /// It has not been tested yet.
+    /// The direct path has not been tested yet.
     #[default]
     Untested,
     /// Both nodes are hidden, and their routers have passed no packet.
@@ -109,20 +109,20 @@ pub struct Tunnel {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PeerState {
-    /// It replies to probes.
+    /// The peer replies to probes.
     Established,
     /// Too few probes have been sent for a result.
     #[default]
     Probing,
-    /// It has no pod CIDR yet.
+    /// The peer has no pod CIDR yet.
     Waiting,
-    /// It does not reply to probes.
+    /// The peer does not reply to probes.
     Unreachable,
     /// The membership source has not received anything from it for a short time.
     Suspect,
     /// The membership source considers it dead. Its routes are kept for `grace_seconds`.
     Down,
-    /// It cannot be programmed.
+    /// The peer cannot be programmed.
     Failed,
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use feature_types::bgp::{BfdState, State};
+use feature_types::bgp::{BfdState, SessionState};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct EncryptionState {
     /// Unencrypted packets from this node that were dropped, because encryption is required.
     #[serde(default)]
     pub dropped_sent: u64,
-    /// The same for packets from other hosts.
+    /// Unencrypted packets from other hosts that were dropped, because encryption is required.
     #[serde(default)]
     pub dropped_received: u64,
     /// Changes with the key of any node, and with relays. Events are derived from it.
@@ -95,11 +95,11 @@ pub struct BgpSession {
     /// The interface of a link-local peer, if the configuration names one.
     #[serde(default)]
     pub interface: Option<String>,
-    /// Its AS number.
+    /// The peer's AS number.
     pub asn: u32,
     /// The state as RFC 4271 defines it, in lower case.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
-    pub state: State,
+    pub state: SessionState,
     /// Whether BFD packets arrive in both directions; null without BFD.
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
@@ -128,7 +128,7 @@ impl BgpSession {
             address: peer.address.ip,
             interface: peer.address.interface.clone(),
             asn: peer.asn,
-            state: State::Idle,
+            state: SessionState::Idle,
             bfd: None,
             since: Timestamp::now(),
             prefixes: Vec::new(),
@@ -149,6 +149,6 @@ impl BgpSession {
 
     /// Whether the peer can have routes.
     pub fn is_established(&self) -> bool {
-        self.state == State::Established
+        self.state == SessionState::Established
     }
 }

@@ -71,7 +71,7 @@ pub struct ListedService {
     pub health_check_port: Option<u16>,
     /// The addresses of its load balancer, and its `externalIPs`.
     pub external_addresses: Vec<ExternalAddress>,
-    /// Its ports.
+    /// The Service's ports.
     pub ports: Vec<ListedPort>,
     /// Whether it is so large that further ports or endpoints are not listed.
     pub is_truncated: bool,
@@ -89,7 +89,7 @@ pub struct ExternalAddress {
     pub bgp_peers: Vec<IpAddr>,
     /// Who answers ARP or NDP requests for it, such as a node's name or `nobody`; null unless its pool has `announce = "layer2"`.
     pub holder: Option<String>,
-    /// The same, if it is a node.
+    /// The holder, if it is a node.
     pub node: Option<String>,
 }
 
@@ -99,14 +99,14 @@ pub struct ExternalAddress {
 pub struct ListedPort {
     /// Empty if it has none.
     pub name: String,
-    /// Its number.
+    /// The port's number.
     pub port: u16,
     /// `TCP`, `UDP` or `SCTP`.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub protocol: Protocol,
     /// Where clients reach it.
     pub frontends: Vec<ListedFrontend>,
-    /// Its endpoints on all nodes.
+    /// The port's endpoints on all nodes.
     pub endpoints: Vec<ListedEndpoint>,
 }
 
@@ -130,9 +130,9 @@ pub struct ListedFrontend {
 pub struct ListedEndpoint {
     /// The address and the target port.
     pub address: SocketAddr,
-    /// Its node.
+    /// The endpoint's node.
     pub node: Option<String>,
-    /// Its conditions.
+    /// The endpoint's conditions.
     pub state: EndpointState,
     /// Why no frontend of this node sends new connections to it; null if one does.
     pub unused: Option<String>,
@@ -143,11 +143,11 @@ pub struct ListedEndpoint {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointState {
-    /// It is ready.
+    /// The endpoint is ready.
     Ready,
-    /// Its pod is being deleted. While it is serving, it is used if no endpoint is ready.
+    /// The endpoint's pod is being deleted. While it is serving, it is used if no endpoint is ready.
     Terminating,
-    /// Its pod has not passed the readiness probe.
+    /// The endpoint's pod has not passed the readiness probe.
     NotReady,
 }
 

@@ -112,7 +112,7 @@ pub fn validate_pod_cidr(
     cidr: IpNetwork,
     cluster_cidrs: &[IpNetwork],
 ) -> Result<IpNetwork, InvalidNode> {
-    // This cannot fail: the prefix length is that of a valid network.
+    // `IpNetwork::new` cannot fail: the prefix length is that of a valid network.
     let network = IpNetwork::new(cidr.network(), cidr.prefix()).unwrap_or(cidr);
     if network.prefix() == 0 || !is_host(network.ip()) {
         return Err(InvalidNode::PodCidr(network));

@@ -33,8 +33,8 @@ fn connected(settings: Settings, peer: Settings, now: Instant) -> (Session, Sess
     let mut session = Session::new(settings, false, now);
     let mut peer = Session::new(peer, false, now);
     session.set_routes(routes(&[V4, V6]));
-    session.connected(now);
-    peer.connected(now);
+    session.record_connection(now);
+    peer.record_connection(now);
     exchange(&mut session, &mut peer, now);
     session.advance(now + FIRST_ROUTES_DELAY);
     peer.advance(now + FIRST_ROUTES_DELAY);
@@ -58,7 +58,7 @@ fn sent(session: &mut Session) -> Vec<(Kind, Vec<u8>)> {
 fn routes_are_announced_and_withdrawn() {
     let now = Instant::now();
     let (mut session, mut peer) = connected(settings(), peer_settings(), now);
-    assert_eq!(session.state(), State::Established);
+    assert_eq!(session.state(), SessionState::Established);
     assert_eq!(session.announced(), &routes(&[V4, V6]));
     assert_eq!(peer.received(), 2);
 
@@ -133,7 +133,7 @@ fn many_routes_fit_into_messages() {
     assert_eq!(peer.received(), 2 + 512);
     session.set_routes(Routes::new());
     exchange(&mut session, &mut peer, now);
-    assert_eq!(peer.state(), State::Established);
+    assert_eq!(peer.state(), SessionState::Established);
 }
 
 #[test]
@@ -155,16 +155,16 @@ fn graceful_restart_is_signalled_after_a_restart_only() {
         )
     };
     let mut first = Session::new(settings(), false, now);
-    first.connected(now);
+    first.record_connection(now);
     assert_eq!(flags(&mut first), (false, true, true));
     let mut restarted = Session::new(settings(), true, now);
-    restarted.connected(now);
+    restarted.record_connection(now);
     assert_eq!(flags(&mut restarted), (true, true, true));
 
     // The connection is lost later: this speaker has not restarted, and the kernel still forwards packets.
     let (mut session, _) = connected(settings(), peer_settings(), now);
-    session.disconnected(Failure::Closed, now);
-    session.connected(now);
+    session.record_disconnection(Failure::Closed, now);
+    session.record_connection(now);
     assert_eq!(flags(&mut session), (false, true, true));
 }
 
@@ -180,15 +180,18 @@ fn passive_speaker_connects_only_while_the_peer_keeps_its_routes() {
         session.state()
     };
     let new = |has_restarted| Session::new(passive(), has_restarted, now);
-    assert_eq!(state_after(new(false), 0), State::Active);
-    assert_eq!(state_after(new(true), 119), State::Connect);
-    assert_eq!(state_after(new(true), 120), State::Active);
+    assert_eq!(state_after(new(false), 0), SessionState::Active);
+    assert_eq!(state_after(new(true), 119), SessionState::Connect);
+    assert_eq!(state_after(new(true), 120), SessionState::Active);
     for (failure, expected) in [
-        (Failure::Closed, State::Connect),
-        (Failure::Received(Notification::SHUTDOWN), State::Active),
+        (Failure::Closed, SessionState::Connect),
+        (
+            Failure::Received(Notification::SHUTDOWN),
+            SessionState::Active,
+        ),
     ] {
         let (mut session, _) = connected(passive(), peer_settings(), now);
-        session.disconnected(failure, now);
+        session.record_disconnection(failure, now);
         assert_eq!(state_after(session, 1), expected);
     }
 }
@@ -200,7 +203,7 @@ fn session_settles_after_its_first_routes() {
     assert!(session.has_announced() && session.is_settling());
     session.advance(now + FIRST_ROUTES_DELAY + SETTLING_TIME);
     assert!(!session.is_settling());
-    session.connected(now);
+    session.record_connection(now);
     assert!(!session.has_announced() && session.is_settling());
 }
 
@@ -236,11 +239,11 @@ fn open_message_gets_the_format_that_the_peer_requires() {
         ..peer_settings()
     };
     let (mut session, _) = connected(settings(), extended, now);
-    assert_eq!(session.state(), State::Established);
+    assert_eq!(session.state(), SessionState::Established);
     let mut rejection = Vec::new();
     message::put_notification(&mut rejection, &Notification::MALFORMED_OPEN);
     for is_extended in [true, false, true] {
-        session.connected(now);
+        session.record_connection(now);
         assert_eq!(sent(&mut session)[0].1[9..11] == [255, 255], is_extended);
         session.receive(&rejection, now);
     }
@@ -260,7 +263,7 @@ fn silent_peer_loses_the_session() {
     session.advance(seconds(3));
     assert_eq!(sent(&mut session), [(Kind::Keepalive, vec![])]);
     session.advance(seconds(9));
-    assert_eq!(session.state(), State::Idle);
+    assert_eq!(session.state(), SessionState::Idle);
     assert_eq!(
         sent(&mut session).last(),
         Some(&(Kind::Notification, vec![4, 0]))
@@ -270,7 +273,7 @@ fn silent_peer_loses_the_session() {
         "session ended: hold timer expired"
     );
     session.advance(seconds(10));
-    assert_eq!(session.state(), State::Connect);
+    assert_eq!(session.state(), SessionState::Connect);
 }
 
 #[test]
@@ -311,7 +314,7 @@ fn invalid_open_messages_are_rejected() {
     let now = Instant::now();
     let respond = |content: &[u8]| {
         let mut session = Session::new(settings(), false, now);
-        session.connected(now);
+        session.record_connection(now);
         let mut bytes = Vec::new();
         message::put(&mut bytes, Kind::Open, content);
         session.receive(&bytes, now);
@@ -322,7 +325,7 @@ fn invalid_open_messages_are_rejected() {
     let valid = [4, 0xfb, 0xf4, 0, 90, 192, 0, 2, 2, 0];
     assert_eq!(
         respond(&valid),
-        (State::OpenConfirm, Kind::Keepalive, vec![])
+        (SessionState::OpenConfirm, Kind::Keepalive, vec![])
     );
     let with = |index: usize, bytes: &[u8]| {
         let mut content = valid.to_vec();
@@ -334,7 +337,7 @@ fn invalid_open_messages_are_rejected() {
     };
     // RFC 9072, with the capability for route refresh.
     let extended = with(9, &[255, 255, 0, 5, 2, 0, 2, 2, 0]);
-    assert_eq!(respond(&extended).0, State::OpenConfirm);
+    assert_eq!(respond(&extended).0, SessionState::OpenConfirm);
     for (content, notification) in [
         (with(9, &[255, 255, 0]), vec![2, 0]),
         (with(9, &[255, 255, 0, 3, 2, 1, 0]), vec![2, 0]),
@@ -353,7 +356,11 @@ fn invalid_open_messages_are_rejected() {
         (with(9, &[2, 1, 0]), vec![2, 4]),
     ] {
         let (state, _, reason) = respond(&content);
-        assert_eq!((state, reason), (State::Idle, notification), "{content:?}");
+        assert_eq!(
+            (state, reason),
+            (SessionState::Idle, notification),
+            "{content:?}"
+        );
     }
 }
 

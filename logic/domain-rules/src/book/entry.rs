@@ -74,7 +74,12 @@ impl ResolvedAddress {
         for list in lists {
             if let Some((position, name)) = self.best(list) {
                 let best = &self.resolutions[position];
-                grants.insert(list.number(best.is_expired()), (best.ttl, Arc::clone(name)));
+                let number = if best.is_expired() {
+                    list.expired_number()
+                } else {
+                    list.valid_number()
+                };
+                grants.insert(number, (best.ttl, Arc::clone(name)));
             }
         }
         grants

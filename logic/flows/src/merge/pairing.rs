@@ -34,7 +34,7 @@ enum Source {
 
 /// The indexes of the rows with one source, server, protocol and port.
 #[derive(Default)]
-struct Group {
+struct RowGroup {
     departures: Vec<usize>,
     arrivals: Vec<usize>,
 }
@@ -99,7 +99,7 @@ fn common_part(departure: &Flow, arrival: &Flow, count: u64) -> Flow {
 
 /// The possible pairs of a departure and an arrival: those with an allowed arrival first, and then the nearest in time.
 fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> Vec<Pair> {
-    let mut groups: BTreeMap<_, Group> = BTreeMap::new();
+    let mut groups: BTreeMap<_, RowGroup> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
         let is_relevant = row.left > 0 && (row.is_departure() || row.is_arrival());
         if let Some(source) = source(row).filter(|_| is_relevant) {
@@ -308,7 +308,7 @@ impl Row<'_> {
         let departure = &row.flow;
         let delay = match self.flow.verdict {
             Verdict::Refused => RETRANSMISSIONS,
-            // These are connections of the node itself.
+            // A departure with another client address has connections of the node itself.
             Verdict::Allowed if departure.client.address != self.flow.client.address => {
                 return None;
             }

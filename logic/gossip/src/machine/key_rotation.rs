@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::Machine;
 use super::name_owners::Sender;
 use crate::interface::{AbsentNodes, Member, Output, Refusal, RotationProgress, Time};
-use crate::keyring::{DroppedKeys, Keyring, Phase, Step};
+use crate::keyring::{DroppedKeys, Keyring, RotationPhase, Step};
 use crate::node::Liveness;
 use crate::seal::{Header, Key, Opened};
 use crate::signature::PublicKey;
@@ -122,10 +122,12 @@ impl Machine {
             return RotationProgress::Running;
         }
         let phase = match step.phase {
-            Phase::Added => Phase::Used,
-            Phase::Used if time_without_progress < DRAIN_TIME => return RotationProgress::Running,
-            Phase::Used => Phase::Complete,
-            Phase::Complete => return RotationProgress::Done,
+            RotationPhase::Added => RotationPhase::Used,
+            RotationPhase::Used if time_without_progress < DRAIN_TIME => {
+                return RotationProgress::Running;
+            }
+            RotationPhase::Used => RotationPhase::Complete,
+            RotationPhase::Complete => return RotationProgress::Done,
         };
         if let Some(rotation) = self.keyring.rotation() {
             let key = rotation.key.clone();
@@ -145,7 +147,7 @@ impl Machine {
             let has_taken_part = coordinator
                 .step
                 .is_some_and(|own| own.fingerprint == step.fingerprint);
-            step.phase != Phase::Complete || has_taken_part
+            step.phase != RotationPhase::Complete || has_taken_part
         };
         let step = match self.keyring.step() {
             Some(highest) if is_followed(highest) => highest,
@@ -153,7 +155,7 @@ impl Machine {
                 let first = Step {
                     generation: completed.map_or(1, |step| step.generation.saturating_add(1)),
                     fingerprint: coordinator.key.fingerprint(),
-                    phase: Phase::Added,
+                    phase: RotationPhase::Added,
                 };
                 self.take_step(first, coordinator.key.clone(), DroppedKeys::Discard, now);
                 first
@@ -221,7 +223,7 @@ impl Machine {
         if self.removals.contains(sender) {
             self.notify_removed(from, sender, now);
         } else if !is_answer
-            && self.keyring.step().map(|step| step.phase) == Some(Phase::Complete)
+            && self.keyring.step().map(|step| step.phase) == Some(RotationPhase::Complete)
             && let Some(message) = self.step_message(sender, RotationRole::Member)
         {
             self.transmit(from, NodeId::of(sender).address(Lane::ANY), &message);

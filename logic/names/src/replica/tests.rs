@@ -38,7 +38,7 @@ impl Pair {
 
     fn sent(&mut self, node: usize) -> Vec<Vec<u8>> {
         self.nodes[node].advance(self.now);
-        let outputs = std::iter::from_fn(|| self.nodes[node].next_output());
+        let outputs = std::iter::from_fn(|| self.nodes[node].take_output());
         let datagrams = outputs.filter_map(|output| match output {
             Output::Send(_, datagram) => Some(datagram),
             Output::Changed(_) => None,

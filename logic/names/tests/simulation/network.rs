@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use names::{Entry, Index, Origin, Output, PeerTable, Record, Replica, Table};
+use names::{Index, NodeTable, Origin, Output, PeerTable, Record, Replica, Table};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -148,7 +148,7 @@ impl Network {
     pub fn index(&self) -> Index {
         let mut index = Index::default();
         for peer in 0..self.nodes.len() {
-            let entry = Entry {
+            let entry = NodeTable {
                 cidrs: vec![ipnetwork::IpNetwork::new(address(peer), 24).unwrap()],
                 is_hidden: false,
                 table: Arc::new(Table::clone(&self.nodes[peer].table)),
@@ -181,7 +181,7 @@ impl Network {
     }
 
     fn collect(&mut self, node: usize) {
-        while let Some(output) = self.nodes[node].replica.next_output() {
+        while let Some(output) = self.nodes[node].replica.take_output() {
             match output {
                 Output::Send(to, datagram) => self.send(node, node_at(to), datagram),
                 Output::Changed(peer) => self.share(node, peer),

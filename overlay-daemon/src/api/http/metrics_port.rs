@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use crate::core::State as DaemonState;
 use crate::core::ports::Binding;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// Clients get metrics that are at most this old.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -36,10 +36,10 @@ pub(super) async fn serve(port: Option<u16>, state: &DaemonState) -> Infallible 
         return pending().await;
     };
     let routes = routes(state.clone());
-    let mut report = state.watch::<Report>();
+    let mut report = state.watch::<OverlayReport>();
     loop {
         let addresses = underlay_addresses(&report.borrow());
-        let has_changed = |report: &Report| underlay_addresses(report) != addresses;
+        let has_changed = |report: &OverlayReport| underlay_addresses(report) != addresses;
         tokio::select! {
             never = serve_addresses(&addresses, port, state, &routes) => match never {},
             Ok(_) = report.wait_for(has_changed) => {}
@@ -47,7 +47,7 @@ pub(super) async fn serve(port: Option<u16>, state: &DaemonState) -> Infallible 
     }
 }
 
-fn underlay_addresses(report: &Report) -> Vec<IpAddr> {
+fn underlay_addresses(report: &OverlayReport) -> Vec<IpAddr> {
     let underlay = report.underlay.as_ref();
     underlay.map_or_else(Vec::new, |underlay| underlay.endpoints.clone())
 }
@@ -93,17 +93,17 @@ impl Listener for SlowListener {
 }
 
 /// The metrics as text, and when they were computed.
-type Cache = Arc<Mutex<Option<(Instant, String)>>>;
+type CachedMetrics = Arc<Mutex<Option<(Instant, String)>>>;
 
 fn routes(state: DaemonState) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
-        .with_state((state, Cache::default()))
+        .with_state((state, CachedMetrics::default()))
         .layer(map_response(close_connection))
 }
 
 /// The metrics as text, computed at most once per [`MAX_AGE`].
-async fn metrics(State((state, cache)): State<(DaemonState, Cache)>) -> String {
+async fn metrics(State((state, cache)): State<(DaemonState, CachedMetrics)>) -> String {
     let mut cache = cache.lock().await;
     match &*cache {
         Some((at, text)) if at.elapsed() < MAX_AGE => text.clone(),

@@ -16,14 +16,18 @@ use node_host::leases::leases;
 use node_host::tables::TABLE;
 use tracing::debug;
 
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 
 /// The value of `rp_filter` for the strict mode: the route to the source has to use the interface on which the
 /// packet arrived (RFC 3704, section 2.2).
 const STRICT_RP_FILTER: u8 = 1;
 
 /// How this node would forward the packet of a query. Fails if its route or its pod cannot be read.
-pub fn lookup(config: &Config, report: &Report, query: &PathQuery) -> Result<PathReply, Problem> {
+pub fn lookup(
+    config: &Config,
+    report: &OverlayReport,
+    query: &PathQuery,
+) -> Result<PathReply, Problem> {
     let mut handle = Handle::new()?;
     let bridge = handle.link(&config.bridge)?;
     let bridge_index = bridge.as_ref().map(|link| link.index);
@@ -65,7 +69,7 @@ fn is_rejected(handle: &mut Handle, dst: IpAddr) -> netlink::Result<bool> {
 /// filter.
 fn passes_rp_filter(
     config: &Config,
-    report: &Report,
+    report: &OverlayReport,
     handle: &mut Handle,
     query: &PathQuery,
 ) -> bool {
@@ -104,7 +108,7 @@ fn passes_rp_filter(
 /// Whether the packet and its response are forwarded.
 fn is_forwarding_enabled(
     config: &Config,
-    report: &Report,
+    report: &OverlayReport,
     handle: &mut Handle,
     query: &PathQuery,
 ) -> bool {
@@ -129,7 +133,7 @@ fn interface_to(handle: &mut Handle, address: IpAddr) -> Option<String> {
 
 /// Whether the overlay's route back to `src` exists. True for a source outside the pod CIDRs of the peers, which
 /// needs none.
-fn has_return_route(report: &Report, handle: &mut Handle, src: IpAddr) -> bool {
+fn has_return_route(report: &OverlayReport, handle: &mut Handle, src: IpAddr) -> bool {
     let mut peer_cidrs = report.peers.values().flat_map(|peer| peer.cidrs());
     if !peer_cidrs.any(|cidr| cidr.contains(src)) {
         return true;

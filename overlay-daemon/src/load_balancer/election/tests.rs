@@ -17,8 +17,8 @@ struct Node {
     side: u8,
     kernel: BTreeSet<IpAddr>,
     expiry: u64,
-    answers: Answers,
-    inbox: Vec<(String, Handicap, Claim)>,
+    answers: ProbeResults,
+    inbox: Vec<(String, Handicap, AddressClaim)>,
 }
 
 struct Segment {
@@ -42,7 +42,7 @@ impl Segment {
             side: 0,
             kernel: BTreeSet::new(),
             expiry: 0,
-            answers: Answers::default(),
+            answers: ProbeResults::default(),
             inbox: Vec::new(),
         };
         let mut segment = Self {
@@ -103,7 +103,7 @@ impl Segment {
                 .iter()
                 .any(|node| node.kernel.contains(address) && is_near(node))
         };
-        self.nodes[index].answers = Answers {
+        self.nodes[index].answers = ProbeResults {
             addresses: actions.probes.iter().filter(is_answered).copied().collect(),
             is_witnessed: actions.needs_witness && side == 0,
         };

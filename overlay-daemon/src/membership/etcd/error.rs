@@ -2,8 +2,8 @@
 
 use node_api::{Problem, error_chain};
 
-use super::messages::Status;
-use super::refusal::Refusal;
+use super::messages::GrpcStatus;
+use super::refusal::EtcdRefusal;
 use super::tls::HandshakeError;
 
 /// Maximum length of a text from an endpoint.
@@ -21,7 +21,7 @@ pub(super) enum Error {
     #[error("{endpoint} rejects the request: {message}")]
     Rejected {
         endpoint: String,
-        refusal: Refusal,
+        refusal: EtcdRefusal,
         message: String,
     },
     #[error("{0} has no HTTP gateway for the v3 API")]
@@ -57,11 +57,11 @@ impl Error {
         }
     }
 
-    pub fn rejected(endpoint: &str, status: &Status) -> Self {
+    pub fn rejected(endpoint: &str, status: &GrpcStatus) -> Self {
         let message = status.message.trim().escape_debug();
         Self::Rejected {
             endpoint: endpoint.to_owned(),
-            refusal: Refusal::new(status),
+            refusal: EtcdRefusal::new(status),
             message: message.take(MAX_MESSAGE_LENGTH).collect(),
         }
     }
@@ -80,7 +80,7 @@ impl Error {
         }
     }
 
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<EtcdRefusal> {
         match self {
             Self::Rejected { refusal, .. } => Some(*refusal),
             _ => None,
@@ -89,7 +89,7 @@ impl Error {
 
     /// Whether another endpoint may execute the request.
     pub fn is_local(&self) -> bool {
-        !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(Refusal::is_local)
+        !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(EtcdRefusal::is_local)
     }
 
     /// What the operator can do about the error.

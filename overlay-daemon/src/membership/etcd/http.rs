@@ -16,7 +16,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::timeout;
 
 use super::error::Error;
-use super::messages::{Element, Status, parse};
+use super::messages::{Element, GrpcStatus, parse};
 use super::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -123,7 +123,7 @@ fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     // If a stream fails before its first message, the body is an element of the stream.
     let parsed = match parse::<Element<IgnoredAny>>(body) {
         Ok(Element::Error(status)) => Ok(status),
-        _ => parse::<Status>(body),
+        _ => parse::<GrpcStatus>(body),
     };
     match parsed {
         Ok(status) if !status.message.is_empty() => Error::rejected(endpoint, &status),
@@ -131,7 +131,7 @@ fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
         // The gateway itself rejects the request, for example because of the name in the client certificate.
         _ if status.is_client_error() => {
             let message = String::from_utf8_lossy(body).into_owned();
-            Error::rejected(endpoint, &Status { code: 0, message })
+            Error::rejected(endpoint, &GrpcStatus { code: 0, message })
         }
         _ => Error::unreachable(endpoint, status),
     }

@@ -265,13 +265,13 @@ pub(super) enum EventKind {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Element<T> {
     Result(T),
-    Error(Status),
+    Error(GrpcStatus),
 }
 
 /// A gRPC status. The names of its fields depend on the version of etcd and on the kind of the request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Status {
+pub(super) struct GrpcStatus {
     #[serde(alias = "grpc_code")]
     pub code: i64,
     pub message: String,

@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use node_api::Node;
 
 use super::records::EtcdRecords;
-use crate::membership::reachability::Reachability;
+use crate::membership::reachability::AnsweringPeers;
 use crate::membership::source::{Membership, PeerLiveness};
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Peers {
         &mut self,
         records: &EtcdRecords,
         own_cidrs: &[IpNetwork],
-        reachability: &Reachability,
+        reachability: &AnsweringPeers,
         grace: Duration,
         now: Duration,
     ) {
@@ -123,7 +123,7 @@ impl Peers {
 
     /// Adds the peers with their states to `membership`. Returns the names of those that answer probes although their
     /// record has expired.
-    pub fn report(&self, reachability: &Reachability, membership: &mut Membership) -> Vec<&str> {
+    pub fn report(&self, reachability: &AnsweringPeers, membership: &mut Membership) -> Vec<&str> {
         let mut unregistered = Vec::new();
         for (name, known) in &self.0 {
             let state = match known.missing_since {

@@ -4,13 +4,13 @@
 //! none. The texts in `api/v3rpc/rpctypes/error.go` are the identifiers of the protocol, which etcd's own client
 //! compares too. Only this file reads them.
 
-use super::messages::Status;
+use super::messages::GrpcStatus;
 
 /// The code `UNAVAILABLE` of gRPC.
 const UNAVAILABLE: i64 = 14;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum EtcdRefusal {
     /// The token has expired, was revoked, or is older than the last change of a user or role.
     StaleToken,
     /// Authentication is enabled, and the request has no token.
@@ -37,31 +37,31 @@ pub(super) enum Refusal {
 }
 
 /// The beginnings of etcd's texts, after the name of the package.
-const IDENTIFIERS: [(&str, Refusal); 16] = [
-    ("invalid auth token", Refusal::StaleToken),
-    ("revision of auth store is old", Refusal::StaleToken),
-    ("revision in header is old", Refusal::StaleToken),
-    ("user name is empty", Refusal::NoToken),
+const IDENTIFIERS: [(&str, EtcdRefusal); 16] = [
+    ("invalid auth token", EtcdRefusal::StaleToken),
+    ("revision of auth store is old", EtcdRefusal::StaleToken),
+    ("revision in header is old", EtcdRefusal::StaleToken),
+    ("user name is empty", EtcdRefusal::NoToken),
     (
         "authentication is not enabled",
-        Refusal::AuthenticationDisabled,
+        EtcdRefusal::AuthenticationDisabled,
     ),
-    ("authentication failed", Refusal::WrongPassword),
-    ("permission denied", Refusal::PermissionDenied),
-    ("CommonName of client", Refusal::CommonName),
-    ("requested lease not found", Refusal::MissingLease),
-    ("too large lease TTL", Refusal::LeaseTooLong),
-    ("mvcc: required revision", Refusal::MissingRevision),
-    ("mvcc: database space exceeded", Refusal::NoSpace),
-    ("corrupt cluster", Refusal::Corrupt),
-    ("too many requests", Refusal::Overloaded),
-    ("rpc not supported for learner", Refusal::Learner),
-    ("not leader", Refusal::NoQuorum),
+    ("authentication failed", EtcdRefusal::WrongPassword),
+    ("permission denied", EtcdRefusal::PermissionDenied),
+    ("CommonName of client", EtcdRefusal::CommonName),
+    ("requested lease not found", EtcdRefusal::MissingLease),
+    ("too large lease TTL", EtcdRefusal::LeaseTooLong),
+    ("mvcc: required revision", EtcdRefusal::MissingRevision),
+    ("mvcc: database space exceeded", EtcdRefusal::NoSpace),
+    ("corrupt cluster", EtcdRefusal::Corrupt),
+    ("too many requests", EtcdRefusal::Overloaded),
+    ("rpc not supported for learner", EtcdRefusal::Learner),
+    ("not leader", EtcdRefusal::NoQuorum),
 ];
 
-impl Refusal {
+impl EtcdRefusal {
     /// Classifies a status by its text, or else by its code.
-    pub fn new(status: &Status) -> Self {
+    pub fn new(status: &GrpcStatus) -> Self {
         // The reason of a cancelled watch is `rpc error: code = NAME desc = TEXT`.
         let message = status.message.as_str();
         let text = message

@@ -36,7 +36,7 @@ pub(super) struct OwnRegistration<'a> {
 
 /// Why this node cannot register itself or claim a CIDR until something changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum RegistrationObstacle {
     /// A running node has the same name.
     DuplicateName(Vec<IpAddr>),
     /// The cluster in etcd has other CIDRs or prefix lengths.
@@ -50,7 +50,7 @@ pub(super) fn next_update(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
     config: &Config,
-) -> Result<Option<Update>, Obstacle> {
+) -> Result<Option<Update>, RegistrationObstacle> {
     let names = KeyNames::new(config, own);
     if let Some(update) = register(records, own, config, &names)? {
         return Ok(Some(update));
@@ -67,9 +67,9 @@ pub(super) fn next_update(
     }
     let identity = config.cluster_identity();
     match &records.cluster {
-        Some(Stored { value, .. }) if value.as_ref() != Some(&identity) => {
-            Err(Obstacle::OtherCluster(value.clone().unwrap_or_default()))
-        }
+        Some(Stored { value, .. }) if value.as_ref() != Some(&identity) => Err(
+            RegistrationObstacle::OtherCluster(value.clone().unwrap_or_default()),
+        ),
         Some(cluster) => claim(records, own, config, &names, &missing, cluster.revision).map(Some),
         None => Ok(Some(create_cluster(config))),
     }
@@ -191,13 +191,13 @@ fn register(
     own: &OwnRegistration<'_>,
     config: &Config,
     names: &KeyNames<'_>,
-) -> Result<Option<Update>, Obstacle> {
+) -> Result<Option<Update>, RegistrationObstacle> {
     let known = records.nodes.get(&config.node_name);
     let owner = records.owners.get(&own.record.instance);
     if let Some(other) = known.and_then(|known| known.value.as_ref())
         && !is_same_node(other, own.record)
     {
-        return Err(Obstacle::DuplicateName(other.endpoints.clone()));
+        return Err(RegistrationObstacle::DuplicateName(other.endpoints.clone()));
     }
     let is_registered = known.is_some_and(|known| {
         known.value.as_ref() == Some(own.record) && known.lease == own.presence
@@ -309,7 +309,7 @@ fn claim(
     names: &KeyNames<'_>,
     ranges: &[IpNetwork],
     cluster_revision: i64,
-) -> Result<Update, Obstacle> {
+) -> Result<Update, RegistrationObstacle> {
     let cidrs = choose(records, own, config, ranges, Candidates::Free)
         .or_else(|| choose(records, own, config, ranges, Candidates::FreeOrAbandoned));
     let owner = revision(records.owners.get(&own.record.instance));
@@ -320,7 +320,7 @@ fn claim(
         ],
         ..Update::default()
     };
-    for cidr in cidrs.ok_or(Obstacle::Exhausted)? {
+    for cidr in cidrs.ok_or(RegistrationObstacle::Exhausted)? {
         let known = records.claims.get(&cidr);
         let key = claim_key(names.prefix, cidr);
         update.expected.push((key.clone(), revision(known)));

@@ -7,7 +7,7 @@ use node_api::{Problem, Severity};
 
 use super::EtcdDriver;
 use super::failure::FailureStreak;
-use super::registration::Obstacle;
+use super::registration::RegistrationObstacle;
 use crate::membership::ABOUT_ETCD;
 use crate::membership::source::Membership;
 use crate::system::clocks::boot_time;
@@ -33,7 +33,7 @@ impl EtcdDriver {
             is_settled: self.is_settled,
             own_cidrs: self.ownership.cidrs().to_vec(),
             may_assign_addresses: self.ownership.is_valid()
-                && !matches!(self.obstacle, Some(Obstacle::DuplicateName(_))),
+                && !matches!(self.obstacle, Some(RegistrationObstacle::DuplicateName(_))),
             ..Membership::default()
         };
         if self.is_settled {
@@ -78,7 +78,7 @@ impl EtcdDriver {
     fn is_clone(&self) -> bool {
         let record = self.records.nodes.get(&self.config.node_name);
         let record = record.and_then(|record| record.value.as_ref());
-        matches!(self.obstacle, Some(Obstacle::DuplicateName(_)))
+        matches!(self.obstacle, Some(RegistrationObstacle::DuplicateName(_)))
             && record.is_some_and(|record| record.instance == self.record.instance)
     }
 
@@ -87,7 +87,7 @@ impl EtcdDriver {
         let name = &self.config.node_name;
         let has_cidrs = !self.may_be_clone && !self.ownership.cidrs().is_empty();
         let problem = match (&self.obstacle, &self.failure) {
-            (Some(Obstacle::DuplicateName(endpoints)), _) => {
+            (Some(RegistrationObstacle::DuplicateName(endpoints)), _) => {
                 let endpoints = endpoints.iter().map(ToString::to_string);
                 let address = endpoints.collect::<Vec<_>>().join(", ");
                 if self.is_clone() {
@@ -96,7 +96,7 @@ impl EtcdDriver {
                     name_conflict::duplicate(name, address)
                 }
             }
-            (Some(Obstacle::OtherCluster(other)), _) => {
+            (Some(RegistrationObstacle::OtherCluster(other)), _) => {
                 let own = self.config.cluster_identity();
                 let cause = format!(
                     "the cluster in etcd has the CIDRs and prefix lengths {other:?}, this node {own:?}"
@@ -104,7 +104,7 @@ impl EtcdDriver {
                 let remedy = "set the same \"cluster_cidrs\" and prefix lengths on all nodes, or another \"etcd_prefix\" for each cluster";
                 Problem::new("\"cluster_cidrs\"", cause).with_remedy(remedy)
             }
-            (Some(Obstacle::Exhausted), _) => {
+            (Some(RegistrationObstacle::Exhausted), _) => {
                 let slots = self.config.slots();
                 let cause = format!("all {slots} pod CIDRs are owned by other nodes");
                 let remedy =

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::error::Error;
 use super::http::{self, Http};
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
-use super::refusal::Refusal;
+use super::refusal::EtcdRefusal;
 use crate::membership::RequestCounts;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ impl Session {
         }
         // The most specific error, and the same one at each attempt. `false` sorts first.
         let error = errors.into_iter().min_by_key(|(index, error)| {
-            let is_learner = error.refusal() == Some(Refusal::Learner);
+            let is_learner = error.refusal() == Some(EtcdRefusal::Learner);
             let is_unreachable = matches!(error, Error::Unreachable { .. });
             (is_learner, is_unreachable, *index)
         });
@@ -112,7 +112,7 @@ impl Session {
         if self.login != Login::Pending {
             let result = self.exchange(method, body.clone(), read).await;
             let refusal = result.as_ref().err().and_then(Error::refusal);
-            if self.credentials.is_none() || !refusal.is_some_and(Refusal::needs_login) {
+            if self.credentials.is_none() || !refusal.is_some_and(EtcdRefusal::needs_login) {
                 return result;
             }
             self.login = Login::Pending;
@@ -132,7 +132,7 @@ impl Session {
             .await
         {
             Ok(AuthenticateResponse { token }) => Ok(Login::Token(token)),
-            Err(error) if error.refusal() == Some(Refusal::AuthenticationDisabled) => {
+            Err(error) if error.refusal() == Some(EtcdRefusal::AuthenticationDisabled) => {
                 Ok(Login::Anonymous)
             }
             Err(error) => Err(error),

@@ -9,8 +9,8 @@ use tokio::task::yield_now;
 use super::error::Error;
 use super::http::in_time;
 use super::messages::{
-    Bytes, Element, Event, EventKind, Int64, KeyState, Status, WatchCreateRequest, WatchRequest,
-    WatchResponse, parse,
+    Bytes, Element, Event, EventKind, GrpcStatus, Int64, KeyState, WatchCreateRequest,
+    WatchRequest, WatchResponse, parse,
 };
 
 /// A message contains the changes of one or more revisions. etcd accepts requests of up to 1.5 MB by default.
@@ -129,7 +129,7 @@ fn interpret(endpoint: &str, line: &[u8]) -> Result<WatchResponse, Error> {
         }
         Element::Result(response) if response.canceled => {
             let message = response.cancel_reason;
-            Err(Error::rejected(endpoint, &Status { code: 0, message }))
+            Err(Error::rejected(endpoint, &GrpcStatus { code: 0, message }))
         }
         Element::Result(response) => Ok(response),
     }

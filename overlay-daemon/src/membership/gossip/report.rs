@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip::keyring::Phase;
+use gossip::keyring::RotationPhase;
 use gossip::{Arrival, ClaimState, Electors, Gossip, Liveness, Member, NameConflict, Reach, Time};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ use super::warnings::{
 };
 use super::{evidence, nat};
 use crate::membership::ABOUT_GOSSIP;
-use crate::membership::reachability::Reachability;
+use crate::membership::reachability::AnsweringPeers;
 use crate::membership::source::{Membership, Outage, PeerLiveness};
 use crate::system::name_conflict;
 
@@ -32,7 +32,7 @@ pub(super) fn membership(
     gossip: &Gossip,
     state_file: &GossipFile,
     config: &Config,
-    reachability: &Reachability,
+    reachability: &AnsweringPeers,
     now: Time,
 ) -> Membership {
     let name = &config.node_name;
@@ -96,7 +96,7 @@ fn hints(gossip: &Gossip, electors: &Electors) -> Vec<String> {
         hints.push(hint.to_owned());
     }
     let rotation = gossip.keyring().step();
-    if rotation.is_some_and(|step| step.phase != Phase::Complete) {
+    if rotation.is_some_and(|step| step.phase != RotationPhase::Complete) {
         let hint = "the gossip key is being replaced; if this was interrupted, `heddle gossip-key rotate` finishes it";
         hints.push(hint.to_owned());
     }
@@ -127,7 +127,7 @@ fn add_peers(
     gossip: &Gossip,
     electors: &Electors,
     config: &Config,
-    reachability: &Reachability,
+    reachability: &AnsweringPeers,
     now: Time,
     membership: &mut Membership,
 ) {

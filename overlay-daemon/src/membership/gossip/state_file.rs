@@ -19,7 +19,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_WAITING: usize = 1024;
 
 /// A datagram with its destination.
-pub(super) type Datagram = (SocketAddr, Vec<u8>);
+pub(super) type OutgoingDatagram = (SocketAddr, Vec<u8>);
 
 /// Writes the state in the background, so that probes are answered while the disk is slow. Holds back the datagrams
 /// that depend on it.
@@ -28,9 +28,9 @@ pub(super) struct GossipFile {
     path: PathBuf,
     writer: StateWriter,
     /// The running write, and the datagrams that wait for it.
-    writing: Option<(JoinHandle<io::Result<()>>, Vec<Datagram>)>,
+    writing: Option<(JoinHandle<io::Result<()>>, Vec<OutgoingDatagram>)>,
     /// The datagrams that wait for the next write.
-    waiting: Vec<Datagram>,
+    waiting: Vec<OutgoingDatagram>,
     last_attempt: Instant,
     /// Why the last write failed.
     problem: Option<Problem>,
@@ -56,7 +56,11 @@ impl GossipFile {
 
     /// Returns the datagram if it may be sent at once. Otherwise it is held until the state on which it depends is on
     /// disk, and [`Self::written`] returns it.
-    pub fn pass_or_hold(&mut self, datagram: Datagram, requires_store: bool) -> Option<Datagram> {
+    pub fn pass_or_hold(
+        &mut self,
+        datagram: OutgoingDatagram,
+        requires_store: bool,
+    ) -> Option<OutgoingDatagram> {
         if self.writer.may_send(requires_store) {
             return Some(datagram);
         }
@@ -96,7 +100,7 @@ impl GossipFile {
 
     /// Waits for the running write, and returns the datagrams that may be sent now. Never returns without a write.
     /// Cancel safe.
-    pub async fn written(&mut self) -> Vec<Datagram> {
+    pub async fn written(&mut self) -> Vec<OutgoingDatagram> {
         let Some((write, waiting)) = &mut self.writing else {
             return std::future::pending().await;
         };

@@ -33,7 +33,7 @@ pub(super) struct KubeNode {
     #[serde(default)]
     pub spec: Spec,
     #[serde(default)]
-    pub status: Status,
+    pub status: NodeObjectStatus,
 }
 
 impl Resource for KubeNode {
@@ -42,7 +42,7 @@ impl Resource for KubeNode {
 
 /// The reasons for which a Node should get no new traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Availability {
+pub(super) struct NodeAvailability {
     pub is_cordoned: bool,
     /// Whether the Node is excluded from external load balancers.
     pub is_excluded: bool,
@@ -60,9 +60,9 @@ impl KubeNode {
         entries.filter_map(|entry| Some((entry.kind.as_str(), entry.address.parse().ok()?)))
     }
 
-    pub fn availability(&self) -> Availability {
+    pub fn availability(&self) -> NodeAvailability {
         let mut conditions = self.status.conditions.iter();
-        Availability {
+        NodeAvailability {
             is_cordoned: self.spec.unschedulable,
             is_excluded: self.metadata.labels.contains_key(EXCLUSION),
             is_shutting_down: conditions.any(|condition| {
@@ -107,9 +107,9 @@ pub(super) struct Taint {
 /// Used fields of `NodeStatus`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Status {
+pub(super) struct NodeObjectStatus {
     pub addresses: Vec<Address>,
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<StatusCondition>,
 }
 
 /// `NodeAddress`: an IP address or a name.
@@ -122,7 +122,7 @@ pub(super) struct Address {
 
 /// Used fields of `NodeCondition`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Condition {
+pub(super) struct StatusCondition {
     #[serde(rename = "type")]
     pub kind: String,
     pub status: String,

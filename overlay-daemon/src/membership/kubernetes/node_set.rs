@@ -16,8 +16,8 @@ use node_api::view::{InvalidNode, UniqueValue, validate_node};
 use node_api::{KnownAddresses, Node};
 
 use super::api::{
-    Availability, CAPABILITIES, CONDITION, Condition, ENDPOINTS, KubeNode, PUBLIC_KEY, REGION,
-    VTEP_MAC, WIREGUARD_KEYS,
+    CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, NodeAvailability, PUBLIC_KEY, REGION,
+    StatusCondition, VTEP_MAC, WIREGUARD_KEYS,
 };
 
 use crate::membership::sites::from_other_site;
@@ -38,7 +38,7 @@ pub(super) struct NodeData {
     /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take over its address or
     /// CIDR.
     is_gone: bool,
-    availability: Availability,
+    availability: NodeAvailability,
     capabilities: Option<String>,
     key: Option<PublicKey>,
 }
@@ -53,7 +53,7 @@ pub(super) struct Evaluation {
     /// This node's CIDRs; `None` if it has no Node object.
     pub own_cidrs: Option<Vec<IpNetwork>>,
     /// Why this node should get no new traffic.
-    pub availability: Availability,
+    pub availability: NodeAvailability,
     /// The other nodes, sorted by name.
     pub nodes: Vec<Arc<Node>>,
     /// The keys of the other nodes, by name.
@@ -325,7 +325,7 @@ fn different_settings(entry: &NodeData, config: &Config) -> Option<String> {
 }
 
 /// The Node's `NetworkUnavailable` condition.
-pub(super) fn condition(object: &KubeNode) -> Option<&Condition> {
+pub(super) fn condition(object: &KubeNode) -> Option<&StatusCondition> {
     let mut conditions = object.status.conditions.iter();
     conditions.find(|condition| condition.kind == CONDITION)
 }

@@ -138,7 +138,7 @@ impl Publisher<'_> {
                 if failure.is_rejection() {
                     self.own_problem = Some(failure.problem.clone());
                 }
-                let delay = backoff.after(&failure);
+                let delay = backoff.advance_after(&failure);
                 core::publish(error, Some(failure));
                 sleep(delay).await;
                 continue;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::sync::Mutex;
 use ipnetwork::IpNetwork;
-use names::{Counters, Entry, Origin, Record, Table};
+use names::{Counters, NodeTable, Origin, Record, Table};
 use node_api::Node;
 use node_api::channel::Kind;
 use node_api::config::Config;
@@ -25,7 +25,7 @@ use crate::names::own::OwnTable;
 use crate::names::peers::peers;
 use crate::names::stored::StoredDirectory;
 use crate::names::transport::Transport;
-use crate::overlay::Report;
+use crate::overlay::OverlayReport;
 use crate::overlay::plan::{Path, PeerPaths};
 use crate::peers::Datagram;
 
@@ -116,7 +116,7 @@ impl TestNode {
             origin: Origin::Container,
         });
         let table = Arc::new(Table::new(records).0);
-        let entry = Entry {
+        let entry = NodeTable {
             cidrs: vec![cidr(number)],
             is_hidden: false,
             table: Arc::clone(&table),
@@ -195,7 +195,7 @@ fn membership_of(peers: &[Node]) -> Membership {
     }
 }
 
-fn report_of(own_cidrs: &[IpNetwork], routed: &[Node]) -> Report {
+fn report_of(own_cidrs: &[IpNetwork], routed: &[Node]) -> OverlayReport {
     let paths_of = |peer: &Node| PeerPaths {
         paths: peer
             .pod_cidrs
@@ -207,10 +207,10 @@ fn report_of(own_cidrs: &[IpNetwork], routed: &[Node]) -> Report {
     let peers = routed
         .iter()
         .map(|peer| (peer.name.as_str().into(), Arc::new(paths_of(peer))));
-    Report {
+    OverlayReport {
         programmed_cidrs: Some(own_cidrs.to_vec()),
         peers: Arc::new(peers.collect()),
-        ..Report::default()
+        ..OverlayReport::default()
     }
 }
 
@@ -458,7 +458,7 @@ fn peers_are_unknown_until_membership_and_the_overlay_have_reported() {
     let report = report_of(&[cidr(1)], &[]);
     assert!(peers(&membership, &report).is_some());
     assert!(peers(&Membership::default(), &report).is_none());
-    assert!(peers(&membership, &Report::default()).is_none());
+    assert!(peers(&membership, &OverlayReport::default()).is_none());
     assert!(peers(&membership, &report_of(&[], &[])).is_none());
 }
 

@@ -214,7 +214,7 @@ impl Firewall {
                 .filter(|range| range.contains(own.ip()))
             {
                 for ip in addresses(*own) {
-                    // This cannot fail: the address is in `own`, so the prefix length fits its family.
+                    // `IpNetwork::new` cannot fail: the address is in `own`, so the prefix length fits its family.
                     let Ok(position) = IpNetwork::new(ip, own.prefix()) else {
                         continue;
                     };

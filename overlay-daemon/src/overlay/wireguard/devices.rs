@@ -11,7 +11,7 @@ use curve25519_dalek::MontgomeryPoint;
 use gossip::TunnelKeys;
 use ipnetwork::IpNetwork;
 use netlink::link::{self, Wireguard};
-use netlink::wireguard::{self, Change, Device, Peer, PrivateKey, PublicKey};
+use netlink::wireguard::{self, DeviceChange, DeviceConfig, Peer, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
 use nix::errno::Errno;
 use node_api::names::TUNNELS;
@@ -117,7 +117,7 @@ pub struct Tunnels {
 struct ObservedTunnel {
     link: Link,
     addresses: BTreeSet<IpNetwork>,
-    device: Device,
+    device: DeviceConfig,
 }
 
 impl Tunnels {
@@ -297,7 +297,7 @@ impl Tunnels {
         }
         let changed = self
             .handle
-            .change(observed.link.index, &[Change::SetPort(port)]);
+            .change(observed.link.index, &[DeviceChange::SetPort(port)]);
         match changed {
             Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
                 // The holder is searched once, because this reads the directories of all processes.
@@ -366,7 +366,7 @@ fn link_changes(
 
 /// The changes of the key and the peers of the device with this number, from its observed state to the desired
 /// one.
-fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Change> {
+fn changes(observed: &DeviceConfig, number: usize, desired: &DesiredTunnels) -> Vec<DeviceChange> {
     let DesiredTunnels {
         keys, state, peers, ..
     } = desired;
@@ -374,7 +374,7 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
     // A device that gets another key counts as having no peers.
     let gets_new_key = observed.public_key != Some(*key_of(number, &state.own));
     if gets_new_key {
-        changes.push(Change::SetKey(keys.private[number % 2].clone()));
+        changes.push(DeviceChange::SetKey(keys.private[number % 2].clone()));
     }
     let mut wanted = BTreeSet::new();
     for peer in peers.values() {
@@ -410,16 +410,16 @@ fn changes(observed: &Device, number: usize, desired: &DesiredTunnels) -> Vec<Ch
     }
     if !gets_new_key && desired.stale == StaleObjects::Delete {
         let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
-        changes.extend(stale.map(|key| Change::RemovePeer(*key)));
+        changes.extend(stale.map(|key| DeviceChange::RemovePeer(*key)));
     }
     // An address may move to another peer, so its removal comes first. False sorts first, and the sort is stable.
-    changes.sort_by_key(|change| !matches!(change, Change::RemoveAllowedIps(_)));
+    changes.sort_by_key(|change| !matches!(change, DeviceChange::RemoveAllowedIps(_)));
     changes
 }
 
 /// The changes that give the peer with this key the `wanted` settings. A peer with a handshake is changed in
 /// steps instead of being set anew, so that it loses no packet to the addresses that it keeps.
-fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Change> {
+fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<DeviceChange> {
     let Peer {
         endpoint,
         allowed_ips,
@@ -429,7 +429,7 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Chang
     let is_kept =
         |found: &&Peer| found.allowed_ips == allowed_ips || found.last_handshake.is_some();
     let Some(found) = found.filter(is_kept) else {
-        return vec![Change::SetPeer {
+        return vec![DeviceChange::SetPeer {
             key,
             endpoint,
             keepalive,
@@ -442,16 +442,16 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Chang
     if let Some(endpoint) = endpoint
         && found.endpoint != Some(endpoint)
     {
-        changes.push(Change::SetEndpoint(key, endpoint));
+        changes.push(DeviceChange::SetEndpoint(key, endpoint));
     }
     if keepalive != found.keepalive {
-        changes.push(Change::SetKeepalive(key, keepalive));
+        changes.push(DeviceChange::SetKeepalive(key, keepalive));
     }
     if !removed.is_empty() {
-        changes.push(Change::RemoveAllowedIps(removed));
+        changes.push(DeviceChange::RemoveAllowedIps(removed));
     }
     if !added.is_empty() {
-        changes.push(Change::AddAllowedIps(key, added));
+        changes.push(DeviceChange::AddAllowedIps(key, added));
     }
     changes
 }
@@ -471,8 +471,8 @@ mod tests {
         });
         let changes = peer_changes([1; 32], Some(&found), wanted);
         let [
-            Change::RemoveAllowedIps(removed),
-            Change::AddAllowedIps(_, added),
+            DeviceChange::RemoveAllowedIps(removed),
+            DeviceChange::AddAllowedIps(_, added),
         ] = &changes[..]
         else {
             panic!("{changes:?}");

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use netlink::wireguard::{Change, Device, Peer, PublicKey};
+use netlink::wireguard::{DeviceChange, DeviceConfig, Peer, PublicKey};
 
 /// Longer than the round trip of most underlays.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
@@ -18,9 +18,9 @@ pub(super) struct FirstHandshakes(BTreeMap<PublicKey, Instant>);
 
 impl FirstHandshakes {
     /// Records the peers that these changes add.
-    pub fn record(&mut self, changes: &[Change], now: Instant) {
+    pub fn record(&mut self, changes: &[DeviceChange], now: Instant) {
         for change in changes {
-            if let Change::SetPeer {
+            if let DeviceChange::SetPeer {
                 key,
                 endpoint: Some(_),
                 ..
@@ -33,7 +33,7 @@ impl FirstHandshakes {
 
     /// Forgets the peers whose first handshake should be complete. Returns the changes that repeat it for those whose
     /// handshake has crossed ours.
-    pub fn take_repetitions(&mut self, device: &Device, now: Instant) -> Vec<Change> {
+    pub fn take_repetitions(&mut self, device: &DeviceConfig, now: Instant) -> Vec<DeviceChange> {
         let mut changes = Vec::new();
         for (key, added) in std::mem::take(&mut self.0) {
             if now < added + HANDSHAKE_TIME {
@@ -54,10 +54,10 @@ impl FirstHandshakes {
 }
 
 /// The changes that add a peer again with the same settings.
-pub(super) fn renewal(key: PublicKey, peer: &Peer) -> [Change; 2] {
+pub(super) fn renewal(key: PublicKey, peer: &Peer) -> [DeviceChange; 2] {
     [
-        Change::RemovePeer(key),
-        Change::SetPeer {
+        DeviceChange::RemovePeer(key),
+        DeviceChange::SetPeer {
             key,
             endpoint: peer.endpoint,
             keepalive: peer.keepalive,
@@ -80,13 +80,13 @@ mod tests {
         };
         let repetitions = |own: u8, peer: &Peer| {
             let (key, start) = ([2; 32], Instant::now());
-            let device = Device {
+            let device = DeviceConfig {
                 public_key: Some([own; 32]),
                 peers: [(key, peer.clone())].into(),
-                ..Device::default()
+                ..DeviceConfig::default()
             };
             let mut handshakes = FirstHandshakes::default();
-            let added = Change::SetPeer {
+            let added = DeviceChange::SetPeer {
                 key,
                 endpoint: Some(endpoint),
                 keepalive: 0,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::{Duration, Instant};
 
-use netlink::wireguard::{Change, PublicKey};
+use netlink::wireguard::{DeviceChange, PublicKey};
 
 /// The stale peers of one device, each with the time of its removal.
 #[derive(Debug, Default)]
@@ -15,10 +15,10 @@ pub(super) struct Removals(BTreeMap<PublicKey, Instant>);
 impl Removals {
     /// Takes each removal of a peer out of `changes`, until all passes have requested it for `delay`. Remembers when
     /// the postponed ones are due.
-    pub fn postpone(&mut self, changes: &mut Vec<Change>, now: Instant, delay: Duration) {
+    pub fn postpone(&mut self, changes: &mut Vec<DeviceChange>, now: Instant, delay: Duration) {
         let known = take(&mut self.0);
         changes.retain(|change| {
-            let Change::RemovePeer(key) = change else {
+            let DeviceChange::RemovePeer(key) = change else {
                 return true;
             };
             let due = known.get(key).copied().unwrap_or(now + delay);
@@ -43,9 +43,9 @@ mod tests {
     const DELAY: Duration = Duration::from_secs(10);
 
     fn removes(removals: &mut Removals, now: Instant, delay: Duration) -> bool {
-        let mut changes = vec![Change::SetPort(1), Change::RemovePeer([1; 32])];
+        let mut changes = vec![DeviceChange::SetPort(1), DeviceChange::RemovePeer([1; 32])];
         removals.postpone(&mut changes, now, delay);
-        assert!(matches!(changes[0], Change::SetPort(1)));
+        assert!(matches!(changes[0], DeviceChange::SetPort(1)));
         changes.len() == 2
     }
 

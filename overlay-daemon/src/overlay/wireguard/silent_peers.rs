@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use netlink::Handle;
-use netlink::wireguard::{self, Device};
+use netlink::wireguard::{self, DeviceConfig};
 use node_api::TunnelKeys;
 use node_api::names::TUNNELS;
 use tokio::task::spawn_blocking;
@@ -134,7 +134,7 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
 impl Suspect {
     /// Compares the bytes that the `devices` have received from this peer with those at the first call, which it
     /// records.
-    fn observe(&mut self, devices: &[Device], now: Instant) -> Observation {
+    fn observe(&mut self, devices: &[DeviceConfig], now: Instant) -> Observation {
         let peers = || {
             let numbered = devices.iter().enumerate();
             numbered.filter_map(|(number, device)| device.peers.get(key_of(number, &self.keys)))
@@ -172,9 +172,9 @@ mod tests {
                     received: counters[step as usize],
                     ..wireguard::Peer::default()
                 };
-                let device = Device {
+                let device = DeviceConfig {
                     peers: [([0; 32], peer)].into(),
-                    ..Device::default()
+                    ..DeviceConfig::default()
                 };
                 suspect.observe(&[device], start + step * SILENCE)
             })

@@ -71,7 +71,7 @@ impl Inbox {
     /// Changes the pending messages, and wakes the thread.
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
         change(&mut self.0.pending.lock());
-        // This fails only if the socket is full, so that the thread wakes up anyway.
+        // The write fails only if the socket is full, so that the thread wakes up anyway.
         let _ = (&self.0.wake).write(&[1]);
     }
 }

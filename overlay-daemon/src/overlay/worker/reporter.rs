@@ -9,15 +9,15 @@ use tokio::sync::watch;
 use crate::core::State;
 use crate::overlay::plan::{Peers, changed_peers};
 use crate::overlay::wireguard::encryption::TunnelSummary;
-use crate::overlay::{ReconcilerInput, Report};
+use crate::overlay::{OverlayReport, ReconcilerInput};
 
 #[derive(Debug)]
 pub(super) struct Reporter {
     /// The next report.
-    pub draft: Report,
+    pub draft: OverlayReport,
     /// The problems of the running pass.
     pub problems: Vec<Problem>,
-    reports: watch::Sender<Report>,
+    reports: watch::Sender<OverlayReport>,
     /// The state of the WireGuard devices, which the key rotation follows.
     tunnels: watch::Sender<Option<TunnelSummary>>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Reporter {
 impl Reporter {
     pub fn new(state: &State) -> Self {
         Self {
-            draft: Report::default(),
+            draft: OverlayReport::default(),
             problems: Vec::new(),
             reports: state.output(),
             tunnels: state.output(),

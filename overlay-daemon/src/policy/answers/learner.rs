@@ -158,7 +158,7 @@ impl Learner {
     /// stay.
     fn evict(&self, now: Instant) -> netlink::Result<()> {
         let overfull = self.book.lock().overfull();
-        let with_rules = &overfull & &self.book.lock().selected();
+        let with_rules = &overfull & &self.book.lock().pods_with_rules();
         let mut open = HashSet::new();
         if !with_rules.is_empty() {
             conntrack::Handle::new()?.visit_open(

@@ -49,7 +49,7 @@ impl Drop for PollThread {
             return;
         }
         if let Some(thread) = self.thread.take() {
-            // This fails only after a panic, which has been printed.
+            // Joining fails only after a panic, which has been printed.
             let _ = thread.join();
         }
     }

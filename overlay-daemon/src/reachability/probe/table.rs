@@ -189,7 +189,7 @@ impl ProbeTable {
                 None => self.remove_peer(name),
             }
         }
-        // This searches all peers for each unreachable or filtered address.
+        // This step searches all peers for each unreachable or filtered address.
         if has_lost_endpoint {
             let is_used = |address| {
                 let mut all = peers.values();

@@ -45,8 +45,8 @@ impl Node {
     fn pages(&self, scope: Option<&str>) -> Vec<ServicePage> {
         let next = |after| {
             let scope = scope.map(str::to_owned);
-            let path = Selection { scope, after }.path();
-            let selection = Selection::parse(path.split_once('?').unwrap().1);
+            let path = ServiceSelection { scope, after }.path();
+            let selection = ServiceSelection::parse(path.split_once('?').unwrap().1);
             page(&self.compiler, selection, &Announcers::default())
         };
         let following = |page: &ServicePage| page.next.clone().map(|after| next(Some(after)));

@@ -34,7 +34,7 @@ impl Node {
         node
     }
 
-    fn write(&mut self, services: &[TestService]) -> netlink::Result<Written> {
+    fn write(&mut self, services: &[TestService]) -> netlink::Result<WriteScope> {
         for service in services {
             service.apply(&mut self.compiler);
         }
@@ -78,8 +78,8 @@ fn after_restart() -> [TestService; 2] {
     [TestService::sticky(1, &[1, 4]), TestService::udp(3, &[3])]
 }
 
-fn without_second_service() -> Written {
-    Written::Everything(vec![frontend(2, Protocol::Tcp)])
+fn without_second_service() -> WriteScope {
+    WriteScope::Everything(vec![frontend(2, Protocol::Tcp)])
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn patches_lead_to_the_same_table_as_a_replacement() {
         TestService::deleted(1),
     ] {
         let services = [service];
-        assert_eq!(node.write(&services).unwrap(), Written::Changes);
+        assert_eq!(node.write(&services).unwrap(), WriteScope::Changes);
         assert_eq!(node.table.writes(), [Write::Patch]);
         assert_eq!(node.table.content(), table_of(&services));
     }
-    assert_eq!(node.write(&[]).unwrap(), Written::Changes);
+    assert_eq!(node.write(&[]).unwrap(), WriteScope::Changes);
     assert!(node.table.writes().is_empty());
 }
 
@@ -107,7 +107,7 @@ fn equal_table_survives_a_restart() {
     let mut node = Node::with(&before_restart());
     node.restart();
     let written = node.write(&before_restart()).unwrap();
-    assert_eq!(written, Written::Everything(Vec::new()));
+    assert_eq!(written, WriteScope::Everything(Vec::new()));
     assert!(node.table.writes().is_empty());
 }
 
@@ -168,6 +168,6 @@ fn changes_of_a_failed_write_are_part_of_the_next_one() {
     let services = [TestService::sticky(1, &[2])];
     node.table.fail_writes(2);
     assert!(node.write(&services).is_err());
-    assert_eq!(node.write(&[]).unwrap(), Written::Everything(Vec::new()));
+    assert_eq!(node.write(&[]).unwrap(), WriteScope::Everything(Vec::new()));
     assert_eq!(node.table.content(), table_of(&services));
 }

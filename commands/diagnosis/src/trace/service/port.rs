@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_daemon::inspect::Origin;
+use overlay_daemon::inspect::ClientOrigin;
 
 use crate::trace::result::{Backend, Protocol, Service};
 
@@ -12,7 +12,7 @@ pub struct Client {
     /// The source address.
     pub address: IpAddr,
     /// Where the client is.
-    pub origin: Origin,
+    pub origin: ClientOrigin,
 }
 
 /// A port of a Service, as it is for one client.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use itertools::Itertools;
 use node_api::socket::services::{Frontend, ServiceNames};
 use node_host::tables::SERVICES_TABLE;
-use overlay_daemon::inspect::{Choice, InstalledTable, Origin, Treatment};
+use overlay_daemon::inspect::{ClientOrigin, EndpointChoice, InstalledTable, Treatment};
 
 use super::port::{Client, ClientPort, ProxiedService, backends, count_backends};
 use crate::trace::result::{Hop, HopProblem, ProxyMode, Service};
@@ -107,9 +107,9 @@ impl Tracer<'_> {
             ..hop(format!("{address}/{}", frontend.protocol.keyword()))
         };
         let origin = if self.input.is_some() {
-            Origin::LocalPod
+            ClientOrigin::LocalPod
         } else {
-            Origin::Cluster
+            ClientOrigin::Cluster
         };
         let treatment = table.treatment(frontend, self.src, origin);
         let treatment = self.require("node", "Services", treatment)?;
@@ -118,7 +118,7 @@ impl Tracer<'_> {
             Err(problem) => return self.lose(hop, problem),
         };
         // The kernel routes a packet of the node itself before it translates the destination.
-        if origin == Origin::Cluster && self.read_route(dst)?.is_none() {
+        if origin == ClientOrigin::Cluster && self.read_route(dst)?.is_none() {
             let problem = HopProblem {
                 reason: format!("the node has no route to {dst}, so its programs cannot connect"),
                 remedy: "ip route add default via GATEWAY, or any route for the Services' range"
@@ -213,10 +213,12 @@ fn translation(
             is_masqueraded,
         } => {
             let selection = match choice {
-                Choice::Affinity => "chosen by the client's session affinity",
-                Choice::Local => "chosen on this node, because externalTrafficPolicy is Local",
-                Choice::Random if endpoints.len() == 1 => "the only choice",
-                Choice::Random => "chosen at random for each connection",
+                EndpointChoice::Affinity => "chosen by the client's session affinity",
+                EndpointChoice::Local => {
+                    "chosen on this node, because externalTrafficPolicy is Local"
+                }
+                EndpointChoice::Random if endpoints.len() == 1 => "the only choice",
+                EndpointChoice::Random => "chosen at random for each connection",
             };
             return Ok(Translation {
                 endpoints,

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::mpsc;
 
-use super::super::refusal::Refusal;
+use super::super::refusal::EtcdRefusal;
 use super::*;
 
 const VERSIONS: [Captured; 3] = [
@@ -176,10 +176,10 @@ async fn each_refusal_has_a_remedy_that_fits() {
         }
         let server = version.server(&["authenticate/wrong-password"]);
         let error = user(&server).list(PREFIX).await.unwrap_err();
-        assert_eq!(error.refusal(), Some(Refusal::WrongPassword));
+        assert_eq!(error.refusal(), Some(EtcdRefusal::WrongPassword));
         let server = version.server(&["txn/no-lease"]);
         let error = request(&mut client(&[&server]), "txn").await.unwrap_err();
-        assert_eq!(error.refusal(), Some(Refusal::MissingLease));
+        assert_eq!(error.refusal(), Some(EtcdRefusal::MissingLease));
     }
 }
 
@@ -257,14 +257,14 @@ async fn next_endpoint_is_used_if_the_member_is_the_cause() {
             version.server(&["range/ok"]),
         ];
         let error = client(&servers.each_ref()).list(PREFIX).await.unwrap_err();
-        assert_eq!(error.refusal(), Some(Refusal::PermissionDenied));
+        assert_eq!(error.refusal(), Some(EtcdRefusal::PermissionDenied));
         let servers = [
             version.server(&["range/learner"]),
             version.server(&["range/no-leader"]),
             version.server(&["range/learner"]),
         ];
         let error = client(&servers.each_ref()).list(PREFIX).await.unwrap_err();
-        assert_eq!(error.refusal(), Some(Refusal::NoQuorum));
+        assert_eq!(error.refusal(), Some(EtcdRefusal::NoQuorum));
     }
 }
 

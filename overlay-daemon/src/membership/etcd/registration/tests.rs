@@ -127,7 +127,7 @@ impl SimulatedNode {
     }
 
     /// Evaluates the known keys once. Returns whether the registration is complete, or why it cannot be completed.
-    fn step(&mut self, store: &mut Store) -> Result<bool, Obstacle> {
+    fn step(&mut self, store: &mut Store) -> Result<bool, RegistrationObstacle> {
         let own = OwnRegistration {
             record: &self.record,
             cidrs: &self.cidrs,
@@ -146,7 +146,7 @@ impl SimulatedNode {
         Ok(false)
     }
 
-    fn settle(&mut self, store: &mut Store) -> Result<(), Obstacle> {
+    fn settle(&mut self, store: &mut Store) -> Result<(), RegistrationObstacle> {
         for _ in 0..100 {
             self.receive(store, usize::MAX);
             if self.step(store)? {
@@ -213,7 +213,7 @@ proptest! {
         }
         let results: Vec<_> = nodes.iter_mut().map(|node| node.settle(&mut store)).collect();
         check_owners(&nodes);
-        prop_assert!(results.iter().all(|result| matches!(result, Ok(()) | Err(Obstacle::Exhausted))));
+        prop_assert!(results.iter().all(|result| matches!(result, Ok(()) | Err(RegistrationObstacle::Exhausted))));
         // No node is left without CIDRs while there is one of each address family.
         let claims = store.keys.keys().filter(|key| key.starts_with("/heddle/claims/"));
         let (v6, v4): (Vec<_>, Vec<_>) = claims.partition(|key| key.contains("::"));
@@ -247,13 +247,13 @@ fn running_node_keeps_its_name() {
     other.config = config("n1");
     assert_eq!(
         other.settle(&mut store),
-        Err(Obstacle::DuplicateName(address.clone()))
+        Err(RegistrationObstacle::DuplicateName(address.clone()))
     );
     // A copy of the disk.
     other.record.instance.clone_from(&node.record.instance);
     assert_eq!(
         other.settle(&mut store),
-        Err(Obstacle::DuplicateName(address))
+        Err(RegistrationObstacle::DuplicateName(address))
     );
     // A restarted daemon replaces its own record.
     node.record.session = "later".into();
@@ -291,7 +291,7 @@ fn reserved_cidr_is_taken_over_by_its_address() {
     assert_eq!(other, [Ok(()), Ok(())]);
     assert_eq!(
         SimulatedNode::new(4).settle(&mut store),
-        Err(Obstacle::Exhausted)
+        Err(RegistrationObstacle::Exhausted)
     );
     // `heddle forget` releases a reservation.
     node.receive(&store, usize::MAX);
@@ -308,7 +308,10 @@ fn other_cluster_cidrs_are_rejected() {
     let mut node = SimulatedNode::new(2);
     node.config.node_prefix_v4 = 25;
     let other = config("n1").cluster_identity();
-    assert_eq!(node.settle(&mut store), Err(Obstacle::OtherCluster(other)));
+    assert_eq!(
+        node.settle(&mut store),
+        Err(RegistrationObstacle::OtherCluster(other))
+    );
 }
 
 #[test]
