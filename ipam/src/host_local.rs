@@ -45,12 +45,14 @@ impl Plugin for HostLocal {
         let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
         if conf.data_dir.stores_names {
             let addresses = ips.iter().map(|ip| ip.address.ip());
+            // The remaining fields are the defaults for this owner: the owner itself, and its container id.
             let details = LeaseDetails {
                 names: name_sources::of_call(call),
                 networks,
                 ..Owner(call.attachment.clone()).into()
             };
             if let Err(error) = store.write_details(addresses, &details) {
+                // The leases are committed already, and a failed ADD must leave none.
                 store.release(&call.attachment)?;
                 return Err(error);
             }
@@ -121,6 +123,7 @@ impl Plugin for HostLocal {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
+        // The crate `cni` calls GC only if the runtime has passed the list, so the empty default is never used.
         let valid: &[Attachment] = call.conf.valid_attachments.as_deref().unwrap_or_default();
         match Store::open(&DataDir::new(call)?)? {
             Some(mut store) => store.release_stale(valid),

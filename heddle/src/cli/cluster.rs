@@ -42,6 +42,7 @@ pub fn check_text(connectivity: &Connectivity, columns: usize) -> String {
     for problem in problems {
         let from = problem.from.join(", ");
         let to = problem.to.join(", ");
+        // A problem without senders is about nodes whose paths are unknown, and `to` lists these nodes.
         let ends = if from.is_empty() {
             to
         } else {

@@ -19,6 +19,8 @@ use overlay_daemon::commands::check_membership_files;
 pub async fn check(config: &Config, path: &Path) -> Result {
     config.check_mistakes().map_err(Failure::configuration)?;
     let mut warnings = config.warnings.clone();
+    // A file of the membership source that does not exist yet is only a warning, but it prevents the check of the
+    // contents.
     match config.missing_file().map_err(Failure::configuration)? {
         Some(missing) => warnings.push(missing),
         None => check_membership_files(config).map_err(Failure::configuration)?,

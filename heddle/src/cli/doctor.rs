@@ -1,4 +1,7 @@
 //! `heddle doctor`: the problems and a summary as lines of text.
+//!
+//! A finding is one result of a check. The output calls a finding with `Severity::Error` a *problem*, and one with
+//! `Severity::Warning` a *note*. Only problems affect the exit code.
 
 use cli_common::options::Doctor;
 use cli_common::output::{Result, counted, exit_code, label, print, wrapped, wrapped_line};
@@ -9,6 +12,7 @@ use node_api::Severity;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, options: Doctor) -> Result {
+    // An idle daemon rarely sends large probes, so the path MTUs in its status could be outdated.
     client::measure_mtus(&config.run_dir).await;
     let status = client::get(&config.run_dir, "/status").await;
     let mut findings = doctor::examine(config, status)?;

@@ -3,6 +3,11 @@
 //!
 //! Each change is a request to the local daemon, which spreads it by gossip. The command then polls the daemon until
 //! the change is complete.
+//!
+//! The electors vote on which node gets which pod CIDR, and a *grant* is an elector's consent. After a change of their
+//! list, the new electors copy the grants in the *handover*. A list is *automatic* if the nodes choose it by
+//! themselves. Its `number` differs after each change, and encodes the counts of forced and of ordinary changes, which
+//! `count_changes` returns.
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -212,6 +217,7 @@ pub(super) async fn resign(config: &Config) -> Result<()> {
         return Ok(());
     }
     wait_for_handover(config).await?;
+    // The resignation is a change of the list itself, so it follows any running change, and has a handover of its own.
     call::<()>(config, Method::POST, "/resign").await?;
     wait_for_handover(config).await?;
     Ok(())
@@ -243,6 +249,7 @@ async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
 async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
     let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
     let status = wait_for_handover(config).await?;
+    // The count of forced changes tells whether the electors were really replaced by force.
     let (forced_before, _) = count_changes(before.number);
     let (forced_after, _) = count_changes(status.number);
     if forced_after > forced_before {
@@ -307,7 +314,8 @@ pub(super) async fn expel(config: &Config, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the gossip key on all nodes, and waits until they have confirmed it.
+/// Replaces the gossip key on all nodes, and waits until they have confirmed it. The daemon keeps the progress only in
+/// memory, so `Idle` after the start means that it has restarted.
 async fn rotate_key(config: &Config, down_nodes: DownNodes) -> Result<()> {
     let query = down_nodes.query();
     call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;

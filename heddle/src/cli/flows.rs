@@ -1,4 +1,8 @@
 //! `heddle flows` and `heddle cluster flows`: the recorded connections, and what is missing from them.
+//!
+//! A *flow* stands for the recorded connections with the same client, server, port and verdict; its client and its
+//! server are its *ends*. A `Listing` has the flows, the nodes that have not answered (`missing`), and for each other
+//! node a `Coverage`: the period from `since` to `until` in which the node has recorded, and what it has left out.
 
 mod table;
 
@@ -83,6 +87,7 @@ async fn follow(
 ) -> Result<()> {
     while !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
+        // Each request begins shortly before the previous answers ended, but not before the period of the options.
         let oldest_report = previous.nodes.iter().map(|node| node.until).min();
         // A time that is out of range sets no limit.
         let since = oldest_report.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
@@ -174,6 +179,7 @@ fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Resul
 pub fn footer(listing: &Listing, columns: usize) -> String {
     let nodes = &listing.nodes;
     let mut notes = Vec::new();
+    // Only from the latest start on have all nodes recorded.
     if let Some(since) = nodes.iter().map(|node| node.since).max() {
         notes.push(format!(
             "recorded since {} by {}",

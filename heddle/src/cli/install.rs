@@ -55,6 +55,8 @@ pub struct Install {
 impl Install {
     pub async fn run(self, settings: &Settings) -> Result {
         let options = self.options(settings)?;
+        // The installer removes only files. What the daemon created on the node is removed first, and only if the
+        // daemon's directory has the manifest of an installation.
         let removes_daemon = options.uninstall
             && !options.dry_run
             && options

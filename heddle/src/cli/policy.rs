@@ -1,4 +1,7 @@
 //! `heddle policy`: which NetworkPolicies apply to the pods of this node, and its subcommands.
+//!
+//! The daemon compiles the policies into *chains* of rules. An isolated pod has a first chain for each direction in
+//! which it is isolated, and the verdict `otherwise` of a chain applies if none of its rules matches.
 
 mod connection;
 mod preview;
@@ -54,7 +57,7 @@ async fn request(config: &Config) -> Result<Description> {
 
 /// Describes which connections a chain allows, by naming its policies and those of the chains that follow it. Without a
 /// chain, all are allowed.
-fn policies(rules: &RuleSet, chain: Option<&ChainName>) -> String {
+fn describe_chain(rules: &RuleSet, chain: Option<&ChainName>) -> String {
     let Some(chain) = chain.and_then(|name| rules.chains.get(name)) else {
         return "all".to_owned();
     };
@@ -66,7 +69,10 @@ fn policies(rules: &RuleSet, chain: Option<&ChainName>) -> String {
         Verdict::Allow => None,
         Verdict::Continue(next) => Some(next),
     };
-    format!("by the rules of {names}, others: {}", policies(rules, next))
+    format!(
+        "by the rules of {names}, others: {}",
+        describe_chain(rules, next)
+    )
 }
 
 /// For each pod, its addresses and the policies for each direction.
@@ -78,7 +84,7 @@ pub fn text(description: &Description, columns: usize) -> String {
         for (direction, chains) in [("ingress", &rules.ingress), ("egress", &rules.egress)] {
             let chain = addresses.iter().find_map(|address| chains.get(address));
             let head = format!("{direction:>9}: ");
-            text += &wrapped_line(columns, &head, &policies(rules, chain));
+            text += &wrapped_line(columns, &head, &describe_chain(rules, chain));
         }
     }
     if description.pods.is_empty() {

@@ -80,6 +80,7 @@ fn hold() -> Result {
 /// Runs a command in the mount namespace of the node, with the container's configuration file. That file stays
 /// reachable through its open descriptor.
 async fn run_on_host(config: &Path, arguments: Vec<String>) -> Result {
+    // The lock lasts until the command ends, and keeps `hold` from ending the pod meanwhile.
     let lock = File::open(LOCK)?;
     lock.lock_shared()?;
     let config = File::open(config)

@@ -16,6 +16,7 @@ pub async fn run(config: &Config, options: options::Trace) -> Result {
     let response = client::get(&config.run_dir, "/status").await;
     let status = response.as_ref().ok();
     let [from, to] = trace::resolve(config, status, [&options.from, &options.to]).await?;
+    // The kernel's table lacks the names of the Services at the destination.
     let names = services::names(config, &to).await;
     let mut trace = trace::trace(config, status, &names, [&from, &to], packet)?;
     trace::apply_networks(config, status, &mut trace, packet).await;

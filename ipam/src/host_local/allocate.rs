@@ -1,4 +1,7 @@
 //! Selects the addresses of an attachment: of each range set the requested address, or the next free one.
+//!
+//! An *attachment* is one interface of one container in one network. The codes are the error codes of CNI: 4 for
+//! invalid variables, 7 for an invalid configuration, 11 for "try again later", and 50 for "not available".
 
 use std::net::IpAddr;
 
@@ -65,6 +68,7 @@ fn allocate_sets(
             Some(position) => Some(requested.remove(position)),
             None => first_assignable(set, &from_earlier_boot),
         };
+        // `unreserved[index]` is this set without the addresses that are assigned only on request.
         let allocated = match request {
             Some(address) => allocate_requested(store, set, address, attachment),
             None => allocate_next(store, &conf.unreserved[index], index, attachment),
@@ -193,6 +197,7 @@ pub fn require_free_address(store: &Store, conf: &Conf) -> Result<()> {
             .iter()
             .filter(|address| set.contains(**address))
             .count();
+        // A full set is still usable if it has leases of pods that no longer exist, because ADD reclaims those.
         if count as u128 >= set.size() && store.reclaimable(set)?.is_empty() {
             return Err(Error {
                 code: Code::NotAvailable,

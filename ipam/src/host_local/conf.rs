@@ -1,4 +1,7 @@
 //! The configuration of `host-local`.
+//!
+//! The codes are the error codes of CNI: 4 for invalid variables, 7 for an invalid configuration, and 50 for "not
+//! available".
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -136,13 +139,13 @@ impl DataDir {
     }
 }
 
-/// The directory of the index that belongs to the directory `leases`.
+/// The directory of the index: `DATA_DIR/.heddle/NETWORK` if `leases` is `DATA_DIR/NETWORK`.
 pub fn index_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY);
     all_networks.join(leases.file_name().unwrap_or_default())
 }
 
-/// The directory of the names that belong to the directory `leases`.
+/// The directory of the DNS names: `DATA_DIR/.heddle/.names/NETWORK` if `leases` is `DATA_DIR/NETWORK`.
 pub fn names_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY).join(".names");
     all_networks.join(leases.file_name().unwrap_or_default())
@@ -208,6 +211,7 @@ fn range_sets(
     }
     for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
         let count = sets.iter().filter(|set| set.is_ipv4() == is_ipv4).count();
+        // The results of these versions have room for only one address of each family.
         if version < Version::V0_3_0 && count > 1 {
             return Err(Error::invalid_config(format!(
                 "CNI version {version} does not support more than 1 address per family: remove all but one {family} range set, or set \"cniVersion\" to 0.3.0 or later"

@@ -8,6 +8,9 @@
 //! of the index. The nanoseconds of this time are derived from the boot id. The index is rebuilt from the leases if the times
 //! differ (another program has added or removed a lease, or one of our changes was interrupted) or if their nanoseconds do
 //! not match (a power failure may have lost changes).
+//!
+//! The *owner* of a lease is a container id with an interface name. Whoever changes the index must hold the lock of the
+//! leases.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -186,6 +189,8 @@ pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
     for lease in lease::read_all(leases)? {
         let Some(owner) = &lease.owner else { continue };
         let entry = IndexEntry::read(&link_in(&index, owner))?;
+        // A lease without an entry is newer than the index, as one of the reference plugin can be, so its pod may
+        // exist.
         if entry.is_none_or(|entry| entry.boot_id == boot_id) {
             current.push(lease);
         }

@@ -161,6 +161,7 @@ impl NameStore {
         };
         let path = self.path(address);
         let content = record.content();
+        // The file need not survive a power failure: its boot id makes it invalid after a reboot.
         let replace = || files::replace(&path, &content, 0o600, Durability::None);
         match replace() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -218,6 +219,7 @@ impl NameRecord {
         let (words, owner) = rest.split_once('\n')?;
         let value = |key| words.split(' ').find_map(|word| word.strip_prefix(key));
         let mut details = LeaseDetails::from(Owner::parse(owner)?);
+        // `normalise` drops the words that begin with a dot, because their first label is empty.
         details.names = normalise(words.split(' '));
         if let Some(list) = value(NETWORKS) {
             details.networks = list.parse().ok()?;

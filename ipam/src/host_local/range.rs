@@ -1,4 +1,6 @@
 //! Ranges of addresses, and sets of ranges. An attachment receives one address of each set.
+//!
+//! Code 7 is the error code of CNI for an invalid configuration.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -154,6 +156,7 @@ impl RangeSet {
         }
         let first = &mut ranges[0];
         let start = number(first.start) + count;
+        // The gateway cannot be leased, so it does not count as one of the skipped addresses.
         let skips_gateway = first.contains(first.gateway) && number(first.gateway) < start;
         first.start = address_at(first.subnet, start + u128::from(skips_gateway));
         Some(Self(ranges))

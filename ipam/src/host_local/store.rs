@@ -1,4 +1,11 @@
 //! The leases of one network, protected by a lock.
+//!
+//! A lease is a file that is named after its address, and contains its *owner*: a container id with an interface name.
+//! The *index* is a cache of the addresses of each owner. It counts as invalid after any change of the directory until
+//! `mark_valid` is called, and an invalid one is rebuilt when the store is opened.
+//!
+//! ADD calls `prepare_lease`, then `lease` or `lease_as_last` for each address, and finally `commit`, or `revert` after
+//! a failure. The codes are the error codes of CNI: 5 for an I/O failure, and 11 for "try again later".
 
 use std::collections::HashSet;
 use std::fs::{DirBuilder, File};
@@ -162,6 +169,7 @@ impl Store {
             return Ok(());
         };
         let cause = format!("cannot write to {}: {error}", store.directory().display());
+        // Without the file, the container would count as one in the default network instead of its own networks.
         if !details.networks.are_default() {
             return Err(Error::new(
                 Code::Io,

@@ -64,7 +64,7 @@ struct Connection {
 }
 
 impl Connections {
-    /// `limit` is the maximum number of open connections.
+    /// `limit` is the maximum number of idle connections.
     pub fn new(limit: usize) -> Self {
         Self {
             open: Arc::default(),
@@ -94,7 +94,8 @@ impl Connections {
         }
     }
 
-    /// Runs the task of a new connection, of any protocol.
+    /// Runs the task of a new connection, of any protocol. The connection always counts as idle, so later ones can
+    /// displace it.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
         self.add(connection, Arc::default());
     }
@@ -135,7 +136,7 @@ pub async fn serve(listener: impl Listener, routes: Router) -> Infallible {
         .await
 }
 
-/// Serves one connection until it ends.
+/// Serves one connection until it ends. It counts towards no limit, so nothing reads whether it is idle.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,

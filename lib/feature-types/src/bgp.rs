@@ -118,7 +118,8 @@ pub enum BfdState {
 }
 
 impl BfdState {
-    /// The state for the value of the two-bit field `Sta` of a packet (RFC 5880, section 4.1).
+    /// The state for the value of the two-bit field `Sta` of a packet (RFC 5880, section 4.1). The caller extracts the
+    /// field: any value above 3 also gives `Up`.
     pub fn from_number(number: u8) -> Self {
         match number {
             0 => Self::AdminDown,

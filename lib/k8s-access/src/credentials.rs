@@ -1,4 +1,7 @@
 //! Keeps the credentials of a client up to date: each request reads the files again, and runs the credential plugin if necessary.
+//!
+//! The `Identity` has what the user presents to the server, and runs the credential plugin. A `Presentation` has the
+//! headers for one request, and the flag by which its sender reports that the server has rejected them.
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests;

@@ -61,7 +61,7 @@ fn offering(protocols: &[&[u8]], config: &Config, proxy: Option<Proxy>) -> Resul
 }
 
 struct Dialer {
-    /// Host and port of the server.
+    /// Host and port of the server. The scheme is always `http`, because hyper's TCP connector accepts no other.
     server: Uri,
     server_tls: Option<Tls>,
     proxy: Option<Proxy>,

@@ -82,6 +82,7 @@ impl Identity {
         let authorization = take_authorization(&mut user)?;
         let impersonation =
             impersonation(&user).map_err(|error| Problem::new("the impersonated user", error))?;
+        // With a credential plugin, the certificate comes from its output, in `issue`.
         if user.exec.is_none() {
             certificate.load(&user)?;
         }
@@ -161,10 +162,14 @@ impl Identity {
             let key = issued.client_key_data.unwrap_or_default();
             self.certificate.set(chain.as_bytes(), key.as_bytes())?;
         } else if self.user.exec.is_some() {
+            // The plugin has issued only a token this time. With an `auth-provider`, the certificate is the
+            // kubeconfig's and stays.
             self.certificate.clear();
         }
         self.authorization = authorization;
+        // Credentials without an expiry are used until the server rejects them.
         self.expiry = Some(issued.expiration_timestamp.unwrap_or(Timestamp::MAX));
+        // A new flag, so that a late 401 for the former credentials does not reject these.
         self.rejection = Rejection::default();
         Ok(())
     }
@@ -188,6 +193,7 @@ fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
         user.token_file = None;
         return authorization("Basic", &pair);
     }
+    // If there are both, the token is only the first value: `reload_files` replaces it by the content of the file.
     match (&user.token, &user.token_file) {
         (Some(token), _) => bearer(token.expose_secret()),
         (None, Some(file)) => bearer_of_file(file.as_ref()),

@@ -45,7 +45,8 @@ pub enum Error {
 
 /// The standard output of a successful run. Dropping the future kills the program.
 pub async fn output(mut command: Command, supervision: Supervision) -> Result<Vec<u8>, Error> {
-    // Only the foreground process group can read the terminal, and gets its Ctrl-C.
+    // The group id 0 gives the program a process group of its own, so that its children can be killed with it. With a
+    // person, the program stays in the foreground group: only that one can read the terminal, and gets its Ctrl-C.
     #[cfg(unix)]
     if supervision == Supervision::Timer {
         std::os::unix::process::CommandExt::process_group(&mut command, 0);

@@ -3,6 +3,9 @@
 //! Each subscription starts a reflector task, which lists and watches one kind and sends the objects to the
 //! [`Subscription`]. Single requests, such as patches, go directly to the transport, whose connection all of them
 //! share.
+//!
+//! A *model* is a feature's type with the fields of an object that it uses. A *journal* is the copy of one kind on
+//! disk. The *endpoints* are the addresses of the API servers in the Service `default/kubernetes`.
 
 mod events;
 mod list;
@@ -52,6 +55,8 @@ impl Client {
     /// # Errors
     /// `kubeconfig`, the service account or a proxy variable is invalid.
     pub fn load(config: &Config) -> Result<(Self, Option<Endpoints>), Problem> {
+        // With `services`, the daemon translates the ClusterIP of the API servers itself, so it must also reach them
+        // without that address.
         let failover = if config.services {
             Failover::Endpoints
         } else {

@@ -105,6 +105,8 @@ impl Endpoints {
         loop {
             tokio::select! {
                 event = slices.next() => {
+                    // Other events change nothing: the known endpoints also stay if the slice is deleted or its watch
+                    // fails.
                     let Event::Set { object: slice, .. } = event else {
                         continue;
                     };

@@ -5,6 +5,10 @@
 //!
 //! The subscription reports each change to the [`Journal`], which keeps its line in memory. A task appends the pending
 //! lines and a checkpoint after a delay. `format` describes the lines, and `file` writes them.
+//!
+//! The *model* of an object has only the fields that its subscriber uses, and a *version* is a resource version of
+//! Kubernetes. A *checkpoint* is a line that confirms the lines before it as the server's objects at a version; a
+//! reader ignores all lines after the last one. A `Snapshot` is the content of the file at that checkpoint.
 
 mod file;
 mod format;
@@ -142,7 +146,7 @@ impl Journal {
     /// Reads the file and starts the task that writes it. Must be called before any change.
     pub async fn open(self) -> Option<Snapshot> {
         let journal = self.clone();
-        // The task fails only if the runtime shuts down.
+        // The task fails only if the runtime shuts down, because a panic aborts the program.
         let snapshot = spawn_blocking(move || journal.load()).await.unwrap_or(None);
         tokio::spawn(self.write_changes());
         snapshot
@@ -220,7 +224,8 @@ impl Journal {
         self.0.changed.notify_one();
     }
 
-    /// Notes that the journal has all changes up to a version.
+    /// Notes that the journal has all changes up to a version. Does nothing to the checkpoint during a list, which has
+    /// none. This starts no write: the version is written with the next change, or after `VERSION_INTERVAL`.
     pub fn advance(&self, version: u64) {
         let mut content = self.content();
         content.checkpoint = content
@@ -236,7 +241,7 @@ impl Journal {
     /// Writes the pending lines, and returns their size in bytes. A failure is logged.
     pub async fn flush(&self) -> usize {
         let journal = self.clone();
-        // The task fails only if the runtime shuts down.
+        // The task fails only if the runtime shuts down, because a panic aborts the program.
         spawn_blocking(move || journal.write())
             .await
             .unwrap_or_default()
@@ -284,6 +289,7 @@ impl Journal {
         if result.is_err() {
             self.requeue(lines);
         } else if checkpoint.is_some() && file.length > max_length {
+            // A compaction keeps only what a checkpoint confirms, so it has to wait for the end of a list.
             result = file.compact();
         }
         self.record_outcome(result);

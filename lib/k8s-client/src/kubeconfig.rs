@@ -123,7 +123,8 @@ fn access_by(
                 .with_remedy("use https://HOST:PORT"),
         );
     }
-    // Plain HTTP or a path means a gateway, such as `kubectl proxy` or Rancher.
+    // Plain HTTP or a path means a gateway, such as `kubectl proxy` or Rancher. The endpoints are not used then,
+    // because the credentials are for the gateway.
     let is_gateway = url.scheme_str() != Some("https") || url.path() != "/";
     let failover = if is_gateway {
         Failover::Configured
@@ -170,6 +171,7 @@ fn failover_servers(
         return Ok(None);
     }
     let server_at = |url: &Uri| dial_to(config, url).map(|dial| Server::new(url.clone(), dial));
+    // Without a kubeconfig, `named_server` is from the pod's environment, and so is the ClusterIP.
     let knows_cluster_ip = keys.kubeconfig.is_none();
     if knows_cluster_ip && keys.api_servers.is_empty() {
         // The only URL is the ClusterIP, which is left as soon as an endpoint is known.

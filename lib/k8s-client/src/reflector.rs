@@ -12,6 +12,10 @@
 //!
 //! A failed request is repeated after a back-off, in the same state and for the same page. Unlike client-go, the reflector detects a
 //! restored etcd: a watch from a version that the server has not reached yet is accepted, but reports no change up to that version.
+//!
+//! The *scope* selects the objects of the kind that are wanted: all, or those that match a field selector. The
+//! *journal* is their copy on disk. A kind is *absent* if the server lacks it and need not have it, as with a custom
+//! resource that is not installed.
 
 mod absence;
 mod list;
@@ -311,6 +315,7 @@ impl Reflector {
         let message = match event.kind {
             WatchEventType::Bookmark => Some(Message::Bookmark(metadata.version())),
             WatchEventType::Deleted => object.map(Message::Deleted),
+            // `Added` or `Modified`: the callers do not forward an `ERROR` event.
             _ => object.map(Message::Changed),
         };
         if let Some(message) = message {
@@ -324,6 +329,7 @@ impl Reflector {
         match self.fetch_page(scope, 1, None).await {
             Ok(page) => {
                 self.detect_restore(&page.version).await;
+                // The server may have been upgraded meanwhile, so the reflectors of absent kinds ask for them again.
                 self.signals.reconnected.send_replace(());
                 Step::Watch
             }

@@ -3,6 +3,9 @@
 //! The reflector sends [`Message`]s with undecoded objects. [`Subscription::next`] translates each into an [`Event`],
 //! and records it in the journal. At the end of a list, it removes the objects that the list has not confirmed. If the
 //! first list is late, it sends the objects of the journal meanwhile.
+//!
+//! The *reflector* is the task that lists and watches the kind. The *model* is the feature's type `T`, and the
+//! *journal* is the copy of the objects on disk, which only some subscriptions have.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -195,6 +198,7 @@ impl<T: Resource> Subscription<T> {
             && let Some(journal) = self.journal()
             && journal.is_blank()
         {
+            // With the version 0, no later start resumes a watch from this journal.
             journal.end_list(&self.known, Scope::All, 0);
         }
     }
@@ -223,6 +227,7 @@ impl<T: Resource> Subscription<T> {
         if self.known.contains(&raw.key) || self.unconfirmed.contains(&raw.key) {
             return None;
         }
+        // The stored object counts as unconfirmed, so that the list removes it if it no longer exists.
         self.unconfirmed.insert(raw.key.clone());
         Some(Event::Set {
             object: decode(&raw)?,
@@ -283,6 +288,8 @@ impl<T: Resource> Subscription<T> {
             return Event::Remove { key, version: None };
         }
         if let Some(journal) = self.journal() {
+            // The journal gets the version of the list, from which a watch can resume, whereas the event has that of
+            // its newest object.
             journal.end_list(&self.known, scope.clone(), version);
         }
         Event::Synced {

@@ -132,6 +132,8 @@ impl Server {
 }
 
 impl Acceptor {
+    /// The function by which a client connects to this server: each call opens an in-memory stream that speaks
+    /// `protocol`.
     pub fn dial(self, protocol: Protocol) -> Dial {
         Box::new(move || {
             let (near, far) = duplex(BUFFER_SIZE);
@@ -143,6 +145,8 @@ impl Acceptor {
         })
     }
 
+    /// Serves one connection: passes each request to the test, and sends its response. The bytes pass a relay task,
+    /// which `lose_power` freezes without closing either stream.
     pub fn serve(&self, mut stream: impl Stream + 'static, protocol: &Protocol) {
         let connection = self.connections.fetch_add(1, Ordering::Relaxed);
         let (mut near, far) = duplex(BUFFER_SIZE);
@@ -161,6 +165,7 @@ impl Acceptor {
                 let (head, body) = request.into_parts();
                 let body = body.collect().await.unwrap().to_bytes();
                 let (response, answered) = oneshot::channel();
+                // The send fails if the test has dropped the server. That drops `response`, which fails the request.
                 drop(requests.send(Exchange {
                     head,
                     body,
@@ -189,6 +194,7 @@ impl Exchange {
     }
 
     pub fn respond(self, head: Builder, body: impl Into<Body>) {
+        // The send fails if the client has given up the request, which tests provoke.
         drop(self.response.send(head.body(body.into()).unwrap()));
     }
 
@@ -201,6 +207,7 @@ impl Exchange {
         self.page(version, items, "");
     }
 
+    /// Answers with a page of a list. `next` is the `continue` token, which is empty on the last page.
     pub fn page(self, version: u64, items: &[Value], next: &str) {
         let metadata = json!({"resourceVersion": version.to_string(), "continue": next});
         self.json(&json!({"metadata": metadata, "items": items}));
@@ -232,6 +239,7 @@ impl Exchange {
 
 impl OpenBody {
     pub fn send(&self, chunk: impl Into<Bytes>) {
+        // The send fails if the client has dropped the body, which tests provoke.
         drop(self.0.send(chunk.into()));
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A request gets its credentials from the `Sender` of `k8s_access`, and is sent by [`Connections`]. An error status
 //! becomes an [`ApiError`]. The body of a success is read completely, or line by line for a watch ([`Lines`]).
+//!
+//! An `Action` names the verb and the resource of a request for its error messages. A `target` is a path with its
+//! query.
 
 use std::io::{self, Write};
 use std::sync::Arc;

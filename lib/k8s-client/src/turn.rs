@@ -59,7 +59,8 @@ impl Turn {
         self.end.has_changed().unwrap_or(true)
     }
 
-    /// Ends the turn if there is another server.
+    /// Ends the turn if there is another server. The only server keeps its turn, because breaking its other connections
+    /// would gain nothing.
     pub fn fail(&self) {
         if self.has_successor && !self.is_over() {
             tracing::info!("the API server {} has failed: trying the others", self.url);

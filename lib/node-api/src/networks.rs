@@ -22,12 +22,13 @@ pub fn same_family(networks: &[IpNetwork], other: IpNetwork) -> Option<IpNetwork
         .find(|network| network.is_ipv4() == other.is_ipv4())
 }
 
-/// The address of the bridge in a pod CIDR.
+/// The address of the bridge in a pod CIDR: the second one, or the only one of a /32 or /128.
 pub fn gateway(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(1).unwrap_or_else(|| cidr.network())
 }
 
-/// The addresses that a node has in its pod CIDR: those of the VXLAN device and the gateway.
+/// The addresses that a node has in its pod CIDR: the first one, which is the VXLAN device's, and the second, the
+/// gateway.
 pub fn overlay_addresses(cidr: IpNetwork) -> impl Iterator<Item = IpAddr> {
     cidr.iter().take(2)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 pub struct StateFile {
     /// The name of the file.
     pub name: &'static str,
-    /// The release that has fixed its format.
+    /// The release that has fixed its format, as its version or its commit, followed by those of later additions.
     pub since: &'static str,
 }
 

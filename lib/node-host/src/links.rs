@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use netlink::{Handle, Link};
 use node_api::names::{BRIDGE_ALIAS, MULTICAST_DEVICE, is_overlay_device};
 
-/// Whether a link is a port of the bridge with this index that leads to a pod.
+/// Whether a link is a port of the bridge with this index that leads to a pod. That is each port except the VXLAN
+/// device for multicast.
 pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
     link.master == Some(bridge) && link.name != MULTICAST_DEVICE
 }

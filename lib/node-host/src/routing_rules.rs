@@ -41,6 +41,7 @@ pub fn diversion(
 ) -> netlink::Result<Option<Diversion>> {
     let covers =
         |outer: IpNetwork| outer.prefix() <= network.prefix() && outer.contains(network.ip());
+    // The rule for the local table precedes the main table on every host, but takes only the host's own addresses.
     let matching = rules
         .iter()
         .filter(|rule| covers(rule.destination) && rule.table != LOCAL_TABLE);

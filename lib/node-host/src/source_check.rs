@@ -1,4 +1,9 @@
 //! Reads the source check that the plugin `bridge` keeps in the table `bridge heddle_cni` (plugins/src/source_check/table.rs).
+//!
+//! The source check drops the frames of a pod that have a foreign source MAC or address. `source_ports` has the bridge
+//! ports that are checked, `sources4` and `sources6` their allowed pairs of MAC and address, and `source_macs` their
+//! allowed MACs. An *exemption* allows a pod further ranges of addresses; `source_ranges` maps its port to the chain
+//! with them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

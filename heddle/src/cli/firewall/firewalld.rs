@@ -1,5 +1,7 @@
 //! Opens and closes ports in firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the running and in the
 //! permanent configuration, so that no reload is needed.
+//!
+//! Our rich rules are recognised by their priority, `FIREWALLD_PRIORITY`. A source of a zone cannot carry such a mark.
 
 use std::fs;
 
@@ -61,6 +63,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
             }
         }
     }
+    // Only our rules show that Heddle has changed this firewall. Without them, a source is the administrator's.
     if rules.is_empty() {
         return Ok(false);
     }

@@ -25,6 +25,8 @@ pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
     let mut missing: Vec<String> = supported.flat_map(Opening::ufw_rules).collect();
+    // An existing rule for the same packets is kept whatever its action is, because ours would replace the
+    // administrator's.
     missing.retain(|rule| !existing.contains(&packets_of(rule)));
     for rule in &missing {
         run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
@@ -43,6 +45,7 @@ pub(super) fn close() -> Result<bool> {
         .map(|(rule, _)| rule)
         .collect();
     for rule in &own {
+        // In ufw's syntax, `delete` follows the word `route` of a rule for forwarded packets.
         let deletion = match rule.strip_prefix("route ") {
             Some(rest) => format!("route delete {rest}"),
             None => format!("delete {rule}"),
@@ -61,7 +64,7 @@ fn listed(output: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     })
 }
 
-/// The words of a rule that select its packets.
+/// The words of a rule that select its packets: all except its action and the options `log` and `log-all`.
 fn packets_of(rule: &str) -> Vec<&str> {
     let words = rule.split_whitespace();
     words

@@ -3,6 +3,9 @@
 //! The command gets the compiled rules from the daemon, turns both ends into addresses, and evaluates the rules for
 //! each pair of addresses. The policies see a connection after the endpoint of a Service is chosen, so the address of a
 //! Service is replaced by each of its endpoints.
+//!
+//! `description.rules.known` has the addresses of this node's pods. A *lookup* has the domain names that one pod has
+//! resolved to one address, which the rules with `domainNames` match.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -73,6 +76,7 @@ pub async fn trace(
             "{from} and {to} have no address of the same family"
         )));
     }
+    // There is no pair if the domain name is not resolved to a usable address. That counts as a refusal.
     let mut is_allowed = !pairs.is_empty();
     for (source, destination) in pairs {
         is_allowed &= tracer.trace(source, destination, port)?;
@@ -177,6 +181,7 @@ impl Tracer<'_> {
             None => !is_this_node,
         };
         let (selected, others): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_selected);
+        // A port of this node that is no node port belongs to one of the node's processes, so it is no mistake.
         if !selected.is_empty() || is_this_node {
             return Ok(selected);
         }
@@ -223,6 +228,7 @@ impl Tracer<'_> {
         };
         let decision = rules.decide_named(*source, any_host, &[name.into()], protocol, port);
         let verdict = explain(&decision);
+        // This lookup has no names. It serves only for its remark, which says why there is no valid answer.
         let failed_lookup = Lookup {
             is_expired: !expired.is_empty(),
             untrusted_resolver: lookups.untrusted_resolver,
@@ -238,7 +244,9 @@ impl Tracer<'_> {
         Ok(Vec::new())
     }
 
-    /// The ports of Services at an address, with the endpoints that they have for `source`.
+    /// The ports of Services at an address, with the endpoints that they have for `source`. The endpoints depend on
+    /// where the client is, because of the Service's traffic policies. If the Services cannot be read, this prints a
+    /// warning and returns none.
     fn service_ports(&self, source: IpAddr, address: IpAddr) -> Vec<ClientPort> {
         if self.is_pod(address) {
             return Vec::new();

@@ -1,6 +1,9 @@
 //! `heddle policy preview`: the recorded connections whose verdict would change.
 //!
 //! Only refusals have the exit code 1, so that a pipeline can tell them from errors.
+//!
+//! The *basis* of a preview describes the records that it has used. Its `problems` say why the result is not valid for
+//! the whole cluster, and its `gaps` what the records lack. The `decisive_gaps` are those gaps that can hide a refusal.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -59,6 +59,7 @@ pub async fn suggest(options: Suggest, config: &Config) -> Result {
         if suggestion.flows > 0 {
             files.push(manifests::write(name, &suggestion)?);
         }
+        // The problems concern the records of the whole cluster, so each namespace has the same ones.
         problem = suggestion.basis.problems.into_iter().next();
     }
     if files.is_empty() {

@@ -33,10 +33,12 @@ impl Draft {
     /// The existing text with a new gossip key and the options of the command line. Fails if the host still has the
     /// state of a node.
     pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
+        // This generates the gossip key, and resets the electors to the example's placeholders.
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
         // This copy is parsed only to learn the settings of this host, such as its name and its uplink.
         let mut provisional = text.clone();
+        // The value "none" is valid only with encryption, a setting of the cluster that is not known yet.
         provisional.unset(PUBLIC_ADDRESS)?;
         set_public_address(&mut text, start.public_address.as_ref())?;
         let mut placeholder = Table::new();
@@ -52,6 +54,7 @@ impl Draft {
                 settings.config.display()
             )));
         }
+        // The electors influence the choice of the uplink, but these are only the example's placeholders.
         local.electors.clear();
         let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
@@ -100,6 +103,7 @@ pub fn expect_unchanged(
     start: &Start,
     differing_option: Option<&str>,
 ) -> Result<()> {
+    // The empty table stands for no options, so that `in_file` lacks the values of the command line.
     let in_file = Config::load(&settings.config, Table::new(), host_addresses)
         .map_err(Failure::configuration)?;
     let with_options = settings.load()?;

@@ -59,6 +59,7 @@ pub struct Init {
 impl Init {
     pub async fn run(self, settings: &Settings) -> Result {
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        // If the file names a cluster, this host is a node already, and the command keeps the file.
         let new_text = if text.names_cluster() {
             let differing_option = self.differing_option(&settings.load()?);
             expect_unchanged(settings, &self.start, differing_option)?;
@@ -108,13 +109,15 @@ impl Init {
                 "--public-address is {value}, but the other hosts have to dial the first one: write its address or name"
             )));
         }
+        // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
         resolve_reach(&config, None)
             .await
             .map_err(Failure::configuration)?;
         Ok(text)
     }
 
-    /// The keys of a new cluster: the options, and defaults for the keys that `text` does not set.
+    /// The keys of a new cluster: the options, and defaults for the keys that `text` lacks or has only with the
+    /// example's value.
     fn cluster_values(&self, text: &ConfigText) -> Result<Table> {
         let mut values = Table::new();
         if !self.cidrs.is_empty() {
@@ -159,7 +162,8 @@ fn string_array(values: &[impl ToString]) -> Value {
     values.iter().map(ToString::to_string).collect_vec().into()
 }
 
-/// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table.
+/// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table. Heddle's own routes,
+/// which have the protocol number `PROTOCOL`, do not count.
 fn free_ranges() -> Result<Vec<IpNetwork>> {
     let routes = Handle::new()?.routes(RouteFilter::default())?;
     let foreign = routes

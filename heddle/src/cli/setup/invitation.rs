@@ -30,6 +30,7 @@ pub fn conditions(config: &Config) -> String {
         Encryption::Preferred => "is encrypted if both nodes have encryption",
         Encryption::Required => "is encrypted",
     };
+    // Only the openings without `from` are for the hosts of other nodes. The others are for pod addresses.
     let mut ports = openings(config)
         .into_iter()
         .filter_map(|opening| match opening {

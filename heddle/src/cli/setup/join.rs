@@ -1,4 +1,8 @@
 //! `heddle join`: a further node of a cluster.
+//!
+//! The *issuer* is the node that has created the token. Its answer, the *admission*, has the settings of the cluster
+//! and the number of running nodes. To *dial back*, the issuer sends datagrams to this host's ports, which shows
+//! whether other nodes can open connections to it.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
@@ -46,9 +50,11 @@ impl Join {
             return Ok(ExitCode::SUCCESS);
         }
         let draft = Draft::new(text, settings, &self.start)?;
+        // A new host has no node key to present.
         let admission = request_admission(&token, &draft.node_name, None).await?;
         rejoin::print_succession(&admission, &draft.node_name)?;
         let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+        // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
         resolve_reach(&config, None).await.map_err(unsuitable)?;
         let public_address = match self.open_and_test_ports(&token, &admission, &config).await {
             Ok(address) => address,

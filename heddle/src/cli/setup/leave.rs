@@ -85,14 +85,16 @@ fn check_can_leave(config: &Config) -> Result<()> {
     })
 }
 
-/// Lets the daemon tell its peers that this node leaves. Returns whether the cluster needs no further command to release
-/// the node CIDRs, which is so if a peer can be reached or there is none.
+/// Lets the daemon tell its peers that this node leaves. Returns whether the cluster needs no further command to
+/// release the node CIDRs, which is so if a peer can be reached or there is none. If this node is an elector, it first
+/// tries to pass that role on.
 async fn tell_peers(config: &Config) -> Result<bool> {
     if !status::is_daemon_running(config).await {
         return Err(Failure::unavailable(
             "cannot leave: the daemon does not run, so the other nodes would not learn of it: start it, or use --force",
         ));
     }
+    // The peers are read first, so that their states are those from before this node leaves.
     let peers = status::request(config).await?.peers;
     // If this fails and the node stays an elector, the daemon refuses the next request, with the reason and the remedy.
     let _ = electors::resign(config).await;

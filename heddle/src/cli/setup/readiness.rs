@@ -1,4 +1,8 @@
 //! The end of `heddle init` and `heddle join`: waits until the node is ready and packets pass, and names the cause if they do not.
+//!
+//! A *blockade* is a chain of this host's firewall that refuses packets of the cluster. It is *certain* unless a rule
+//! that cannot be evaluated may accept them. It *separates nodes* if it refuses the UDP datagrams between the hosts,
+//! and *separates containers* if it refuses to forward their packets.
 
 use std::time::{Duration, Instant};
 
@@ -104,11 +108,13 @@ fn why_peers_are_unreached(
             "the containers of {node} reach no other node: {cause}"
         ));
     }
+    // `Joining(0)` expects no peer: the command is repeated on a node that may be alone.
     if status.peers.is_empty() && role != Role::Joining(0) {
         return Some(format!("{node} knows no other node: run `heddle doctor`"));
     }
     let (name, peer) = status.peers.iter().find(|(_, peer)| !is_reached(peer))?;
     let reaches_none = !status.peers.values().any(is_reached);
+    // With relays, closed ports of this host are a failure only if it reaches no peer at all.
     if (reaches_none || needs_open_ports(config))
         && let Some(cause) = own_firewall_cause(blockades, Blockade::separates_nodes)
     {

@@ -1,4 +1,9 @@
 //! `heddle join` on a host whose configuration names a cluster: a repetition, or the return of a node that cannot come back by itself.
+//!
+//! The *standing* is what the host's stored gossip state says: the host has not met the cluster yet (`New`), is the
+//! node with a certain node key (`Member`), was removed or has a damaged state (`Ended`), or has lost its state
+//! (`Lost`). The *issuer* is the node that has created the token, and the *admission* is its answer. The *installation*
+//! is the stored state with the node key, which is the node's identity.
 
 use cli_common::output::{Failure, Result, print};
 use node_api::config::{Config, ConfigText, MembershipKind, Secret};
@@ -30,9 +35,11 @@ pub async fn run(
         Standing::Ended | Standing::Lost => None,
         Standing::New | Standing::Member(_) if has_key_of(token, &config)? => {
             expect_unchanged(settings, start, None)?;
+            // The configuration stays as it is. No peer is awaited, because the node may be the only one.
             start.run(settings, None, Role::Joining(0)).await?;
             return Ok(());
         }
+        // A host without a key of the token's cluster and without a node key was configured for another cluster.
         Standing::New => return Err(other_cluster(settings)),
         Standing::Member(key) => Some(key),
     };
@@ -45,9 +52,11 @@ pub async fn run(
         return Err(other_cluster(settings));
     }
     service::stop_daemon(settings, &config).await?;
+    // The host joins as a new node, so its former identity is void. That can only be removed while no daemon runs.
     if !is_member(&admission) {
         end_installation(&config)?;
     }
+    // The issuer has just answered, so there is at least one peer to wait for.
     start.run(settings, Some(&text), Role::Joining(1)).await?;
     Ok(())
 }
@@ -81,6 +90,7 @@ fn with_admission(mut text: ConfigText, admission: &Admission) -> Result<ConfigT
     if is_member(admission) {
         values.retain(|key, _| key == "keys");
     } else {
+        // `heddle init` sets this key on the first node only, and the host now joins as a further one.
         text.unset(AUTOMATIC_ELECTORS)?;
     }
     text.set(&values)?;

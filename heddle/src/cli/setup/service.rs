@@ -66,6 +66,8 @@ impl Start {
         }
         let config = settings.load()?;
         if new_text.is_some() {
+            // The first gossip state records how the node has come to its cluster. If the configuration lists the
+            // address of a joined node as an elector, that entry stands for an earlier node at the address.
             let arrival = match role {
                 Role::First => Arrival::Configured,
                 Role::Joining(_) => Arrival::Joined,
@@ -83,6 +85,7 @@ impl Start {
             };
             systemctl(&[verb, "heddle"])?;
         } else if new_text.is_some() || !is_daemon_running(&config).await {
+            // Without the unit, the operator has to start the daemon, or to restart it for the new configuration.
             let option = if settings.config == Path::new(UNIT_CONFIG) {
                 String::new()
             } else {

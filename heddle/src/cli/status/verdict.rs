@@ -79,6 +79,7 @@ fn encryption(status: &Status) -> String {
         .as_ref()
         .map_or(Encryption::Off, |state| state.mode);
     let all = status.peers.len();
+    // A peer has a `tunnel` only if its packets pass WireGuard.
     let encrypted = status
         .peers
         .values()

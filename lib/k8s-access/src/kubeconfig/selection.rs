@@ -110,6 +110,7 @@ impl Kubeconfig {
     }
 
     fn cluster(&self) -> Option<&Cluster> {
+        // As in client-go, a context without a cluster selects the cluster with the empty name.
         let name = self.context()?.cluster.as_deref().unwrap_or_default();
         let named = self.clusters.iter().find(|named| named.name == name)?;
         named.cluster.as_ref()

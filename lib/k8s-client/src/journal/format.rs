@@ -133,7 +133,8 @@ impl Snapshot {
     }
 
     /// Whether a watch may continue from these objects instead of a list. That needs the scope of all objects: only for
-    /// that scope does the server report the number of objects, which confirms the result.
+    /// that scope does the server report the number of objects, which confirms the result. The age is compared in both
+    /// directions, since the clock may have been set back.
     pub fn is_resumable(&self, wanted: &Scope) -> bool {
         let Checkpoint {
             version,

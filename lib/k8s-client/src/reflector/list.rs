@@ -35,6 +35,7 @@ impl Reflector {
                 Err(error) if self.is_absent(&error) => {
                     self.recover();
                     self.begin_list(scope).await;
+                    // The empty list has no version. None is needed, because the next step is a list, not a watch.
                     self.end_list(scope, String::new()).await;
                     self.wait_for_kind(scope).await;
                     return Step::List;
@@ -57,6 +58,7 @@ impl Reflector {
             };
             self.recover();
             if token.is_none() {
+                // This is the first page. If its version shows a restored backup, the call does not return.
                 self.detect_restore(&page.version).await;
                 let is_long = page
                     .remaining

@@ -1,6 +1,9 @@
 //! Replaces the first list by the objects of the journal and the changes since then.
 //!
 //! The subscriber gets both as one list. It must not take the stored objects for the current ones: the kernel may have newer rules.
+//!
+//! The *journal* is the copy of the objects on disk, and the *backlog* consists of the watch events between its
+//! resource version and the server's current one. The reflector tries this only once, for its first scope.
 
 use std::time::Duration;
 
@@ -60,6 +63,7 @@ impl Reflector {
         version: u64,
         count: u32,
     ) -> Option<Vec<WatchEvent>> {
+        // A page with one object tells the server's current version, and how many objects remain.
         let page = self.fetch_page(scope, 1, None).await.ok()?;
         let current_count = page.remaining?.checked_add(page.items.len())?;
         let current_version: u64 = page.version.parse().ok()?;

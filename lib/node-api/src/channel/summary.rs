@@ -135,6 +135,7 @@ impl Summary {
                 return true;
             }
         }
+        // These names need no counter: `peers` and `established` tell how many are missing.
         self.unreachable.pop().is_some()
     }
 

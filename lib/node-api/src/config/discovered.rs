@@ -24,7 +24,8 @@ impl Config {
         }
     }
 
-    /// Adds the stored ranges of the families for which none is configured.
+    /// Adds the stored ranges of the families for which none is configured. This runs after the validation, so it skips
+    /// a range with host bits itself.
     pub(super) fn add_discovered_cidrs(&mut self) {
         if self.membership != MembershipKind::Kubernetes {
             return;

@@ -246,6 +246,7 @@ fn example(key: &str) -> Option<String> {
         "keys" => return Some("keys = [\"SECRET\"]".to_owned()),
         _ => {}
     }
+    // The example shows most keys as comments.
     let mut lines = EXAMPLE.lines().map(|line| line.trim_start_matches('#'));
     let line = lines.find(|line| line.split_once(" = ").is_some_and(|(name, _)| name == key));
     line.map(str::to_owned)

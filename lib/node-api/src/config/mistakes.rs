@@ -76,6 +76,7 @@ impl Config {
 
     fn check_ranges(&self) -> Result<(), Problem> {
         let mut ranges = self.cluster_cidrs.iter();
+        // Without cluster CIDRs to compare with, `validate_pod_cidr` checks only that a range has unicast addresses.
         if let Some(range) = ranges.find(|range| validate_pod_cidr(**range, &[]).is_err()) {
             let cause = format!("pods cannot have the addresses of {range}");
             let remedy = "write a private range, such as 10.32.0.0/12 or fd00:32::/48";
@@ -106,6 +107,7 @@ impl Config {
             let cause = format!("the name has {} characters", self.network.len());
             return Err(invalid("network", cause, "use at most 255"));
         }
+        // With etcd, the quarantine is the lifetime of a lease.
         let max_quarantine = match self.membership {
             MembershipKind::Etcd => MAX_LEASE_SECONDS,
             _ => MAX_SECONDS,

@@ -428,7 +428,10 @@ impl Config {
             .map_err(|error| value_error(&error, &written, &keys, file))?;
         // Serializing cannot fail: all values, also paths, were read from UTF-8.
         let understood = serde_json::to_value(&config).unwrap_or_default();
+        // Comparing both forms finds addresses that were read as ranges. The empty key stands for the top level.
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
+        // Without `node_name`, a node keeps its stored name when its host name changes. With Kubernetes, no name is
+        // stored.
         if written["node_name"].is_null() && config.membership != MembershipKind::Kubernetes {
             let is_static = config.membership == MembershipKind::Static;
             let nodes_file = is_static.then_some(config.nodes_file.as_path());

@@ -1,4 +1,7 @@
 //! The value of `public_address`, and the ports that a node behind NAT needs.
+//!
+//! A *relay* is an elector that forwards the encrypted packets of two nodes that cannot reach each other. Relayed
+//! packets use *transit addresses*, which are in `TRANSIT_PREFIX` and exist only inside WireGuard tunnels.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -108,6 +111,7 @@ impl Config {
     pub fn public_ports(&self) -> Vec<u16> {
         let mut ports = vec![self.gossip_port];
         ports.extend(self.wireguard_ports());
+        // VXLAN carries the unencrypted packets, of which there are none if encryption is required.
         if self.encryption != Encryption::Required {
             ports.push(self.vxlan_port);
         }

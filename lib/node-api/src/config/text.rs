@@ -2,6 +2,9 @@
 //!
 //! A change replaces the lines of one key. The new text is then parsed and compared with the expected values, so that
 //! an unusual layout of the file causes an error instead of a wrong configuration.
+//!
+//! The *example* is `conf/heddle.toml`, with which a new file starts. Its electors are placeholders, so a file that
+//! still has them belongs to no cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -125,6 +128,7 @@ impl ConfigText {
     /// # Errors
     /// The first problem or mistake of the configuration.
     pub fn parse(&self, addresses: HostAddresses) -> Result<Config, Problem> {
+        // The empty table stands for no options of the command line.
         let config =
             Config::parse(&self.text, &self.path, Table::new(), addresses).map_err(shorten)?;
         config.check_mistakes()?;

@@ -87,6 +87,7 @@ pub fn listed_original(
 /// The addresses that `nodes_file` lists for a node; `None` if it lacks the node. An unreadable or invalid file lists
 /// nothing here: the membership source reports it.
 fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
+    // An entry of the file has the fields of `StoredIdentity`, and further ones, which are ignored.
     #[derive(Deserialize)]
     struct File {
         node: Vec<StoredIdentity>,

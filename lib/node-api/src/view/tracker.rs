@@ -1,4 +1,7 @@
 //! Protects existing peers from conflicting or invalid data of other nodes.
+//!
+//! The *view* has the valid nodes, and in `conflicts` the names of the excluded ones with the reasons. A node in its
+//! grace period is in both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,6 +115,8 @@ impl ViewTracker {
                 continue;
             };
             if !view.nodes.iter().any(|other| conflict(node, other)) {
+                // The view's index need not be updated: it is not used while the view has conflicts, and this node has
+                // one.
                 view.nodes.insert(position, Arc::clone(node));
             }
         }

@@ -1,4 +1,7 @@
 //! Incremental update of the view, see [the module `view`](super).
+//!
+//! The view's `index` has the values of its nodes that must be unique, such as names, addresses and CIDRs. A view with
+//! excluded nodes (`conflicts`) is always evaluated in full, because any change may admit one of them.
 
 use std::sync::Arc;
 
