@@ -130,6 +130,7 @@ impl BfdSession {
         if is_due(self.lost_at) {
             self.lost_at = None;
             self.peer = None;
+            // The order of the states is `AdminDown`, `Down`, `Init`, `Up`.
             if self.state > BfdState::Down {
                 self.change_state(BfdState::Down, DETECTION_TIME_EXPIRED, now);
             }
@@ -168,6 +169,7 @@ impl BfdSession {
         match (self.state, packet.state) {
             (Down, Down) => self.change_state(Init, NO_DIAGNOSTIC, now),
             (Down, Init) | (Init, Init | Up) => self.change_state(Up, NO_DIAGNOSTIC, now),
+            // The peer is still up with the previous process, so this one skips the handshake.
             (Down, Up) if is_first => {
                 self.change_state(Up, NO_DIAGNOSTIC, now);
                 // The peer has the intervals of the previous process.
@@ -208,11 +210,13 @@ impl BfdSession {
     }
 
     /// The last packet of a process that ends. It lets the peer keep the session for `period`, and until the next
-    /// process has received one of its packets. `None` if the peer cannot consider the session up.
+    /// process has received one of its packets. `None` unless the state is `Init` or `Up`: the peer cannot consider the
+    /// session up then.
     pub fn suspend(&self, period: Duration) -> Option<[u8; LENGTH]> {
         let packet = Packet {
             is_poll: true,
             multiplier: MULTIPLIER,
+            // The peer's detection time is this interval times the multiplier.
             min_send_interval: self.interval + period / MULTIPLIER.into(),
             min_receive_interval: self.interval.min(MIN_IDLE_INTERVAL),
             ..self.packet()

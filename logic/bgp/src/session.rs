@@ -27,6 +27,9 @@
 //!
 //! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does not connect during
 //! that time.
+//!
+//! The *driver* is the caller that owns the socket. The methods named `put_…` only append messages to
+//! `Session::output`, which the driver sends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -273,6 +276,7 @@ impl Session {
             self.connection.settles_at = None;
         }
         if is_due(self.connection.routes_at) {
+            // The timer is cleared first, because `put_routes` does nothing while it is set.
             self.connection.routes_at = None;
             self.connection.settles_at = Some(now + SETTLING_TIME);
             self.put_routes();
@@ -322,6 +326,7 @@ impl Session {
     /// Ends the session because this host has lost the address of the connection.
     pub fn lose_address(&mut self, address: IpAddr, now: Instant) {
         self.end(Notification::CONFIGURATION_CHANGED, now);
+        // The operator sees the real cause, and not the notification that `end` has recorded.
         self.failure = Some(Failure::AddressRemoved(address));
     }
 
@@ -351,7 +356,7 @@ impl Session {
         }
     }
 
-    /// Replaces the routes.
+    /// Replaces the routes. An established session queues the difference; any other sends them once it is established.
     pub fn set_routes(&mut self, routes: Routes) {
         self.routes = routes;
         if self.state == SessionState::Established {

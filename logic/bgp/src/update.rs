@@ -67,6 +67,7 @@ pub(crate) fn put_announcements(
         let mut content = Vec::new();
         // The message withdraws nothing.
         put_with_length(&mut content, &[]);
+        // Routes with an IPv4 next hop follow the attributes. The others are within them, in MP_REACH_NLRI.
         if next_hop.is_ipv4() {
             put_with_length(&mut content, &attributes.encode(family, next_hop, &[]));
             content.extend(routes);

@@ -5,6 +5,9 @@
 //! change marks the pair of pod and address, and [`Book::take_changes`] compares the grants of the marked pairs with
 //! those in the kernel. In the signatures, `own` is the address of a pod, and `address` one that it has resolved.
 //!
+//! A grant is an element of a set in the kernel. Its `number` identifies the list, and has a bit that is set once the
+//! answer has expired; only open connections may use such a grant.
+//!
 //! An expired answer stays, for open connections and for the names in flows, until its pod has used up its share of the
 //! memory.
 
@@ -62,14 +65,17 @@ struct PodAnswers {
 }
 
 impl Book {
-    /// Continues with a grant of an earlier daemon, before [`Self::set_pods`]. Unless it has expired, its TTL begins
-    /// again.
+    /// Turns a grant that an earlier daemon has left in the kernel back into a resolution, so that the pod need not
+    /// resolve the name again. Unless the grant has expired, its TTL begins again. The caller restores all grants
+    /// before `set_pods`. The pair is not marked as changed: the daemon's first write replaces the whole table, and
+    /// gets all grants from `take_all`.
     pub fn restore(&mut self, grant: &Grant, now: Instant) {
-        // Without a name, no rule could keep the grant.
+        // TTL and name are in the grant's comment. Without a name, no rule could keep the grant.
         let Some((ttl, name)) = grant.ttl_and_name() else {
             return;
         };
-        let expiry = if Domains::is_expired(grant.number) {
+        let has_expired_bit = Domains::is_expired(grant.number);
+        let expiry = if has_expired_bit {
             None
         } else {
             Some(now + Duration::from_secs(ttl.into()))
@@ -93,6 +99,7 @@ impl Book {
         pods: impl Iterator<Item = &'a [IpAddr]>,
         lists_of: impl Fn(IpAddr) -> Vec<Arc<Domains>>,
     ) {
+        // Each pod counts as ended until it is found in `pods`.
         for pod in self.pods.values_mut() {
             pod.has_ended = true;
         }
@@ -105,6 +112,7 @@ impl Book {
                     .copied()
                     .find(|other| other.is_ipv4() != own.is_ipv4());
                 let lists = lists_of(*own);
+                // With other lists, each resolved address may gain or lose a grant.
                 if pod.lists != lists {
                     self.changed
                         .extend(pod.entries.keys().map(|address| (*own, *address)));
@@ -133,7 +141,8 @@ impl Book {
         }
     }
 
-    /// Forgets the answers of all pods for the addresses that `is_meant` accepts.
+    /// Forgets the answers of all pods for the addresses that `is_meant` accepts. Their grants end with the next
+    /// `take_changes`.
     pub fn forget_addresses(&mut self, is_meant: impl Fn(IpAddr) -> bool) {
         for (own, pod) in &mut self.pods {
             for (address, entry) in pod
@@ -228,8 +237,8 @@ impl Book {
         self.pods_with(|pod| pod.size > pod.share())
     }
 
-    /// Frees a quarter of a pod's share. Addresses with open connections keep their grants, and so do those that the
-    /// pod is about to use.
+    /// Removes resolutions until the pod uses three quarters of its share. Addresses with open connections keep their
+    /// grants, and so do those that the pod is about to use.
     pub fn evict(&mut self, own: IpAddr, now: Instant, is_open: impl Fn(IpAddr) -> bool) {
         let Some(pod) = self.pods.get_mut(&own) else {
             return;

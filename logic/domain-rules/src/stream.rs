@@ -35,6 +35,7 @@ impl Stream {
 
     /// Adds a segment. Returns the messages that it completes, or `None` if the stream cannot be followed any more.
     pub fn add(&mut self, sequence: u32, data: &[u8]) -> Option<Vec<Vec<u8>>> {
+        // Both limits bound the memory for segments that wait behind a gap.
         let distance = self.overlap(sequence).unsigned_abs() as usize;
         if distance > MAX_BYTES || self.early.len() == MAX_EARLY {
             return None;

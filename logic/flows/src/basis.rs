@@ -65,6 +65,7 @@ impl Omission {
 impl Basis {
     /// Assesses a listing. `min_period` is the time that the records should cover without a gap.
     pub(crate) fn new(objects: &Objects, listing: &Listing, min_period: SignedDuration) -> Self {
+        // Only nodes with `history` record allowed connections. Each other node is a problem instead.
         let recording = || listing.nodes.iter().filter(|node| node.history);
         let since = recording().map(|node| node.since).min();
         let mut omissions: Vec<Omission> = recording()
@@ -111,6 +112,7 @@ fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
             node.node
         ));
     }
+    // A coverage ends before it begins if it has been narrowed to a period in which the node did not record.
     for node in listing.nodes.iter().filter(|node| node.since > node.until) {
         problems.push(format!(
             "node {} has no records of this period: select another one",
@@ -151,6 +153,7 @@ fn short_period(listing: &Listing, min_period: SignedDuration) -> Option<String>
 
 /// A message if allowed flows have an address in a pod CIDR whose pod is unknown.
 fn unknown_pods(listing: &Listing) -> Option<String> {
+    // `Group::UnknownPod` stands for an address in a pod CIDR. Refused and unanswered attempts need no rule.
     let is_unknown =
         |end: &End| end.pod.is_none() && matches!(Group::of(end), Group::UnknownPod(_));
     let affected = listing
@@ -203,6 +206,7 @@ fn omissions_of_node(
         node, since, until, ..
     } = coverage;
     let mut omissions = Vec::new();
+    // `open` says whether the flows include all connections that are open on the node.
     if !coverage.open {
         omissions.push(Omission::decisive(format!(
             "node {node} has not reported all open connections: upgrade it, or see its log"
@@ -247,6 +251,7 @@ fn omissions_of_node(
         );
         omissions.push(Omission::decisive(text));
     }
+    // Only refused packets are suppressed, so no allowed connection is missing.
     if coverage.suppressed > 0 {
         let text = lacks(
             coverage.suppressed,

@@ -93,6 +93,7 @@ impl History {
     }
 
     /// Notes that the server has accepted a recorded attempt, at which the node may not have known one of the pods yet.
+    /// Does nothing if the attempt is not in the history.
     pub fn accept(&mut self, flow: &Flow) {
         if let Some(key) = self.key_of_attempt(flow)
             && let Some(stored) = self.flows.get_mut(&key)
@@ -173,6 +174,8 @@ impl History {
         }
     }
 
+    /// The key of a flow. An end includes the UID of its pod, so that pods which reuse an address get flows of their
+    /// own.
     fn key(&self, flow: &Flow) -> FlowKey {
         let hash = |end: &End| {
             let identity: (IpAddr, _) = (end.address, end.pod.as_ref().map(|pod| &pod.uid));

@@ -130,6 +130,7 @@ struct Edge<'a> {
 /// most recent.
 fn group_flows<'a>(listing: &'a Listing, vertices: &mut Vertices<'a>) -> Vec<Edge<'a>> {
     let mut flows: Vec<_> = listing.flows.iter().collect();
+    // `Refused` is the greater verdict, so the reversed order has it first.
     flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
     // An endpoint behind the Service of the API servers is an API server also for the clients that connect directly.
     let endpoint = |flow: &Flow| (flow.server.address, flow.port);
@@ -304,6 +305,7 @@ impl PortSummary {
         }
     }
 
+    /// Adds a flow that is not more recent than the one from which the summary was made.
     fn add(&mut self, earlier: &Flow) {
         self.count = self.count.saturating_add(earlier.count);
         self.routine &= is_routine(earlier);

@@ -44,6 +44,7 @@ pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
     let mut open = Vec::new();
     let mut tenancies = Tenancies::default();
     for report in reports {
+        // A tenancy is a period in which a pod had an address. It names the ends that other nodes could not.
         tenancies.add(&report.coverage.node, report.tenancies);
         nodes.push(report.coverage);
         recorded.push(report.flows);
@@ -97,6 +98,7 @@ fn add_open_connections(
             .entry(RowKey::of(&flow))
             .or_insert_with(|| Box::new(flow));
         row.last = now;
+        // An open connection is one that the server has accepted.
         row.unanswered = false;
     });
 }

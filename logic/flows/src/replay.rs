@@ -29,6 +29,7 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
+    /// Compiles the policies without any pod. `decide` adds the pods of each flow.
     pub fn new(objects: &Objects, pods: &'a CurrentPods<'a>) -> Self {
         let mut compiler = Compiler::default();
         for namespace in &objects.namespaces {
@@ -79,6 +80,7 @@ impl<'a> Replay<'a> {
     /// Decides about a connection from `source` to the flow's server and port.
     fn decide_from(&self, source: &End, flow: &Flow) -> Decision {
         let protocol = Protocol::from_number(flow.protocol);
+        // All recorded names and aliases count, even if their DNS answers had expired.
         let names = flow
             .dns
             .as_ref()

@@ -82,6 +82,7 @@ impl FromStr for Subject {
         let word = type_with_group
             .split_once('.')
             .map_or(type_with_group, |(word, _)| word);
+        // No supported kind ends with an `s` in the singular.
         let singular = word.trim_end_matches('s');
         let (kind, _) = KINDS
             .into_iter()

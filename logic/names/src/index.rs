@@ -62,7 +62,8 @@ impl Index {
         addresses
     }
 
-    /// The names of an address: first the name of its container, then aliases, then manual names.
+    /// The names of an address in the order of `Origin`: first the name of its container, then aliases, then manual
+    /// names.
     pub fn names(&self, address: IpAddr) -> Vec<String> {
         let entries = self.entries.iter();
         let mut records: Vec<_> = entries

@@ -14,6 +14,10 @@
 //! The owner repeats its request until the peer has acknowledged version and hash. It has one request for each peer in
 //! flight, so changes are batched only while it waits. A message changes nothing unless it echoes the recipient's
 //! token.
+//!
+//! The *token* is a random value that a node chooses for each peer; its echo proves that the peer receives at its
+//! address. A *push* is the owner's `Delta` or `Query`. A copy is *hidden* from lookups while its owner is down or
+//! silent.
 
 mod peer;
 mod schedule;
@@ -93,7 +97,7 @@ impl Replica {
         }
     }
 
-    /// Replaces the table of this node.
+    /// Replaces the table of this node, and starts a push to each peer that is up and has none running.
     pub fn publish(&mut self, table: Arc<Table>, now: Duration) {
         if table.hash() == self.own.table.hash() {
             return;
@@ -125,6 +129,7 @@ impl Replica {
             self.schedule.start(address, RequestKind::Push, now);
         } else {
             self.schedule.forget(address);
+            // `set_up` has hidden the copy of the peer's table.
             self.outputs.push_back(Output::Changed(address));
         }
     }

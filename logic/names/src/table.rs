@@ -10,7 +10,8 @@ use crate::record::{Record, is_valid_name};
 /// The maximum size of a table in bytes: about 10,000 records with names of 15 characters.
 pub const MAX_TABLE_SIZE: usize = 256 * 1024;
 
-/// The start of names that a full table keeps before all others.
+/// The start of names that a full table keeps before all others. The daemon publishes the networks of containers under
+/// such names.
 pub const ESSENTIAL: &str = "-.";
 
 /// The hash of a table. It detects damage and divergence, and authenticates nothing.

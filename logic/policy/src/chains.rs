@@ -3,6 +3,11 @@
 //! Local pods that the same policies select form a [`Class`] and share one chain. [`Chains`] counts the uses of each
 //! chain: the first use builds the chain and acquires its sets, and the end of the last use releases them. Each change
 //! of a chain is written to [`Output`].
+//!
+//! Policies decide in *tiers*: `Admin`, NetworkPolicies, `Baseline`. A pod's chain for one tier continues with that for
+//! the next. *Unlisted* pods are those of other nodes that the compiler has not been given yet; a rule that may select
+//! one is preceded by a *pending* rule, which drops new connections and keeps existing ones. A pod has *unknown labels*
+//! if the API server has not reported it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -190,6 +195,8 @@ fn peer_of(
 }
 
 impl Class {
+    /// The class of the selected pods. It has only the named ports that a rule uses, so that pods which differ in
+    /// others share the chain.
     fn new(selecting: &SelectingPolicies<'_>) -> Self {
         let SelectingPolicies {
             direction,

@@ -142,6 +142,7 @@ impl Cluster {
         }
     }
 
+    /// Removes a pod and its claims, which makes the next newest claimant the owner of each address.
     fn remove_pod(&mut self, uid: &str) {
         let Some(removed) = self.pods.remove(uid) else {
             return;
@@ -156,6 +157,7 @@ impl Cluster {
         }
     }
 
+    /// Stores a pod, and inserts its claims in the order of creation.
     fn add_pod(&mut self, pod: Arc<StoredPod>) {
         for address in &pod.addresses {
             // Nearly all addresses have one claim.

@@ -75,6 +75,7 @@ fn convert(
         .iter()
         .flatten()
         .any(|protocol| protocol.destination_named_port.is_some());
+    // The API allows `domainNames` only in such a rule (NPEP-133).
     let may_have_domains = is_admin_tier
         && direction == Direction::Egress
         && action == Action::Accept
@@ -82,6 +83,7 @@ fn convert(
     if domains.is_some() && !may_have_domains {
         return Err(Reason::MisplacedDomainNames);
     }
+    // `definitions` rejects an empty list of peers, which is valid beside domain names.
     let has_only_domains = other_peers.is_empty() && domains.is_some();
     let peers = if has_only_domains {
         Vec::new()
@@ -117,7 +119,8 @@ fn domains(peers: &[&ClusterPeer]) -> Result<Arc<Domains>, Reason> {
 }
 
 /// The definitions of the sets for peers without `domainNames`: first pods and networks, then nodes. A peer must have
-/// exactly one field, and there must be at least one peer.
+/// exactly one field, and there must be at least one peer. The result is for `PolicyRule::peers`, in which `None`
+/// stands for all addresses; it has no such element.
 fn definitions(
     direction: Direction,
     peers: &[&ClusterPeer],

@@ -4,6 +4,9 @@
 //! changed policies and the addresses of the affected local pods. [`Compiler::take_changes`] then rebuilds these
 //! chains, gives each recorded address its chain, and returns the difference. The *entry* of an address is its element
 //! in [`RuleSet::ingress`] or [`RuleSet::egress`].
+//!
+//! To *mark* a pod is to record its addresses in this way. A *template* is the namespace, labels and named ports that
+//! the replicas of a workload share. The *owner* of an address is the newest pod that has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -133,7 +136,8 @@ impl Compiler {
         self.mark_pods_of_namespace(name);
     }
 
-    /// Replaces the other nodes of the cluster.
+    /// Replaces the other nodes of the cluster. The sets contain their overlay addresses, each of which an `ipBlock`
+    /// matches if it contains another address of the same node.
     pub fn set_nodes(&mut self, nodes: &[Node]) {
         let previous = self.cluster.set_nodes(nodes);
         let current = self.cluster.nodes();

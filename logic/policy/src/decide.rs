@@ -136,6 +136,7 @@ impl RuleSet {
                 Verdict::Continue(name) => next = Some(name),
                 Verdict::Allow => return ControlFlow::Continue(rule.cloned()),
                 Verdict::Pending => {
+                    // Only a rule has this verdict, so the default is never used.
                     let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
                     return ControlFlow::Break(Decision::Pending { direction, policy });
                 }

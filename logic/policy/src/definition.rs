@@ -2,6 +2,9 @@
 //!
 //! Each peer of a rule becomes a [`Definition`]. The module `sets` combines it with the current pods and nodes to get
 //! the elements.
+//!
+//! `Services` does not refer to Kubernetes Services: it stands for the named ports of pods, each as address, protocol
+//! and number. The *overlay addresses* of a node are those that it has in the pod network.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

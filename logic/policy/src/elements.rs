@@ -2,6 +2,8 @@
 //!
 //! A set normally belongs to one selector. A *shared* set has the elements of several selectors, each with the number
 //! of its selector.
+//!
+//! A *service* is a named port of a pod, and no Kubernetes Service.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -66,7 +68,7 @@ impl Elements {
         }
     }
 
-    /// The elements of one of the selectors that share the set.
+    /// The elements of one of the selectors that share the set; none if the set is not shared.
     pub(crate) fn of_selector(&self, number: u32) -> Vec<Element> {
         // The elements are sorted by the selector's number, so a selector's range begins at its lowest possible element.
         let lowest_address = IpAddr::from([0; 4]);
@@ -106,6 +108,7 @@ impl Elements {
                 elements.remove(&element)
             }
         }
+        // A set of networks never changes, and no caller passes an element of another type than the set's.
         match (self, element, number) {
             (Self::Addresses(elements), Element::Address(address), None) => {
                 set(elements, address, presence)

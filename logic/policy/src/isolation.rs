@@ -5,6 +5,8 @@
 //! are in the default network, also those that no daemon has seen. Pods of other nodes share one chain, which keeps
 //! such local addresses from them. So both nodes of a connection check it, and the number of chains depends on the
 //! local containers only.
+//!
+//! A *member* is such an address. The *topology* has the address ranges of the cluster and the addresses of its nodes.
 
 pub(crate) mod objects;
 
@@ -34,7 +36,8 @@ pub struct Isolation {
 }
 
 impl Isolation {
-    /// Adds, replaces or removes the member with an address.
+    /// Adds, replaces or removes the member with an address, which is also the UID of its pod. The policies depend only
+    /// on the local members, and are derived again by the next `take_changes`.
     pub fn set_member(&mut self, address: IpAddr, member: Option<Member>) {
         match &member {
             Some(member) => self.compiler.set_pod(objects::pod(address, member)),
@@ -53,6 +56,7 @@ impl Isolation {
     /// Updates the rules. Returns the difference since the last call.
     pub fn take_changes(&mut self, topology: Topology) -> Changes {
         if self.topology != topology {
+            // One node without labels stands for all hosts, which the policies select by an empty `nodes` selector.
             let hosts = LabeledNode {
                 addresses: topology.hosts.clone().into(),
                 ..LabeledNode::default()
@@ -95,6 +99,8 @@ impl Isolation {
         let Decision::Refused { rule, .. } = decision else {
             return None;
         };
+        // All policies are ClusterNetworkPolicies, so a refusal always has a rule. The name of its policy has the
+        // reason.
         Some(objects::reason(&rule?.policy))
     }
 }

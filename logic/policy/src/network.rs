@@ -107,6 +107,7 @@ fn without(range: AddressRange, except: &[IpNetwork]) -> Vec<AddressRange> {
                 ..range
             });
         }
+        // A hole can end before `first`, if it lies within an earlier one or before the range.
         next = hole.last.checked_add(1).map(|after| after.max(first));
     }
     if let Some(first) = next.filter(|first| *first <= range.last) {

@@ -3,6 +3,9 @@
 //! Each change goes to the rule set at once. The first change of a set, chain or entry also records its previous state.
 //! [`Output::take_changes`] compares these records with the rule set, so whatever was changed and restored is not
 //! reported.
+//!
+//! An *entry* gives the address of a local pod its chain. A `SetBase` names the sets of one selector, one for each
+//! family; its `number` is set if other selectors share these sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -67,7 +70,8 @@ impl Output {
             .insert(name.clone(), SetBefore::Content(before));
     }
 
-    /// Adds an element to the set for its family, or removes it.
+    /// Adds an element to the set for its family, or removes it. Does nothing if the selector has no set for that
+    /// family.
     pub fn set_element(&mut self, base: &SetBase, element: Element, presence: Presence) {
         let Some(name) = base.for_address(element.address()) else {
             return;

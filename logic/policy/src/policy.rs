@@ -46,7 +46,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Validates a NetworkPolicy.
+    /// Validates a NetworkPolicy. The compiler chooses `number`, which is the same for all versions of a policy.
     pub fn new(object: &NetworkPolicy, number: u64) -> Self {
         let NetworkPolicy {
             namespace, spec, ..
@@ -126,6 +126,7 @@ impl Policy {
         let egress = rules(Direction::Egress, &spec.egress);
         let name = cluster_policy_name(&object.name);
         Self {
+            // With an invalid tier the policy has no selector, so any tier will do.
             tier: tier.unwrap_or(Tier::Baseline),
             key: cluster_policy_key(object),
             problems: problems(&name, invalid),
@@ -162,6 +163,7 @@ impl Policy {
     /// Whether a rule depends on the labels or named ports of its peers, which can be pods of any node.
     pub fn needs_remote_pods(&self) -> bool {
         let mut rules = self.ingress.iter().chain(&self.egress).flatten();
+        // `services` are the named ports of an egress rule, which the peers resolve.
         rules.any(|rule| rule.selects_pods() || !rule.services().is_empty())
     }
 

@@ -76,6 +76,7 @@ impl PolicyRule {
         peers: &[PolicyPeer],
         ports: &[PolicyPort],
     ) -> Result<Self, Invalid> {
+        // A peer of `None` stands for all addresses.
         let peers = if peers.is_empty() {
             vec![None]
         } else {
@@ -114,6 +115,7 @@ impl PolicyRule {
         self.ports.as_ref().map_or(&[], |ports| &ports.services)
     }
 
+    /// The rule that denies all peers and ports. It replaces an invalid rule that must fail closed.
     pub fn deny_all() -> Self {
         Self {
             action: Action::Deny,
@@ -196,6 +198,7 @@ pub fn pod_selector(
 }
 
 impl PolicyPorts {
+    /// Validates the ports of a rule with these peers. The names of an egress rule become one definition for each peer.
     fn new(
         direction: Direction,
         peers: &[Option<Arc<Definition>>],

@@ -52,7 +52,8 @@ impl Selector {
         Ok(Self(requirements))
     }
 
-    /// Whether the labels meet all requirements. Unknown labels meet none, not even `NotIn` or `DoesNotExist`.
+    /// Whether the labels meet all requirements. A pod that the API server has not reported has a placeholder for its
+    /// unknown labels, which meets none, not even `NotIn` or `DoesNotExist`.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|Requirement { key, condition }| {
             let value = labels.get(key).map(String::as_str);

@@ -122,6 +122,7 @@ impl Sets {
             return;
         }
         let mut is_used_by_others = false;
+        // Only a selector in shared sets has a number.
         if let Some(selector_number) = set.names.number {
             output.remove_elements(&set.names);
             let kind = definition.prefix();
@@ -196,7 +197,8 @@ impl Sets {
         definition.fixed_elements(family)
     }
 
-    /// Adds an address of a pod to all sets that select it, or removes it from them.
+    /// Adds an address of a pod to all sets that select it, or removes it from them. `template` has the pod's
+    /// namespace, labels and named ports.
     pub fn set_member(
         &self,
         template: &Template,
@@ -255,7 +257,8 @@ impl Sets {
         }
     }
 
-    /// Updates the sets that select the namespace by either its previous or its current labels.
+    /// Updates the sets that select the namespace by either its previous or its current labels. `cluster` must already
+    /// have the current ones. Other selectors of namespaces do not depend on labels.
     pub fn update_namespace(
         &self,
         name: &str,

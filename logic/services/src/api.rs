@@ -265,6 +265,7 @@ impl ApiService {
         } else {
             Vec::new()
         };
+        // With `ipMode: Proxy`, packets must pass the load balancer, so nodes do not translate its address.
         let (proxied, direct): (Vec<_>, Vec<_>) = ingress
             .into_iter()
             .partition(|ingress| ingress.ip_mode.as_deref() == Some("Proxy"));
@@ -274,6 +275,7 @@ impl ApiService {
             .filter(|ranges| !ranges.is_empty())
             .map(|ranges| ranges.iter().filter_map(|range| network(range)).collect());
         let external_policy = policy(spec.external_traffic_policy.as_deref());
+        // Only with the policy `Local` does a load balancer have to ask which nodes have endpoints.
         let health_check_port = match external_policy {
             TrafficPolicy::Local => port_number(spec.health_check_node_port),
             TrafficPolicy::Cluster => None,

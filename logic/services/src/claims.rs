@@ -82,7 +82,7 @@ impl Claims {
         self.count - self.by_frontend.len()
     }
 
-    /// Adds, replaces or removes the claim of a Service.
+    /// Adds, replaces or removes the claim of a Service. The caller must then call `settle`, which chooses the owner.
     pub fn set(&mut self, frontend: Frontend, service: &Key, route: Option<Route>) {
         let claims = self
             .by_frontend
@@ -108,8 +108,9 @@ impl Claims {
         }
     }
 
-    /// Chooses the owner of a frontend: by the kind of its claim, then the `incumbent`, then the oldest Service, then
-    /// by name. `created` returns the creation time of a Service. Returns the Services that have newly lost.
+    /// Chooses the owner of a frontend: by the kind of its claim (ClusterIP, NodePort, load balancer, external
+    /// address), then the `incumbent`, then the oldest Service, then by name. `created` returns the creation time of a
+    /// Service, as text that sorts by time. Returns the Services that have newly lost.
     pub fn settle<'a>(
         &mut self,
         frontend: &Frontend,

@@ -3,6 +3,10 @@
 //! The setters put objects into the `Store` and note the affected Services. An update (module `update`) compiles these
 //! to routes, which become the `Claims` of their frontends. The routes of the owners are the result, and [`Changes`]
 //! has their difference as elements.
+//!
+//! A *frontend* is an address, protocol and port of a Service, and its *route* says where new connections go. If
+//! several Services claim a frontend, one is its *owner*. An *element* is one of an nftables set or map; it is *shared*
+//! if several routes can need it. The *environment* describes this node and its cluster.
 
 mod update;
 
@@ -92,6 +96,7 @@ impl Compiler {
 
     /// Adds, replaces or removes an EndpointSlice.
     pub fn set_slice(&mut self, key: Key, slice: Option<Arc<Slice>>) {
+        // The endpoints of the API servers concern all Services, because none may capture their addresses.
         if &*key == API_SERVICE {
             self.next_environment.api_endpoints = control_plane::endpoints_in(slice.as_deref());
         }
@@ -109,7 +114,7 @@ impl Compiler {
         &mut self.next_environment
     }
 
-    /// Lets these Services keep contested frontends in the next update.
+    /// Lets these Services keep contested frontends in the next update. They are the owners from before a restart.
     pub fn prefer_owners(&mut self, owners: Vec<(Frontend, Key)>) {
         self.former_owners = owners.into_iter().collect();
     }
@@ -211,7 +216,7 @@ impl Compiler {
         own.chain(self.shared.keys().copied())
     }
 
-    /// The parameters among the elements.
+    /// The parameters among the elements: the values that need an nftables rule of their own.
     pub fn parameters(&self) -> impl Iterator<Item = Parameter> {
         // Parameters sort after all other elements.
         self.shared.keys().rev().map_while(|element| match element {

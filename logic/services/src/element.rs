@@ -1,4 +1,8 @@
 //! The elements that express a route. `docs/develop/internals.md` shows the rules that use them.
+//!
+//! A *frontend* is an address, protocol and port of a Service, and its *route* says where new connections go. A *slot*
+//! is a position in a list of endpoints: a new connection draws random slots below the list's size until one is
+//! occupied.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -70,6 +74,7 @@ pub enum Parameter {
 impl Route {
     /// The elements that contain the frontend, so that no other frontend needs them.
     pub(crate) fn own_elements(&self, frontend: Frontend) -> impl Iterator<Item = Element> {
+        // A client from outside may get an endpoint on another node, whose replies must return through this one.
         let is_masqueraded =
             self.kind != FrontendKind::ClusterIp && self.policy == TrafficPolicy::Cluster;
         // In both arrays, an element is `None` if the route lacks the property.
@@ -84,6 +89,7 @@ impl Route {
                 .then_some(Element::Restricted(frontend)),
         ];
         let is_special = special_properties.iter().any(Option::is_some);
+        // If only other nodes have endpoints, clients are dropped instead, as with kube-proxy.
         let is_rejected = self.serving.is_empty() && self.endpoints.is_empty();
         let basic_properties = [
             Some(Element::Frontend(frontend)),
@@ -112,6 +118,7 @@ impl Route {
         environment: &Environment,
     ) -> BTreeSet<Element> {
         let mut elements = BTreeSet::new();
+        // An endpoint in the pod CIDRs of this node may get its own connections back.
         for endpoint in self.endpoints.iter() {
             if within(&environment.pod_cidrs, endpoint.ip()) {
                 elements.insert(Element::Hairpin(endpoint.ip()));

@@ -1,4 +1,7 @@
 //! A copy of one Service with its results, from which a listing is made without the compiler.
+//!
+//! A *frontend* is an address, protocol and port of the Service, and its *route* has the endpoints that get new
+//! connections.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -147,6 +150,7 @@ impl Extract {
             route.kind == FrontendKind::ClusterIp && route.policy == TrafficPolicy::Local
         });
         let is_on_other_node = endpoint.node.as_deref() != Some(&self.node);
+        // All routes of a port and family have the same serving endpoints, so the first stands for all.
         let reason = if !first.is_serving(address) {
             Unused::NotServing
         } else if are_all_local_only && is_on_other_node {

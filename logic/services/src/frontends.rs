@@ -104,6 +104,7 @@ pub(crate) fn compile(
             let merged = endpoints::merge(&slices, &port.port, *cluster_ip);
             let selection = endpoints::select(&merged, environment, limit);
             is_truncated |= selection.is_truncated;
+            // The health check counts only ready pods, but `selection.local` can have draining ones.
             let ready = selection
                 .local
                 .iter()
@@ -231,8 +232,10 @@ impl RouteBuilder<'_> {
 /// What happens at the ports of an address that no Service names.
 fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -> OtherPorts {
     match kind {
+        // Refusing the other ports of a host would cut it off.
         _ if environment.may_be_host(address) => OtherPorts::Untouched,
         FrontendKind::ClusterIp => OtherPorts::Refused,
+        // A router sends an announced address to the nodes, so a packet that they passed on would loop.
         FrontendKind::LoadBalancer | FrontendKind::ExternalIp
             if within(&environment.announced, address) =>
         {

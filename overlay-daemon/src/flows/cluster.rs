@@ -52,6 +52,8 @@ const MAX_CONCURRENT_NODES: usize = 64;
 #[derive(Clone, Default)]
 struct ListingLock(Arc<Mutex<()>>);
 
+/// Publishes the settings for requests to other nodes, and starts the tasks that answer their requests and ask them for
+/// the names of refused clients.
 pub(super) fn start(context: &mut Context) {
     let settings = ClientSettings {
         port: context.config.probe_port,
@@ -114,6 +116,8 @@ async fn ask_peers(state: &State, period: PeerRequest) -> (Vec<NodeReport>, Vec<
         });
     }
     let mut results = requests.join_all().await;
+    // Nodes with an invalid record are not asked, but the listing must show that their flows are missing. So must it if
+    // the list of nodes has not arrived.
     for (name, reason) in membership.rejected.iter() {
         results.push((name.clone(), Err(NodeFailure::Rejected(reason.clone()))));
     }

@@ -1,5 +1,8 @@
 //! The names of containers without the API server: those of this node by their leases, and others by the feature
 //! `names`.
+//!
+//! A *lease* is the file in which `host-local` records the owner of an address. It is named after the address, and its
+//! modification time is the time of the assignment.
 
 use std::collections::HashMap;
 use std::fs;
@@ -100,7 +103,8 @@ impl Containers {
         let Some(leased) = self.lease_time(address).filter(was_valid) else {
             return self.previous_owner(address, time);
         };
-        // A container that may still get its name is read again once after each `refresh`.
+        // A container that may still get its name is read again once after each `refresh`. Another lease time means
+        // another container.
         let is_current =
             |known: &Container| known.leased == leased && (known.is_final || !is_first_lookup);
         if !self.known.get(&address).is_some_and(is_current) {
@@ -130,6 +134,7 @@ impl Containers {
                 return None;
             }
         };
+        // A lease has no owner if its file is empty, as after a power failure.
         let attachment = lease.owner?.0;
         let id = attachment.container_id.as_str();
         let names = self
@@ -160,6 +165,7 @@ impl Containers {
 
     /// Namespace and name in the runtime's cached result, as `heddle pods` shows them.
     fn names_of_runtime(&self, attachment: &Attachment) -> Option<(Option<String>, String)> {
+        // Only the cache is read, so no directories of plugins are needed.
         let runtime = Runtime {
             path: Vec::new(),
             cache_dir: CACHE_DIR.into(),
@@ -203,6 +209,7 @@ impl Containers {
             record.address == address && record.origin == names::Origin::Container
         };
         let record = entry.table.records().find(is_its_name)?;
+        // A published name can include a network, which flows do not show.
         Some(container(ScopedName::parse(record.name)?.name).into())
     }
 }

@@ -1,4 +1,8 @@
 //! Turns sightings into flows, with the names of pods, nodes and policies.
+//!
+//! A *sighting* is a connection or a refused packet as the kernel reports it, with addresses only. The policy thread
+//! adds an *explanation*: the pods that had these addresses, and the deciding policies. An *answer* is the sighting of
+//! a server's SYN-ACK.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -137,6 +141,7 @@ impl Naming {
         let server = self.end(sighting.server, sighting.time, server);
         Flow {
             client: self.end(sighting.client, sighting.time, client),
+            // Only a server outside of the cluster is shown with its domain names.
             dns: dns.filter(|_| server.node.is_none()),
             server,
             protocol: sighting.protocol,
@@ -149,6 +154,8 @@ impl Naming {
             masqueraded_by: None,
             verdict,
             reason,
+            // An attempt of TCP is unanswered until its answer is recorded. The count 0 marks that answer for the
+            // records.
             unanswered: sighting.outcome == Outcome::Allowed
                 && sighting.protocol == Protocol::Tcp.number(),
             count: if sighting.outcome == Outcome::Accepted {

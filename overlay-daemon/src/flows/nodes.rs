@@ -1,4 +1,7 @@
 //! The node of an address.
+//!
+//! A node's *endpoints* are its addresses in the underlay. Its *overlay addresses* are the first two of its pod CIDR:
+//! those of the VXLAN device and of the bridge.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -96,6 +99,7 @@ impl NodeIndex {
             node,
             pod: None,
         };
+        // Only the last CIDR that begins at or before the address can contain it.
         let next = self
             .pod_cidrs
             .partition_point(|entry| entry.cidr.network() <= address);

@@ -1,4 +1,6 @@
 //! The connections of this node's pods that the kernel tracks, which can be older than the history.
+//!
+//! A *sighting* is a number of connections with the same addresses and port, before they get names.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,9 +37,11 @@ pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
         );
     }
     let mut flows = recorder::name(state, sightings).await;
+    // The recorder takes each TCP sighting for an attempt, but these connections are open.
     for flow in &mut flows {
         flow.unanswered = false;
     }
+    // The recorder returns fewer flows than sightings only while the daemon exits.
     let is_complete = count < MAX_FLOWS && flows.len() == count;
     (flows, is_complete)
 }

@@ -1,4 +1,7 @@
 //! What this node has recorded, and how complete it is.
+//!
+//! A *gap* is a period without records. A *departure* is a node that has left the cluster. A *newcomer* is a node that
+//! has just joined or changed, whose packets the guards drop until they know its addresses.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -66,7 +69,8 @@ impl FlowRecords {
         }
     }
 
-    /// Continues the records of an earlier daemon. The time since they were stored is a gap.
+    /// Continues the records of an earlier daemon. The time since they were stored is a gap, which stays open until
+    /// `end_gap`.
     pub fn resume(&mut self, history: History, stored: Coverage) {
         self.history = history;
         self.suppressed = stored.suppressed;

@@ -58,6 +58,7 @@ impl ServiceNames {
                 port: service.port,
             })
         };
+        // A node port is stored without an address, because it is served at those of all nodes.
         find(Some(service.address)).or_else(|| find(None)).cloned()
     }
 
@@ -83,6 +84,7 @@ impl ServiceNames {
             tokio::select! {
                 () = services.changed() => {}
                 () = sleep_until(idle_at) => {
+                    // `Notify` keeps one notification, so this tells whether there was a lookup since the last check.
                     let was_used = self.used.notified().now_or_never().is_some();
                     if !was_used {
                         return;
@@ -105,6 +107,7 @@ impl ServiceNames {
                     }
                 }
             });
+            // From `Disk` on, the Services are complete: those of the stored copy, or those of the API server.
             if progress.origin >= Origin::Disk && !is_named {
                 is_named = true;
                 // The address of an older flow may have been that of another Service.

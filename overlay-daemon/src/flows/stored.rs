@@ -97,6 +97,7 @@ impl HistoryFile {
             interval.tick().await;
             let recorded = self.records.lock().revision;
             if recorded != written {
+                // A failed write is repeated only with the next change, or at the exit.
                 written = recorded;
                 self.write().await;
             }

@@ -1,4 +1,7 @@
 //! `GET /policy/surroundings`: lists workloads, Services and Ingresses once, for `heddle policy suggest`.
+//!
+//! The *surroundings* are what these objects declare and no flow shows. An *entrance* is a port of pods that clients
+//! outside of the cluster can reach.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -105,6 +108,7 @@ async fn add_api_servers(client: &Client, found: &mut Surroundings) -> Result<()
     let slice = client
         .get::<ApiSlice>(ApiSlice::KIND, "default", "kubernetes")
         .await?;
+    // A slice without IP addresses or without a Service names no API server.
     let Some(slice) = slice.decode() else {
         return Ok(());
     };
@@ -157,6 +161,7 @@ fn entrances(
 ) -> impl Iterator<Item = Entrance> {
     let is_external = matches!(service["type"].as_str(), Some("NodePort" | "LoadBalancer"))
         || items(&service["externalIPs"]).next().is_some();
+    // An Ingress refers to a port of the Service by its number or by its name.
     let has_ingress = move |port: &Value| {
         ["port", "name"]
             .iter()

@@ -1,4 +1,7 @@
 //! Tells the records which nodes have come and gone.
+//!
+//! After a *departure*, the flows of that node are missing from listings. The guards drop the packets of a *newcomer*
+//! until they know its addresses, and the records leave out these refusals.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -57,6 +60,7 @@ pub(super) async fn run(state: State) -> Infallible {
                 .chain(node.endpoints.clone())
         });
         records.lock().set_newcomers(HashSet::from_iter(addresses));
+        // The work of a comparison grows with the cluster, and so does the pause.
         sleep(PAUSE * known.len() as u32).await;
     }
 }

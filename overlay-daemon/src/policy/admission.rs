@@ -1,4 +1,7 @@
 //! Admission of new pods: ADD returns only after the transaction that puts the policies for its pod in force.
+//!
+//! A *static pod* is one that kubelet runs from a file. The API server knows only its *mirror pod*, which has the
+//! labels.
 
 use std::mem;
 use std::time::Duration;
@@ -38,10 +41,12 @@ impl Admissions {
         admitted: oneshot::Sender<()>,
         inventory: &mut Inventory,
     ) {
-        // Until the pod is admitted, its addresses are unknown, even if an ended pod had them.
+        // Until the pod is admitted, its addresses must be unknown, even if an ended pod outside Kubernetes had them.
         if request.pod.is_in_kubernetes() {
             inventory.admitted.remove_others(&request.pod.addresses);
         }
+        // The namespace is empty if the runtime or an older plugin does not pass it. Without one, no policy could be
+        // applied to the pod, so it has to wait for the API server.
         let is_static =
             !request.namespace.is_empty() && inventory.is_static(&request.pod.uid, &request.name);
         self.waiting.push(WaitingPod {
@@ -82,6 +87,7 @@ impl Admissions {
             }
             self.compiled.push(waiting.admitted);
         }
+        // The addresses are stored on disk, so that a restarted daemon knows them before the API server does.
         if self.compiled.len() > count {
             inventory.admitted.write();
         }

@@ -1,4 +1,10 @@
 //! The addresses of admitted pods, which the plugins know before the API server does.
+//!
+//! A pod is *admitted* when the daemon has accepted its addresses from the plugin. *Others* are pods outside
+//! Kubernetes. A *static pod* is one that kubelet runs from a file; the API server knows only its *mirror pod*. The API
+//! server does not report the end of either kind, so they last as long as their *leases*: the files in which
+//! `host-local` records the container id for each address. The file is written by `write`, which the caller has to call
+//! after `add_pod` and `add_others`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -92,6 +98,7 @@ impl AdmittedPods {
             has_ended: false,
             ..pod.clone()
         });
+        // The container id is read once for each sandbox: later, the lease may belong to another container.
         let owner = match self.static_pods.get(&*pod.uid) {
             Some(stored) if stored.pod == pod => return,
             Some(stored) => stored.owner.clone(),
@@ -135,6 +142,7 @@ impl AdmittedPods {
                 return Vec::new();
             }
         };
+        // Without a recorded container id, a release cannot be detected.
         let is_leased = |address: &IpAddr, owner: &Option<String>| {
             owner.is_none() || owners.get(address) == owner.as_ref()
         };

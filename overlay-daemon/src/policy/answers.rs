@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Without such rules and without `flow_history`, neither the table nor the threads exist.
+//!
+//! To *hold* an answer is to keep it in a kernel queue until the addresses in it are open for the pod. The *book* has
+//! the answers of each pod. The table queues answers only while the reader renews a *lease*, so that a daemon that
+//! hangs does not stop DNS.
 
 pub(super) mod learner;
 mod observer;
@@ -86,10 +90,12 @@ impl Answers {
                 // Copies would open the addresses too late for a first connection.
                 self.observer = None;
             }
+            // The fast path must leave the DNS queries of these pods alone, or their answers would bypass the table.
             self.fast_path.set(pods.clone());
             self.attempt = Some(Attempt { pods, problem });
         }
         let attempt = self.attempt.as_ref()?;
+        // Without such pods, a failure costs only the names in flows.
         if attempt.pods.is_empty() {
             return None;
         }

@@ -10,6 +10,10 @@
 //!
 //! While starting, nothing is written, so the rules of an earlier daemon stay in force. Provisional rules neither allow
 //! nor end a connection that depends on a missing pod ([`policy::Verdict::Pending`]).
+//!
+//! The *scope* says whether the pods of this node or of the whole cluster are watched. The *book* has the DNS answers
+//! of the local pods. `policy.json` is the copy of the objects that the release 0.1.0 has kept on disk; it serves after
+//! an upgrade until the API server has listed them.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -116,6 +120,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 .write_error
                 .is_some()
                 .then(|| Instant::now() + RETRY_DELAY);
+            // Only `write` handles the deadline of a static pod, so the loop would spin on it while it cannot write.
             let admission = self.admissions.next_deadline().filter(|_| self.can_write());
             tokio::select! {
                 Some(first) = inputs.recv() => {
@@ -157,6 +162,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             PolicyInput::Nodes(nodes) => self.inventory.set_nodes(&nodes),
             PolicyInput::LabeledNodes(nodes) => self.inventory.set_labeled_nodes(nodes),
             PolicyInput::Admit { request, admitted } => {
+                // The new sandbox must not inherit the DNS answers of a previous pod with its address.
                 for address in &request.pod.addresses {
                     self.book.lock().forget_pod(*address);
                 }
@@ -205,6 +211,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.progress
                     .set_complete(source, scope, ListOrigin::ApiServer);
                 self.progress.raise_version(source, Some(version));
+                // With current lists of all kinds, `policy.json` is obsolete.
                 if self.progress.is_listed() {
                     cache::remove(&self.daemon, self.former_copy.clone());
                 }
@@ -233,6 +240,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         else {
             return Vec::new();
         };
+        // The file has all pods of the cluster only if one of its policies needs them.
         let mut scope = PodScope::Cluster;
         if source == WatchedKind::Pods && !cached.needs_remote_pods() {
             scope = PodScope::Node;
@@ -285,6 +293,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         book.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
         let written = self.writer.write(rules, &changes, &mut book, others)?;
         let pods_with_rules = book.pods_with_rules();
+        // The threads that read DNS answers lock the book, and `hold_answers` may wait for them to end.
         drop(book);
         self.domain_problem = self.host.hold_answers(pods_with_rules);
         match written {
@@ -319,6 +328,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             problem: self.problem(),
         };
         publish(&self.state, Some(state));
+        // The scope follows from the policies, so the pod watch gets none until both kinds are known.
         if self.progress.has(WatchedKind::Policies)
             && self.progress.has(WatchedKind::ClusterPolicies)
         {

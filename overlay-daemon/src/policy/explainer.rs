@@ -19,7 +19,8 @@ impl Explainer {
         state.watch::<Option<Enforcer>>().borrow().clone().map(Self)
     }
 
-    /// One explanation for each sighting. After the start, it waits until the policies are in force.
+    /// The pods and deciding policies for each sighting, which is a connection as the kernel has reported it. After the
+    /// start, this waits until the policies are in force. `None` if the policy thread has ended.
     pub async fn explain(&self, sightings: Arc<[Sighting]>) -> Option<Vec<Explanation>> {
         let input = |reply| PolicyInput::Explain(ExplanationRequest { sightings, reply });
         self.0.request(input).await

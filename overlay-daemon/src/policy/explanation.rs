@@ -54,6 +54,7 @@ pub(super) fn reason(rules: &RuleSet, sighting: &Sighting, names: &[Arc<str>]) -
     let is_confirmed = match sighting.outcome {
         Outcome::Allowed => decision.is_allowed(),
         Outcome::Policy => !decision.is_allowed(),
+        // No policy decides about a server's SYN-ACK, or about a packet that a guard has dropped.
         Outcome::Accepted | Outcome::Guard(_) => false,
     };
     if is_confirmed {

@@ -1,5 +1,10 @@
 //! The watched objects and their compilation. Pod addresses that plugins and peers report take effect before the API
 //! server has them.
+//!
+//! To *compile* a pod is to pass its state to the compiler; the rules change with the next `Inventory::compile`. A
+//! local pod is *admitted* when a plugin has reported its addresses. A *static pod* is one that kubelet runs from a
+//! file; the API server knows only its *mirror pod*, which can be missing at any time. The methods `retire` and
+//! `hand_over_…` record the previous owner of an address, for the names in flows.
 
 mod owners;
 
@@ -46,6 +51,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     pub fn new(config: &Config, admitted: AdmittedPods) -> Self {
+        // With only one family, the compiler leaves out the sets of the other.
         let compiler = match &config.cluster_cidrs[..] {
             [only] => Compiler::for_family(IpFamily::of(only.ip())),
             _ => Compiler::default(),
@@ -109,6 +115,7 @@ impl Inventory {
         {
             Arc::make_mut(&mut pod).addresses.clone_from(previous);
         }
+        // A changed status can contradict addresses that peers have notified, of this pod or of others.
         if !pod.has_ended && previous != Some(&pod.addresses) {
             let released = self.remote.report(&uid, &pod.addresses);
             self.compile_pods(&released);
@@ -176,6 +183,7 @@ impl Inventory {
 
     /// Adds the cached objects of one kind, except those that the API server has already sent. Returns their ids.
     pub fn restore(&mut self, source: WatchedKind, cached: ObjectStore) -> Vec<Arc<str>> {
+        // Only ClusterNetworkPolicies select Nodes, so the cached Nodes are restored with them.
         if source == WatchedKind::ClusterPolicies
             && self.store.labeled_nodes.is_none()
             && let Some(nodes) = &cached.labeled_nodes
@@ -242,7 +250,8 @@ impl Inventory {
         has_static_uid(uid) || has_static_name(name, &self.node)
     }
 
-    /// Sets the addresses of a local pod, which other pods lose.
+    /// Sets the addresses of a local pod, which other pods lose. The caller has checked with `is_local` that the pod is
+    /// known.
     pub fn set_local_addresses(&mut self, new: NewPod) {
         if let Some(pod) = self.pod(&new.uid).cloned() {
             self.admit(&pod, new);
@@ -280,6 +289,7 @@ impl Inventory {
 
     /// Adds a pod outside Kubernetes.
     pub fn add_other_pod(&mut self, addresses: &[IpAddr]) {
+        // A pod outside Kubernetes has an empty UID.
         self.hand_over_locally(addresses, "");
         self.admitted.add_others(addresses);
         self.compile_local_pods();

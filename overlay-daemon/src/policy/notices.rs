@@ -38,9 +38,9 @@ async fn publish_notices(
     let mut reported = Vec::new();
     loop {
         let changed = state
-            .wait_for(|state| without_uids(state.as_ref()) != reported)
+            .wait_for(|state| notices_without_uids(state.as_ref()) != reported)
             .await
-            .map(|state| without_uids(state.as_ref()));
+            .map(|state| notices_without_uids(state.as_ref()));
         let Ok(current) = changed else {
             // The channel closes only when the daemon exits.
             return pending().await;
@@ -80,7 +80,7 @@ async fn with_uids(client: &Client, notices: &[Notice]) -> Result<BTreeSet<Notic
 
 /// A notice for each invalid rule of a ClusterNetworkPolicy, and for each such policy whose domain names do not work.
 /// Their UIDs are empty.
-fn without_uids(state: Option<&PolicyState>) -> Vec<Notice> {
+fn notices_without_uids(state: Option<&PolicyState>) -> Vec<Notice> {
     let Some(state) = state else {
         return Vec::new();
     };
@@ -90,6 +90,8 @@ fn without_uids(state: Option<&PolicyState>) -> Vec<Notice> {
         reason,
         message,
     };
+    // Each problem is the text of a `PolicyProblem`: `POLICY: FIELD: REASON`. Those of NetworkPolicies lack the prefix,
+    // and get no Event.
     let invalid = state.invalid.iter().filter_map(|problem| {
         problem
             .strip_prefix("ClusterNetworkPolicy/")?

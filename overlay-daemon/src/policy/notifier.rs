@@ -62,9 +62,11 @@ pub(super) async fn send(
             // The channel is closed.
             return std::future::pending().await;
         }
+        // The number must increase with each notification, also across restarts.
         sequence = microseconds().max(sequence + 1);
         let datagram = sign(&Notification { sequence, pods }, &key);
         let peers = report.borrow().peers.clone();
+        // `paths` has the reachable pod CIDRs of a peer. One datagram to each peer is enough.
         let cidrs = peers.values().filter_map(|peer| peer.paths.first());
         for (cidr, _) in cidrs {
             // The first address belongs to the peer's VXLAN device.

@@ -145,6 +145,7 @@ impl Watched for ApiPod {
         } = self;
 
         let pod = Pod {
+            // The key of a pod's watch is its UID. For a static pod, the runtime and the plugin know another one.
             uid: metadata
                 .annotations
                 .and_then(|annotations| annotations.static_pod_uid)
@@ -176,6 +177,7 @@ impl Watched for ApiPod {
             workload: workload.map(Arc::new),
             is_terminating: metadata.deletion_timestamp.is_some(),
             pod: Arc::new(pod),
+            // The node of a remote pod with a sandbox is the only one that may notify its addresses.
             peer: (is_remote && has_sandbox).then(|| spec.node_name.into()),
         }
     }

@@ -63,6 +63,7 @@ impl BridgePorts {
         let mut handle = Handle::new()?;
         let links = handle.links()?;
         let bridge = links.iter().find(|link| link.name == self.bridge);
+        // The plugin marks the host end of a pod by a label in its alias.
         let is_pod = |link: &&Link| {
             let label = link.alias.as_deref().and_then(identity::parse_label);
             link.master == bridge.map(|bridge| bridge.index) && label.is_some()

@@ -1,4 +1,7 @@
 //! The state of the watches: which kinds are complete, up to which version, and which watches fail.
+//!
+//! The *scope* says whether the pods of this node or of the whole cluster are known. A *rejection* is a failure with
+//! HTTP 401 or 403.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +47,8 @@ impl PolicyProgress {
         }
     }
 
-    /// Notes that a list begins. A narrow list ends the updates of remote pods when it begins; a wide one adds them
-    /// only when it is complete.
+    /// Notes that a list begins. A list of this node's pods ends the updates of remote pods when it begins; a list of
+    /// the whole cluster adds them only when it is complete.
     pub fn begin_list(&mut self, source: WatchedKind, scope: PodScope) {
         if source == WatchedKind::Pods && scope == PodScope::Node {
             self.pod_scope = scope;

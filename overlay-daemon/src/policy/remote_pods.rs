@@ -74,6 +74,7 @@ impl RemotePods {
                 return Vec::new();
             }
         }
+        // The status contradicts the notification of this pod, and those of other pods with these addresses.
         self.remove(uid);
         self.release(reported)
     }

@@ -88,6 +88,7 @@ async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<P
     let client = kube::existing_client(&state).ok_or_else(not_listed)?;
     let mut pods = Vec::new();
     let listed = client.list(ApiPod::KIND, |key, object: ApiPod| {
+        // The name of this node only decides which pods are local, which is not needed here.
         if let WatchedObject::Pod { pod, workload, .. } = object.convert(&key, "")
             && !pod.is_host_network
         {

@@ -1,4 +1,6 @@
 //! Chooses the scope of the pod watch: it widens at once, and narrows with a delay.
+//!
+//! The *scope* is either the pods of this node, or those of the whole cluster if a policy depends on them.
 
 use std::future::pending;
 use std::time::Duration;
@@ -38,6 +40,7 @@ impl ScopeSelector {
                         .get_or_insert_with(|| Instant::now() + NARROWING_DELAY);
                 }
                 (current, Some(scope)) if current != needed => return self.select(scope),
+                // The current scope is needed, so a planned narrowing is cancelled.
                 _ => self.narrow_at = None,
             }
             tokio::select! {

@@ -1,4 +1,8 @@
 //! The nftables table `inet heddle_policy`: the fixed rules around the [`compiled`] ones.
+//!
+//! A pod is *admitted* when the daemon has its address, which is then in the set `known`. The chain `REFUSE` rejects
+//! what no NetworkPolicy allows, and `DENY` drops what a ClusterNetworkPolicy denies. *Grants* are the addresses that a
+//! pod has resolved for its rules with domain names.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -135,6 +139,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     }
     rules.push((FORWARD, Expr::jump(PODS)));
     for sets in &FIXED_SETS {
+        // These rules jump to the egress chain of the source, and to the ingress chain of the destination.
         let [from, to] = compiled::jumps(sets.family);
         let from_known = Expr::source_in_set(sets.family, sets.known);
         let cidrs = network.pod_cidrs.iter();

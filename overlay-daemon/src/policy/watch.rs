@@ -87,6 +87,8 @@ impl EventForwarder<'_> {
                 version,
             } => {
                 let object = object.convert(&key, self.node);
+                // A static pod is identified by the UID that the runtime uses, which differs from the key of its mirror
+                // pod.
                 let id = match &object {
                     WatchedObject::Pod { pod, .. } => {
                         self.static_pods.insert(&key, &pod.uid);
@@ -102,6 +104,7 @@ impl EventForwarder<'_> {
             }
             Event::Remove { key, version } => match self.static_pods.remove(key) {
                 Some(id) => WatchEvent::Remove { id, version },
+                // The key is that of a cached copy of a static pod which the watch has reported since.
                 None => return,
             },
             Event::Synced { scope, version } => WatchEvent::Synced {
@@ -131,6 +134,7 @@ impl EventForwarder<'_> {
     }
 }
 
+/// The only field selector in use is the one for the pods of this node.
 fn pod_scope(scope: &Scope) -> PodScope {
     match scope {
         Scope::Fields(_) => PodScope::Node,

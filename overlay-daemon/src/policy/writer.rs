@@ -1,4 +1,7 @@
 //! Writes the compiled rules to the managed table: as a patch if possible, otherwise by replacing the table.
+//!
+//! The *book* has the DNS answers of the local pods. Its *grants* are the set elements that let a pod reach an address
+//! which it has resolved.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -70,6 +73,7 @@ impl<T: ManagedTable> TableWriter<T> {
         book: &mut Book,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
     ) -> netlink::Result<WriteOutcome> {
+        // A patch needs an intact table with the same pod CIDRs and the same pods outside Kubernetes.
         if let Some(written) = &self.others
             && written.iter().eq(others.clone())
             && self.table.is_intact()
@@ -83,6 +87,7 @@ impl<T: ManagedTable> TableWriter<T> {
                     (Operation::Delete, &changes.removed_known),
                     (Operation::Add, &changes.added_known),
                 ] {
+                    // The addresses of pods outside Kubernetes are in the sets already, and must stay there.
                     table::change_known(transaction, operation, known.difference(written));
                 }
                 compiled::update(transaction, changes, rules);

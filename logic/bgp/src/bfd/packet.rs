@@ -68,6 +68,7 @@ impl Packet {
         };
         // The interval of echo packets, which this speaker does not send.
         reader.u32()?;
+        // Only a sender in the state `Down` or `AdminDown` may lack the discriminator of its peer.
         let is_valid = version_and_diagnostic >> VERSION_SHIFT == VERSION
             && (LENGTH..=bytes.len()).contains(&length.into())
             && multiplier != 0

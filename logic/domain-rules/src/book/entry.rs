@@ -1,7 +1,8 @@
 //! The names that one pod has received for one address.
 //!
 //! Each chain of names is one [`Resolution`]. A *list* is the `domainNames` of one egress rule of the pod. For each
-//! list, the matching resolution that expires last gives the pod its grant.
+//! list, the matching resolution that expires last gives the pod its *grant*: the kernel's permission to
+//! reach the address. The *number* of a grant identifies the list, and tells whether the answer has expired.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::mem;
@@ -49,6 +50,7 @@ impl ResolvedAddress {
             .position(|old| old.names == new.names);
         let growth = if let Some(position) = same {
             let old = self.resolutions.remove(position);
+            // `None` stands for an expired answer, and is less than any time.
             new.expiry = new.expiry.max(old.expiry);
             0
         } else {
@@ -91,7 +93,8 @@ impl ResolvedAddress {
         best.map(|(position, _)| position).collect()
     }
 
-    /// Of the resolutions with a name in the list, the one that expires last: its position, and that name.
+    /// Of the resolutions with a name in the list, the one that expires last: its position, and that name. An expired
+    /// one is chosen only if there is no other.
     fn best(&self, list: &Domains) -> Option<(usize, &Arc<str>)> {
         let is_listed = |name: &&Arc<str>| list.match_any(slice::from_ref(*name));
         self.resolutions

@@ -1,4 +1,7 @@
 //! The order in which a pod that has used up its share of the memory loses its resolutions.
+//!
+//! A *resolution* is one DNS answer that has led to an address. If it matches one of the pod's `lists`, the
+//! `domainNames` of its rules, the pod gets a *grant*: the kernel's permission to reach the address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -53,6 +56,7 @@ pub fn candidates(
             if now < resolution.received + MIN_AGE || (has_connection && is_granting) {
                 continue;
             }
+            // A resolution without an expiry has expired.
             let worth = match resolution.expiry {
                 None if has_connection => Worth::ExpiredButOpen,
                 None => Worth::Expired,

@@ -1,5 +1,8 @@
 //! Distributes the connections of departures among the arrivals that may describe them, so that as few as possible are left over.
 //!
+//! A *row* is a flow as one node has reported it: a *departure* if its connections have left that node, an *arrival*
+//! if they have come from another one.
+//!
 //! Each pair first takes what both of its rows have left, in the caller's order. With clocks that differ, the nearest arrival can be
 //! the only one that another departure could take. Augmenting paths, as in a maximum flow, then move connections to other pairs.
 
@@ -61,6 +64,7 @@ impl Matching {
         self.pairs.into_iter().zip(self.counts)
     }
 
+    /// Adds a pair, which takes as many connections as both of its rows have left.
     fn add(&mut self, pair: Pair) {
         let count = self.left[pair.departure].min(self.left[pair.arrival]);
         for row in [pair.departure, pair.arrival] {
@@ -72,7 +76,8 @@ impl Matching {
         self.counts.push(count);
     }
 
-    /// Searches breadth first. After a failure, adds the visited rows to `dead_ends`: no later path leads through them.
+    /// Searches breadth first for a path from the departure `start` to an arrival with connections left. After a
+    /// failure, adds the visited rows to `dead_ends`: no later path leads through them.
     fn find_path(&self, start: usize, dead_ends: &mut BTreeSet<usize>) -> Option<AugmentingPath> {
         if self.left[start] == 0 {
             return None;
@@ -90,6 +95,7 @@ impl Matching {
                 if self.left[arrival] > 0 {
                     return Some(self.trace_back(start, arrival, &reached_by));
                 }
+                // The arrival is used up. A rival departure that holds some of its connections may find them elsewhere.
                 for &taken in &self.pairs_of_row[&arrival] {
                     let rival = self.pairs[taken].departure;
                     if self.counts[taken] > 0 && rival != start && !reached_by.contains_key(&rival)

@@ -1,4 +1,7 @@
 //! Names the pods that only their own node knows.
+//!
+//! A *tenancy* is a period in which a pod had an address. Its times are those of the pod's node, and the times of a
+//! flow may be those of another node.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

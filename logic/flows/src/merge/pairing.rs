@@ -1,4 +1,8 @@
 //! Finds the departures and arrivals that stand for the same connections.
+//!
+//! A *row* is a flow as one node has reported it, with a count of connections. A connection between nodes is in two
+//! rows: in a *departure* of the node that forwards it, and in an *arrival* of the server's node. The connections of a
+//! row that are in no pair are its *rest*. The clocks of two nodes may differ by `CLOCK_TOLERANCE`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -127,6 +131,7 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
             pairs.extend(possible.map(|&arrival| Pair { departure, arrival }));
         }
     }
+    // `Allowed` is the lesser verdict.
     pairs.sort_by_cached_key(|pair| {
         let departure = &rows[pair.departure].flow;
         let arrival = &rows[pair.arrival].flow;
@@ -135,7 +140,10 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
     pairs
 }
 
+/// Whether two rows with the same addresses may describe the same connections. The pods decide if both nodes know them.
+/// Otherwise the periods must overlap, because addresses are reused.
 fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
+    // `None` if one of the nodes does not know the pod.
     let is_same_pod = |a: &End, b: &End| Some(a.pod.as_ref()?.uid == b.pod.as_ref()?.uid);
     match [
         is_same_pod(&departure.client, &arrival.client),
@@ -152,6 +160,8 @@ fn distance(a: &Flow, b: &Flow) -> SignedDuration {
     a.first.max(b.first).duration_since(a.last.min(b.last))
 }
 
+/// One flow from both rows: client, Service and egress policy are those of the departure, and all else, including count
+/// and times, is that of the arrival.
 fn combine(departure: &Flow, arrival: &Flow) -> Flow {
     let is_masqueraded = departure.client.address != arrival.client.address;
     // An end's own node knows it best.
@@ -177,11 +187,12 @@ fn combine(departure: &Flow, arrival: &Flow) -> Flow {
 }
 
 impl Row<'_> {
-    /// What this node has refused has not departed.
+    /// Whether the connections have left the reporting node for another one. Those that it has refused have not.
     fn is_departure(&self) -> bool {
         self.flow.verdict == Verdict::Allowed && self.is_elsewhere(&self.flow.server)
     }
 
+    /// Whether the server is on the reporting node, and another node may have recorded the connections as a departure.
     fn is_arrival(&self) -> bool {
         let Flow {
             client,
@@ -189,23 +200,27 @@ impl Row<'_> {
             service,
             ..
         } = &self.flow;
-        // Another node can forward a connection from outside of the cluster without masquerading.
+        // Another node can forward a connection from outside of the cluster without masquerading. That node has then
+        // translated the Service, so this row has none.
         let is_forwarded = client.node.is_none() && service.is_none();
         server.node.as_ref() == Some(&self.reporter.node)
             && (self.is_elsewhere(client) || is_forwarded)
     }
 
+    /// Whether an end belongs to another node than the reporting one. A host outside of the cluster does not.
     fn is_elsewhere(&self, end: &End) -> bool {
         end.node
             .as_ref()
             .is_some_and(|node| *node != self.reporter.node)
     }
 
+    /// The source if the connections were not masqueraded. It is an `Option` for the signature of `masqueraded_source`.
     fn own_source(&self) -> Option<Source> {
         Some(Source::Address(self.flow.client.address))
     }
 
-    /// Connections to Services and to nodes can be masqueraded.
+    /// The node that is the source if the connections were masqueraded; `None` if they cannot have been. A departure
+    /// can be masqueraded if it goes to a Service or to a node, and an arrival if its client is a node.
     fn masqueraded_source(&self) -> Option<Source> {
         let Flow {
             client,
@@ -221,7 +236,8 @@ impl Row<'_> {
         node.map(Source::Node)
     }
 
-    /// Whether this is a departure so recent that the server's node will report its verdict only the next time.
+    /// Whether this is a departure so recent that the server's node will report its verdict only the next time. That
+    /// node records each arrival only if it has `history`, and if the server is a pod.
     fn may_be_in_flight(&self, reporters: &BTreeMap<&str, &Coverage>) -> bool {
         let Flow { server, first, .. } = &self.flow;
         let reporter = server.node.as_deref().and_then(|node| reporters.get(node));
@@ -233,7 +249,8 @@ impl Row<'_> {
             })
     }
 
-    /// The connections that are in no pair.
+    /// The flow for the connections that are in no pair. If a partner most likely describes them too, the flow is
+    /// combined with it; otherwise it is as this node has reported it.
     fn rest(&self, rows: &[Row<'_>]) -> Flow {
         let Flow { first, last, .. } = self.flow;
         let combined = if self.is_departure() {
@@ -249,23 +266,27 @@ impl Row<'_> {
             last,
             ..combined.unwrap_or_else(|| self.flow.clone())
         };
-        // The time of a refused connection is not that of an allowed one.
+        // The time of a refused connection is not that of an allowed one. If a refusal may account for one end of the
+        // departure's period, only the other end is known to be the time of an allowed connection.
         if self.is_departure() && rest.verdict == Verdict::Allowed {
             let refused = || self.partners(rows, Verdict::Refused);
-            if refused().any(|row| self.ends_with(row)) {
+            if refused().any(|row| self.ends_no_later_than(row)) {
                 rest.last = first;
-            } else if refused().any(|row| self.begins_with(row)) {
+            } else if refused().any(|row| self.begins_no_earlier_than(row)) {
                 rest.first = last;
             }
         }
         rest
     }
 
-    /// The arrival for the connections of this departure that the server's node has not counted.
+    /// The arrival whose verdict applies to the connections of this departure that the server's node has not counted: a
+    /// refused one that may lack connections, or else the only allowed one. `None` unless the partners cover both the
+    /// beginning and the end of the departure.
     fn arrival_of_rest<'a>(&self, rows: &'a [Row<'a>]) -> Option<&'a Flow> {
         let allowed = || self.partners(rows, Verdict::Allowed);
         let refused = || self.partners(rows, Verdict::Refused);
-        // Refusals above the rate limit are not recorded, and a node with history would have recorded allowed connections.
+        // A refused arrival lacks connections if its node has suppressed or lost records. It also does if that node
+        // records allowed connections (`history`) and has none for this departure.
         let is_incomplete = |row: &&Row<'_>| {
             let Coverage {
                 suppressed,
@@ -277,12 +298,16 @@ impl Row<'_> {
         };
         let latest = refused()
             .filter(is_incomplete)
-            .find(|row| self.ends_with(row));
-        let arrival = latest.or_else(|| only(allowed()).filter(|row| self.ends_with(row)))?;
-        let is_covered = allowed().chain(refused()).any(|row| self.begins_with(row));
+            .find(|row| self.ends_no_later_than(row));
+        let arrival =
+            latest.or_else(|| only(allowed()).filter(|row| self.ends_no_later_than(row)))?;
+        let is_covered = allowed()
+            .chain(refused())
+            .any(|row| self.begins_no_earlier_than(row));
         is_covered.then_some(&arrival.flow)
     }
 
+    /// The rows with this verdict that may describe the same connections.
     fn partners<'a>(
         &self,
         rows: &'a [Row<'a>],
@@ -292,34 +317,36 @@ impl Row<'_> {
         partners.filter(move |row| row.flow.verdict == verdict)
     }
 
-    /// Whether this row does not begin before the other one.
-    fn begins_with(&self, other: &Row<'_>) -> bool {
+    /// Whether this row does not begin before the other one, within the tolerance of the clocks.
+    fn begins_no_earlier_than(&self, other: &Row<'_>) -> bool {
         other.flow.first.duration_since(self.flow.first) <= CLOCK_TOLERANCE
     }
 
-    /// Whether this row does not end after the other one.
-    fn ends_with(&self, other: &Row<'_>) -> bool {
+    /// Whether this row does not end after the other one, within the tolerance of the clocks.
+    fn ends_no_later_than(&self, other: &Row<'_>) -> bool {
         self.flow.last.duration_since(other.flow.last) <= CLOCK_TOLERANCE
     }
 
-    /// The departure for the rest of this arrival, such as retransmissions.
+    /// The departure for the rest of this arrival, such as retransmissions: its only partner, if the arrival lies
+    /// within the period of that partner and the delay of retransmissions.
     fn departure_of_rest<'a>(&self, rows: &'a [Row<'_>]) -> Option<&'a Flow> {
         let row = &rows[*only(self.partners.iter())?];
         let departure = &row.flow;
         let delay = match self.flow.verdict {
             Verdict::Refused => RETRANSMISSIONS,
-            // A departure with another client address has connections of the node itself.
+            // The departure was masqueraded, so the rest may be connections of its node itself.
             Verdict::Allowed if departure.client.address != self.flow.client.address => {
                 return None;
             }
             Verdict::Allowed => CLOCK_TOLERANCE,
         };
-        let is_within =
-            self.begins_with(row) && self.flow.last.duration_since(departure.last) <= delay;
+        let is_within = self.begins_no_earlier_than(row)
+            && self.flow.last.duration_since(departure.last) <= delay;
         is_within.then_some(departure)
     }
 }
 
+/// The only item; `None` if there is none or more than one.
 fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     items.next().filter(|_| items.next().is_none())
 }

@@ -107,7 +107,8 @@ fn is_within(inner: IpNetwork, outer: IpNetwork) -> bool {
     outer.contains(inner.network()) && outer.prefix() <= inner.prefix()
 }
 
-/// The fewest CIDRs that contain exactly these sorted addresses.
+/// The fewest CIDRs that contain exactly these sorted addresses. Each new CIDR is joined with its predecessor for as
+/// long as the two are the halves of a larger one.
 fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
     let mut cidrs: Vec<IpNetwork> = Vec::new();
     for address in addresses {

@@ -2,6 +2,8 @@
 //!
 //! A workload's own `spec.selector` is used if it is known. Any other workload gets a selector from its *variants*: the
 //! distinct sets of stable labels that its pods have.
+//!
+//! A label is *stable* if a replacement of the pod has it too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -87,6 +89,7 @@ impl Catalog {
             return selector.clone();
         }
         let (_, own) = &key;
+        // No selector can exclude a pod that has the same labels as one of this workload.
         let others = workloads
             .values()
             .flatten()

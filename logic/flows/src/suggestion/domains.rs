@@ -46,6 +46,7 @@ pub fn specs(namespace: &str, pods: &LabelSelector, names: &Names) -> Vec<Cluste
     rules
         .chunks(MAX_ITEMS)
         .map(|rules| ClusterPolicySpec {
+            // The API allows `domainNames` only in this tier.
             tier: "Admin".into(),
             priority: PRIORITY,
             subject: PodPeer {

@@ -1,4 +1,8 @@
 //! The peers for an end that is no pod. The observed address is often one of many that can take its place.
+//!
+//! A *peer* is an element of `from` or `to` in a suggested rule. An *entrance* is a port of pods to which a node port,
+//! a load balancer, an external address or an Ingress leads. A *note* tells the user where a rule allows more than was
+//! observed.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -80,6 +84,8 @@ impl<'a> Hosts<'a> {
         let is_exposed = entrances().any(|entrance| !entrance.is_behind_ingress);
         // A Service, a host port or an Ingress leads to the port.
         let is_published = flow.service.is_some() || entrances().next().is_some();
+        // The clients of such a port change, so the rule allows all of them. A node that uses a Service or a host port
+        // is no reason to open the port that far.
         if is_exposed || (is_published && !source.is_node) {
             self.notes.insert("the ports of NodePorts, load balancers, host ports and Ingresses are open to all clients outside of the pod network");
             return vec![Peer::Outside];

@@ -51,6 +51,7 @@ pub fn stable(labels: &Labels) -> Labels {
     stable.retain(|key, value| {
         !is_volatile(key) && (IDENTIFYING.contains(&key.as_str()) || !is_serial(value))
     });
+    // A pod whose labels are unknown has a placeholder label, which no selector may require.
     if stable == unknown_labels() {
         stable.clear();
     }

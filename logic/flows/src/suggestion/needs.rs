@@ -105,6 +105,7 @@ impl<'a> Learner<'a> {
         let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
             return;
         };
+        // Only a server outside of the cluster has domain names, so this is the egress of the client.
         if let Some(names) = usable_domain_names(flow) {
             let port = Protocol::from_number(flow.protocol).zip(flow.port);
             let at_port = self.register_workload(pod).domains.entry(port).or_default();
@@ -218,6 +219,7 @@ fn ports(flow: &Flow) -> Option<Ports> {
         return Some(Ports::All);
     };
     let port = flow.port.filter(|port| *port != 0)?;
+    // The DNS Service can lead to another port of its pods.
     let requested = flow.service.as_ref().map(|service| service.port);
     let is_dns = protocol != Protocol::Sctp && (port == DNS_PORT || requested == Some(DNS_PORT));
     Some(if is_dns {

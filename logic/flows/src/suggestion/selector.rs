@@ -3,6 +3,8 @@
 //! The selector begins with the most telling label that the pods have in common. Further requirements are added
 //! greedily while they exclude other pods; except for Jobs, also by the absence of a label: the labels of a workload
 //! may be a subset of those of another one.
+//!
+//! A label is *stable* if a replacement of the pod has it too, and *lasting* if the next release keeps it as well.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +34,7 @@ impl Selector {
     /// Derives the selector. `own` and `others` are the stable labels of the pods of the workload, and of the other
     /// pods of its namespace.
     pub fn new(own: &BTreeSet<Labels>, mut others: Vec<&Labels>, is_job: bool) -> Self {
+        // A Job is selected only by lasting labels that it has.
         let usable_candidates = |others: &[&Labels]| {
             let mut all = candidates(own, others);
             if is_job {

@@ -88,6 +88,7 @@ impl<'a> Writer<'a> {
             .map(|(spec, number)| SuggestedPolicy {
                 subject: format!("{subject}: domain names"),
                 policy: ClusterNetworkPolicy {
+                    // A ClusterNetworkPolicy has no namespace, so its name contains that of the pods.
                     name: format!("{name}.{}.{number}", self.namespace),
                     spec,
                 },
@@ -107,6 +108,7 @@ impl<'a> Writer<'a> {
         let all_pods = LabelSelector::default();
         let no_ingress = Permissions::default();
         let mut spec = self.build_spec(&name, all_pods, &no_ingress, &dns);
+        // `build_spec` omits a direction without rules, but this policy must isolate the pods in both.
         spec.policy_types = Some(vec!["Ingress".to_owned(), "Egress".to_owned()]);
         self.add(
             "All pods, also future ones: nothing else but DNS".to_owned(),

@@ -215,6 +215,7 @@ impl ReplicationPeer {
                 effects.has_changed |= self.reveal();
             }
         }
+        // A restarted peer must learn this node's state, and after a transfer the owner needs the acknowledgement.
         let needs_reply = message.body.is_request() || is_restarted || effects.has_fetched;
         if needs_reply && effects.reply.is_none() {
             effects.reply = Some(self.message(own, Body::Status).encode());
@@ -225,6 +226,7 @@ impl ReplicationPeer {
     /// Does what the body of a message asks for.
     fn apply_body(&mut self, own: &OwnTable, message: &Message, effects: &mut Effects) {
         match message.body {
+            // The peer has another table than the copy, so this node begins to fetch it.
             Body::Query if self.held() != Some(message.hash) && self.transfer.is_none() => {
                 self.transfer = Some(Transfer {
                     hash: message.hash,
@@ -314,6 +316,7 @@ impl ReplicationPeer {
             return;
         }
         transfer.bytes.extend_from_slice(chunk);
+        // Only the last chunk is shorter than the maximum. An oversized table ends the transfer, and fails to decode.
         let has_more = chunk.len() == MAX_PAYLOAD && transfer.bytes.len() <= MAX_TABLE_SIZE;
         if has_more {
             effects.continues_transfer = true;

@@ -224,7 +224,7 @@ fn network_label(name: &str) -> String {
     format!("network {name}")
 }
 
-/// The label of a member whose networks this node has not acknowledged.
+/// The label of a member whose networks the node `name` has not acknowledged.
 fn node_label(name: &str) -> String {
     format!("{UNACKNOWLEDGED} by {name}")
 }

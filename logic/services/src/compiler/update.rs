@@ -4,6 +4,11 @@
 //! 2. A job is compiled to steps, each of which sets or removes the claim for one frontend. Steps are taken until
 //!    the portion is full.
 //! 3. Each touched frontend gets its owner, and the differences of the routes become the [`Changes`].
+//!
+//! A *frontend* is an address, protocol and port. Each Service *claims* its frontends with a *route*, which says where
+//! new connections go; of several claims, that of the *owner* applies. A route becomes *elements* of nftables sets,
+//! some of which it *shares* with other routes. The *budget* refuses the largest Services if there are too many
+//! elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +36,8 @@ impl Compiler {
         let previous_environment = self.apply_environment();
         self.schedule_changes();
         changes.has_new_inputs = previous_environment.is_some() || self.has_backlog();
-        // The shared elements of all routes depend on the pod CIDRs.
+        // The shared elements of all routes depend on the pod CIDRs. After a change, all routes are counted again in
+        // one portion, because the next one does not know the previous CIDRs.
         let has_new_cidrs = previous_environment
             .as_ref()
             .is_some_and(|previous| previous.pod_cidrs != self.environment.pod_cidrs);
@@ -124,6 +130,7 @@ impl Compiler {
                 .as_ref()
                 .or_else(|| owners_before_restart.get(&frontend));
             let new_route = self.choose_owner(frontend, incumbent, changes);
+            // The old route releases the elements that it has counted, which follow from the previous environment.
             if let Some(route) = &old_route {
                 let environment = previous_environment.unwrap_or(&self.environment);
                 for element in route.shared_elements(frontend, environment) {
@@ -154,6 +161,7 @@ impl Compiler {
         incumbent: Option<&Key>,
         changes: &mut Changes,
     ) -> Option<Route> {
+        // A removed Service can still have claims while its job is in the backlog.
         let created = |key: &Key| {
             self.store
                 .services()
@@ -203,6 +211,7 @@ impl Compiler {
         let affects_all = with_new_nodes != self.environment;
         let old_nodes = &previous.all_node_addresses;
         let new_nodes = &self.environment.all_node_addresses;
+        // Whether a Service may have the address of an API server also depends on the addresses of the nodes.
         let affected = self.store.services().iter().filter(|(_, service)| {
             affects_all
                 || service.addresses().any(|address| {

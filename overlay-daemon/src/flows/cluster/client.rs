@@ -58,7 +58,8 @@ impl FlowClient {
         }
     }
 
-    /// The cause of a failure and its remedy, for the operator.
+    /// The cause of a failure and its remedy, for the operator. With a nodes file, keys are copied by hand, so the
+    /// remedy shows the public key of this node.
     pub fn explain(&self, failure: &NodeFailure) -> String {
         let static_key = self.key.as_ref().filter(|_| self.is_static);
         failure.explain(self.port, static_key.map(PrivateKey::public))
@@ -71,6 +72,7 @@ impl FlowClient {
             .await
             .map_err(NodeFailure::Exchange)?;
         report.shift(-offset);
+        // The report is listed under the name whose key was verified, whatever name it states.
         report.coverage.node = node.name.as_str().into();
         Ok(report)
     }
@@ -113,6 +115,7 @@ impl FlowClient {
     /// comes first, because firewalls between the nodes let it pass. The underlay also works while the overlay is
     /// broken.
     async fn connect(&self, node: &Node) -> io::Result<TcpStream> {
+        // The first address of a pod CIDR belongs to the VXLAN device of its node.
         let overlay = node.pod_cidrs.iter().find_map(|cidr| {
             let own = same_family(&self.membership.own_cidrs, *cidr)?;
             Some((Some(own.network()), cidr.network()))

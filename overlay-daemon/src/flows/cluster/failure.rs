@@ -72,6 +72,7 @@ impl NodeFailure {
     }
 }
 
+/// Whether the other node has ended the TLS handshake because it does not accept the key of this one.
 fn is_access_denied(error: &io::Error) -> bool {
     tls_error(error)
         == Some(&rustls::Error::AlertReceived(

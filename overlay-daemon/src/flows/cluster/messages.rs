@@ -24,7 +24,7 @@ pub(super) struct Greeting {
 pub(super) struct PeerRequest {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Asks for the open connections too. 8ead46c2 ignores this field and the next.
+    /// Asks for the open connections too. The release 0.1.0 ignores this field and the next.
     #[serde(default)]
     pub open: bool,
     /// With a question, the response is an [`Answer`](::flows::Answer) instead of a report.

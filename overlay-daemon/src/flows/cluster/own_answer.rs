@@ -39,6 +39,7 @@ pub(super) async fn of(state: &State, question: Question) -> Answer {
         return Answer::Unknown("its daemon is ending".into());
     };
     let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
+    // The node drops the packets of an address in its pod CIDRs that no admitted pod has, before any policy applies.
     let is_pod = |address: IpAddr| {
         cidrs
             .iter()

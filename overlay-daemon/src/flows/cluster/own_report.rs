@@ -6,7 +6,8 @@ use super::messages::PeerRequest;
 use crate::core::State;
 use crate::flows::{open, recorder};
 
-/// The flows and pods of this node in the request's period. `None` if the daemon is about to exit.
+/// The flows of this node in the request's period, and its current pods, each with the time since which it has its
+/// address (a *tenancy*). The result is never `None`, because the listing of a node has exactly one coverage.
 pub(super) async fn collect(state: &State, request: PeerRequest) -> Option<NodeReport> {
     let filter = Filter {
         since: request.since,
@@ -20,6 +21,8 @@ pub(super) async fn collect(state: &State, request: PeerRequest) -> Option<NodeR
     };
     let tenancies = recorder::tenancies(state).await;
     let mut listing = recorder::listing(state, &filter).await;
+    // The asking node compares this time with the beginning of the records, to tell whether they cover the life of each
+    // pod.
     let oldest_pod = if request.open {
         tenancies.iter().map(|tenancy| tenancy.from).min()
     } else {

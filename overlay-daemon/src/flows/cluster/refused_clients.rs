@@ -33,6 +33,7 @@ pub(super) fn run(state: State) -> impl Future<Output = Infallible> {
             let asked = record(&state, std::mem::take(&mut waiting)).await;
             sleep(PAUSE * asked).await;
         }
+        // The queue is closed, so no further flow arrives.
         std::future::pending().await
     }
 }
@@ -51,6 +52,7 @@ async fn record(state: &State, waiting: Vec<Unnamed>) -> u32 {
         .iter()
         .filter(|node| names.contains(node.name.as_str()))
         .take(MAX_NODES)
+        // A report without flows still has the tenancies: which pod has which address, and since when.
         .map(|node| timeout(TIMEOUT, client.ask(node, PeerRequest::without_flows())))
         .collect();
     let asked = requests.len() as u32;

@@ -49,6 +49,7 @@ pub(super) async fn run(state: State, number: u16) -> Result<(), Problem> {
         .await;
     let acceptor =
         tls::acceptor(&key, membership.clone()).map_err(|error| Problem::new("TLS", error))?;
+    // The text tells the operator the consequence if the port cannot be bound.
     let port = Binding::new(
         node_api::ports::FLOWS,
         number,
@@ -119,6 +120,7 @@ impl FlowServer {
     }
 }
 
+/// Whether this is the address of a peer's VXLAN device, which is the first of its pod CIDR.
 fn is_overlay_address(membership: &Membership, address: IpAddr) -> bool {
     let mut cidrs = membership.nodes.iter().flat_map(|node| &node.pod_cidrs);
     cidrs.any(|cidr| cidr.network() == address)

@@ -1,4 +1,7 @@
 //! Combines logged packets into sightings.
+//!
+//! A *sighting* is a number of connections or refused packets with the same addresses, port and outcome. An *answer* is
+//! the SYN-ACK with which a server accepts a TCP connection. The log prefix of a packet tells which rule has logged it.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -68,6 +71,7 @@ impl LogRule {
             (TRANSLATED, Outcome::Allowed, Some(FLOWS_TABLE)),
             (POLICY_LOG_PREFIX, Outcome::Policy, Some(POLICY_TABLE)),
         ];
+        // A guard, and the isolation of networks, log with their name as the prefix.
         let guards = Guard::ALL
             .iter()
             .map(|guard| guard.name())
@@ -118,6 +122,7 @@ impl Collector {
             prefix: rule.prefix,
             period: time.as_millisecond() / PERIOD,
         };
+        // A new group gets the position behind the last entry.
         let position = *self.positions.entry(group).or_insert(self.entries.len());
         let mut entry = CombinedPackets {
             rule,

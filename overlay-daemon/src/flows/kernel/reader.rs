@@ -54,6 +54,7 @@ impl LogReader {
             bridge: config.bridge.clone(),
             has_history: config.flow_history,
             listener: None,
+            // Drift needs no callback, because `run` checks the table at intervals.
             table: state.shared::<Monitor>().manage(FLOWS_TABLE, || {})?,
             nft: Handle::new()?,
             suppressed: [0; LIMITED.len()],

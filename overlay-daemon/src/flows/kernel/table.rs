@@ -50,6 +50,7 @@ fn add_first_packet_chains(transaction: &mut Transaction, bridge: &str) {
     for (chain, packets) in [
         (POSTROUTING, from_pods()),
         (POSTROUTING, Expr::output_interface(bridge, Op::Equal)),
+        // This chain sees all packets. Only the first of a connection has an unconfirmed conntrack entry.
         (INPUT, Expr::ct_status_unconfirmed().then(from_pods())),
     ] {
         transaction.add_rule(chain, packets.then(Expr::goto(ALLOWED)), None);

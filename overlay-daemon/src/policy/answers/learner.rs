@@ -1,4 +1,7 @@
 //! Decides which answers count, and keeps the kernel's grants up to date.
+//!
+//! The *book* has the DNS answers of each pod. A *grant* is an element of a set in the policies' table that lets a pod
+//! reach an address which it has resolved.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -65,6 +68,7 @@ impl Learner {
             }
             Err(error) => warn!(%error, "pods have to resolve their domain names again"),
         }
+        // This makes the first `refresh_cluster` read the membership.
         membership.mark_changed();
         Self {
             resolvers: Resolvers::new(config, state),
@@ -101,6 +105,7 @@ impl Learner {
             answer
                 .addresses
                 .retain(|(address, _)| is_ordinary(*address) && !cluster.contains(*address));
+            // `domain_min_seconds` keeps an address open for clients that use an answer beyond its TTL.
             for (_, ttl) in answer.addresses.iter_mut() {
                 *ttl = self.min_ttl.max(*ttl);
             }
@@ -141,6 +146,7 @@ impl Learner {
     pub(super) fn sweep(&self, end: &StopSignal) {
         let mut next_dump = Instant::now();
         while end.wait(None, Instant::now() + SWEEP_INTERVAL) {
+            // Only the removal of grants is needed here, not the locked addresses.
             drop(self.refresh_cluster());
             let start = Instant::now();
             self.book.lock().expire(start);
@@ -214,6 +220,7 @@ impl ClusterAddresses {
             .iter()
             .flat_map(|node| &node.pod_cidrs)
             .chain(&membership.own_cidrs);
+        // Only the pod CIDRs outside of the configured cluster CIDRs need an entry of their own.
         let further =
             of_nodes.filter(|cidr| !self.configured.iter().any(|all| all.contains(cidr.ip())));
         let cidrs: Vec<_> = further.chain(&self.configured).copied().collect();

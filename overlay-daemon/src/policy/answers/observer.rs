@@ -1,4 +1,7 @@
 //! Reads copies of the answers that are not held, for the names in flows.
+//!
+//! An answer is *held* in a kernel queue only if its pod has rules with domain names. The others pass at once, and
+//! nflog delivers a copy. The *learner* enters it in the *book*, which has the answers of each pod.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

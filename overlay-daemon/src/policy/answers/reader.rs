@@ -1,5 +1,8 @@
 //! The loop that holds answers. Pods take turns, and a pod that learns new addresses without a pause waits for itself
 //! alone.
+//!
+//! A *held* answer waits in a kernel queue until the learner has written its *grants*, which open its addresses for the
+//! pod. The kernel queues answers only while this loop renews a *lease*, so that a daemon that hangs does not stop DNS.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -46,6 +49,7 @@ pub fn hold(mut queue: HeldPackets, lease: &HoldLease, learner: &Learner, end: &
         if now >= renewal {
             lease.renew();
             renewal = now + HoldLease::INTERVAL;
+            // The state of a pod that has ended is dropped once its packets have passed.
             pods.retain(|pod, waiting| waiting.bytes > 0 || learner.knows(*pod));
         }
         let next = pods
@@ -92,7 +96,8 @@ fn run_round(
 }
 
 impl PodQueue {
-    /// The time until the pod's next turn; `None` without packets.
+    /// The time until the pod's next turn, which is zero unless its transactions are more than `CREDIT` ahead of the
+    /// rate; `None` without packets.
     fn due_in(&self, now: Instant) -> Option<Duration> {
         if self.bytes == 0 {
             return None;

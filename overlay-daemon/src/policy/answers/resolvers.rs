@@ -59,6 +59,7 @@ impl Resolvers {
             Some(cache) => cache.load().unwrap_or_default(),
             None => config.trusted_resolvers.iter().flatten().copied().collect(),
         };
+        // `problem` reports this text only if there is no address.
         let failure = cache
             .is_none()
             .then(|| "\"trusted_resolvers\" is empty".to_owned());
@@ -92,13 +93,14 @@ impl Resolvers {
         has_none.then(|| format!("no resolver is trusted: {failure}"))
     }
 
-    /// Follows the DNS Service. The watch begins when any policy has domain names, which is before its pods come to
-    /// this node.
+    /// Follows the DNS Service. With `flow_history`, the watch begins at once; otherwise when any policy has domain
+    /// names, which is before its pods come to this node.
     pub async fn discover(
         &self,
         client: &Client,
         mut policies: watch::Receiver<Option<PolicyState>>,
     ) -> Infallible {
+        // Without a cache, the resolvers are configured, and there is nothing to discover.
         let Some(cache) = &self.cache else {
             return pending().await;
         };
@@ -126,6 +128,7 @@ impl Resolvers {
                 }
                 _ => {}
             }
+            // A partial list would withdraw the trust from a Service that it has not reached yet.
             if is_complete {
                 self.set_addresses(services.values().flatten().copied().collect(), cache);
             }

@@ -1,4 +1,7 @@
 //! The nftables table `inet heddle_domains`. It sees an answer after NAT, with the source that the pod has asked.
+//!
+//! To *hold* an answer is to pass it to a queue, from which the daemon releases it when its addresses are open for the
+//! pod. The *lease* is a set whose only element, the number 0, expires unless the daemon renews it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -172,7 +175,8 @@ impl AnswerTable {
                 TO_PODS,
                 Expr::ct_direction_reply().then(Expr::goto(ANSWERS)),
             ),
-            // A node-local cache bypasses connection tracking.
+            // A node-local cache bypasses connection tracking. The input index 0 means that this host has sent the
+            // packet.
             (
                 TO_PODS,
                 Expr::ct_state_untracked()

@@ -5,6 +5,9 @@
 //! - A plugin or a peer has reported a new sandbox with the address, and the API server only knows the previous pod.
 //! - The statuses of several pods have the address.
 //! - The pod of another node is being deleted: its node releases the address before the API server learns that.
+//!
+//! A *sighting* is a connection as the kernel has reported it. A *claimant* of an address is a pod for which the
+//! compiler has that address. The *book* has the DNS answers of the local pods.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -45,6 +48,8 @@ impl Inventory {
     /// The pods, policies and domain names of a sighting. `scope` is that in which the pods are up to date.
     pub fn explain(&self, sighting: &Sighting, scope: PodScope, book: &Book) -> Explanation {
         let mut lookup = book.lookup(sighting.client, sighting.server);
+        // A refusal is explained with the names that were valid for a new connection, and may mention an untrusted
+        // resolver. For an allowed one, an answer may have expired since, so all names count.
         let names = if sighting.outcome == Outcome::Policy {
             lookup.valid_names()
         } else {
@@ -68,6 +73,7 @@ impl Inventory {
         if let Some(handover) = handover.filter(|handover| time < handover.time) {
             return handover.previous.clone().map_or(Owner::Unknown, Owner::Pod);
         }
+        // What is known of a remote pod is current only while the pods of the whole cluster are watched.
         let is_certain = |pod: &Pod| {
             pod.is_local
                 || (scope == PodScope::Cluster && !self.doubts.terminating.contains(&pod.uid))
@@ -171,6 +177,7 @@ impl Inventory {
     /// Records that `address` passes to the pod `uid` now: which local pod had it, and which other pods still claim it.
     fn hand_over(&mut self, address: IpAddr, uid: &str) {
         let owner = self.only_claimant(address).filter(|pod| pod.is_local);
+        // If the previous pod has already ended, `retire` has recorded it in the last handover.
         let retired = || self.doubts.handovers.get(&address)?.previous.clone();
         let others = self
             .compiler
