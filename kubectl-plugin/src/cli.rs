@@ -2,6 +2,9 @@
 //!
 //! `arguments` parses the command line into a [`Call`]. A [`Session`] translates its names to nodes and addresses, and
 //! a [`Runner`] executes `heddle` there: in the daemon's container, or in a privileged pod.
+//!
+//! `Call::arguments` repeats the user's command and options for `heddle` on a node. It leaves out the operands, and the
+//! options in the list that it is given.
 
 mod arguments;
 mod files;
@@ -49,6 +52,7 @@ async fn execute(call: Call) -> Result {
         format,
     }) = call.own
     {
+        // `version --client` asks no daemon, and so needs no kubeconfig.
         return version::run(None, None, format).await;
     }
     let options = &call.options;
@@ -129,6 +133,7 @@ impl Session<'_> {
                 if let Some(subject) = call.text("subject") {
                     arguments.push(subject);
                 }
+                // With `heddle cluster flows`, one daemon collects the flows of all nodes.
                 if self.node.is_none() {
                     arguments.insert(0, "cluster".into());
                 }
@@ -194,6 +199,7 @@ impl Session<'_> {
     /// Runs a command that has no end, and again whenever its container has ended. The command is repeated only if it
     /// has ever printed a line: before that, a failure is more likely a mistake of the user.
     async fn follow(&self, command: Vec<String>) -> Result {
+        // `heddle remote attached` ends the command when this client has left, which the runtime would not do.
         let mut arguments = Vec::from(["remote", "attached", "--"].map(String::from));
         arguments.extend(command);
         let runner = self.daemon_runner();
@@ -217,6 +223,7 @@ impl Session<'_> {
                 return result;
             };
             tokio::time::sleep(RECONNECTION_DELAY).await;
+            // The next attempt also asks for the flows that were missed meanwhile.
             if self.call.names == ["flows"] {
                 let missed_seconds = interrupted_at.elapsed().as_secs() + OVERLAP_SECONDS;
                 arguments.retain(|argument| !argument.starts_with("--since="));
@@ -264,6 +271,7 @@ impl Session<'_> {
         // clap requires both operands.
         let from = self.call.text("from").unwrap_or_default();
         let to = self.call.text("to").unwrap_or_default();
+        // The word "node" stands for the node itself as the source, whose address the trace finds there.
         let source = if from == "node" {
             Host {
                 addresses: Vec::new(),
@@ -296,6 +304,7 @@ impl Session<'_> {
         let protocol = call.text("proto").unwrap_or_default();
         let source = self.resolver.host(&from).await.map_err(failure)?;
         let found = self.resolver.end(&to).await;
+        // Names of objects can have dots too, so the text counts as a domain name only if it names no object.
         let is_no_object = matches!(found, Err(Error::UnknownEnd { .. } | Error::InvalidEnd(_)));
         let is_domain_name = is_no_object && to.contains('.') && !to.contains('/');
         if is_domain_name && let Some(node) = &source.node {

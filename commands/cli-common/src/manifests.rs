@@ -67,6 +67,7 @@ pub fn read(bytes: &[u8], namespace: &str) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     for (position, object) in (1..).zip(objects(bytes)?) {
         let description = describe(&object, position);
+        // `parse_policy` consumes the object, so what is needed of other kinds is read first.
         let name = object["metadata"]["name"].as_str().map(str::to_owned);
         let is_namespace = object["kind"] == "Namespace";
         match parse_policy(object, namespace) {
@@ -170,6 +171,8 @@ fn policy_kind(object: &Value) -> Result<Option<PolicyKind>, Mistake> {
     let api_version = object["apiVersion"].as_str().ok_or_else(missing)?;
     let group = api_group(api_version);
 
+    // A group such as `projectcalico.org` has a NetworkPolicy of its own. A group without a dot, or with "k8s" in it,
+    // is an outdated or misspelt one of Kubernetes.
     let is_of_other_project = group.contains('.') && !group.contains("k8s");
     if let Some(kind) = PolicyKind::ALL
         .into_iter()

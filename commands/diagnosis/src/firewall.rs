@@ -86,6 +86,7 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 /// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = config.wireguard_ports();
+    // With required encryption, the overlay uses only WireGuard, whose ports are listed above.
     if config.encryption != Encryption::Required {
         ports.extend([config.vxlan_port, config.probe_port]);
     }
@@ -106,6 +107,7 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
         ports.push(config.gossip_port);
     }
     let mut routers = config.bgp.iter().flat_map(|bgp| &bgp.peers);
+    // This node connects to its routers itself, except to those that are marked as passive.
     if routers.any(|router| router.passive) {
         ports.push(BGP.fixed_number());
     }

@@ -83,6 +83,7 @@ impl Inventory {
             .filter_map(owner)
             .map(identity::host_link_name)
             .collect();
+        // Host ends are named `veth…`. Other links with a label, such as ifb devices, have no lease of their own.
         self.labels
             .keys()
             .filter(|name| name.starts_with("veth") && !leased.contains(*name))

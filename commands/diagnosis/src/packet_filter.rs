@@ -85,6 +85,7 @@ pub fn refusing_chains(
 ) -> netlink::Result<Vec<ForeignChain>> {
     let family = IpFamily::of(packet.source);
     let mut found = Vec::new();
+    // The last argument excludes Heddle's own tables, whose names all begin with that of `TABLE`.
     for chain in foreign_rules::refusing_chains(nft, hook, packet, TABLE.name)? {
         let filter = nft::Table {
             family: chain.family,
@@ -120,6 +121,7 @@ fn refusing_legacy_chain(
     let Some(refusal) = table.refusal(hook, packet) else {
         return Ok(None);
     };
+    // The table `filter` has no chain at the hook prerouting, so any other refusal is one of INPUT.
     let name = if hook == FilterHook::Forward {
         "FORWARD"
     } else {
@@ -152,7 +154,7 @@ impl ForeignChain {
         }
     }
 
-    /// Whether the packet is refused by the policy of FORWARD in the nftables variant of iptables.
+    /// Whether the packet is refused by the policy of FORWARD, and not by a rule, in the nftables variant of iptables.
     pub fn is_forward_policy(&self) -> bool {
         let is_iptables = matches!(self.table_family, Some(Family::Ipv4 | Family::Ipv6));
         is_iptables

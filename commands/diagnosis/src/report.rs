@@ -127,6 +127,7 @@ fn write(
     to: &mut dyn Write,
     stamp: Stamp,
 ) -> io::Result<()> {
+    // After a rotation, the daemon's state has gossip keys that the configuration lacks.
     let rotated = keys_in_force(config);
     let configured_secrets = config.keys.iter().map(|key| key.reveal());
     let rotated_secrets = rotated.iter().flatten().map(|key| key.reveal());
@@ -254,7 +255,7 @@ struct Archive<'a> {
 }
 
 impl Archive<'_> {
-    /// Adds a file, and removes the secrets of the configuration from its text, whichever program wrote them there.
+    /// Adds a file, and removes the gossip keys from its text, whichever program wrote them there.
     fn add(&mut self, file: &str, text: &str) -> io::Result<()> {
         let mut redacted = text.to_owned();
         for secret in &self.secrets {

@@ -100,6 +100,7 @@ pub fn trace(
     let (src, dst) = match &source {
         Some(source) => addresses(source, &destination)?,
         None => {
+            // An end has at least one address.
             let dst = destination.addresses[0];
             let preferred_source = route.route_to(dst)?.and_then(|found| found.src);
             // Without a route there is no source address. The trace then ends at the missing route.
@@ -120,6 +121,7 @@ pub fn trace(
         is_masqueraded: false,
     };
     let local_destination = destination.is_local().then_some(destination);
+    // `step` alone does not tell whether the packet arrives: for a Service, it is the result for only one backend.
     let step = tracer.run(source, dst, local_destination);
     let is_lost = tracer.hops.iter().any(|hop| hop.problem.is_some());
     let misses_backend = tracer
@@ -228,6 +230,7 @@ impl Tracer<'_> {
         } = proxied;
         self.is_masqueraded = masquerades_all;
         let is_own = service.mode == ProxyMode::Heddle;
+        // The hops so far are set aside, so that `self.hops` collects those of one backend at a time.
         let common_hops = std::mem::take(&mut self.hops);
         let mut kept: Option<BackendTrace> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {
@@ -280,6 +283,7 @@ impl Tracer<'_> {
     ) -> Step {
         let backend = TraceEnd::at(to.ip());
         let local_pod = backend.is_local().then_some(backend);
+        // A backend that responds directly across the bridge bypasses the node's routing, and so the translation.
         if let Some(bridge) = client_bridge
             && let Some(pod) = &local_pod
         {

@@ -3,6 +3,9 @@
 //! Docker does not tell for which container it requests an address. Its own IPAM gives each network the lowest free subnet, and each
 //! container the lowest free address in it, on which many projects rely. Here, all networks share one range. So each network gets the
 //! lowest free pool, and a pool is the list of the addresses that its containers have had, of which a container gets the first free one.
+//!
+//! An entry of that list is a slot: the addresses of one endpoint, which is Docker's term for an interface of a
+//! container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -58,6 +61,7 @@ impl Pools {
 
     /// Takes the lowest free pool for a new network.
     pub fn take(&mut self) -> PoolId {
+        // A pool's number is written into its id in place of an address, and is no address range.
         let mut number = 1;
         while self
             .stored
@@ -130,7 +134,8 @@ impl Pools {
         self.store();
     }
 
-    /// Records the end of an endpoint that has not requested its addresses.
+    /// Records when a slot has become free, by which `choose` recognizes a restart. Addresses that the user has chosen
+    /// with `--ip` are no slot, so the caller leaves them out.
     pub fn release(&mut self, slot: Slot, now: Instant) {
         self.released
             .retain(|_, released| now.duration_since(*released) < LONG_FREE);

@@ -3,6 +3,8 @@
 //! Before version 26, dockerd forwards the queries of such a container to a loopback resolver of the host, from the host's namespace
 //! (CVE-2024-29018). The host stops those that [`queries`](super::queries) has marked. So this table lets no others reach Docker's
 //! resolver: none by TCP, and none to the resolver's real port.
+//!
+//! An internal container is one that is only in internal networks, whose containers may reach only each other.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,6 +48,8 @@ impl Confinement {
             && chosen_servers.as_ref().is_none_or(Vec::is_empty);
         let mut nft = Handle::in_netns(&netns)?;
         nft.commit_with_retry(TABLE, |nft, transaction| {
+            // The generation is read first, so that a change after `has_table` fails the commit, which is then
+            // repeated.
             let generation = nft.generation()?;
             let exists = nft.has_table(TABLE)?;
             if exists && !may_leak {
@@ -83,6 +87,7 @@ fn has_loopback_resolver() -> bool {
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
     transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
+    // Only the DNS messages that `queries` has marked for a repetition pass. TCP is rejected, and other UDP is dropped.
     for rule in [
         Expr::dns_message_to_be_repeated().then(Expr::accept()),
         Expr::reject_tcp(),

@@ -1,4 +1,5 @@
-//! The endpoints of one container.
+//! The endpoints of one container. An endpoint is Docker's term for one interface of a container. Docker itself adds
+//! only the first one to the container; the driver adds the others, which are called additional.
 
 use itertools::Itertools;
 
@@ -38,13 +39,15 @@ impl Container {
             .all(|endpoint| endpoint.details.networks.are_default())
     }
 
+    /// Whether the container is only in internal networks, whose containers may reach only each other.
     pub fn is_internal(&self) -> bool {
         self.endpoints
             .iter()
             .all(|endpoint| endpoint.details.networks.are_internal())
     }
 
-    /// Whether Join has named no gateway, so that Docker takes care of the container's ports.
+    /// Whether the driver's response to Docker's call Join has named no gateway, because the container has exposed or
+    /// published ports. Docker then also connects it to `docker_gwbridge`, and publishes the ports there.
     pub fn leaves_ports_to_docker(&self) -> bool {
         self.first().details.leaves_ports_to_docker
     }

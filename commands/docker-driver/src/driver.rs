@@ -1,4 +1,5 @@
-//! The life of an endpoint. All functions block.
+//! The life of an endpoint, which is Docker's term for one interface of a container. A container is identified by its
+//! sandbox, the path of its network namespace. All functions block.
 //!
 //! | call or event | action | file |
 //! |---|---|---|
@@ -63,6 +64,7 @@ impl Driver {
         };
         driver.delete_without_link()?;
         for endpoint in driver.endpoints.lock().values() {
+            // Docker binds the ports that it publishes. For the others, the previous driver's sockets are closed.
             if !endpoint.details.leaves_ports_to_docker {
                 driver.host.hold_ports(endpoint, &endpoint.mappings());
             }

@@ -92,6 +92,7 @@ impl Details {
 
 impl Endpoint {
     pub fn new(mac: Mac, pool: PoolId) -> Self {
+        // These become `CNI_ARGS`. Without `IgnoreUnknown`, a plugin rejects the arguments that it does not know.
         let args = vec![
             ("IgnoreUnknown".to_owned(), "1".to_owned()),
             ("MAC".to_owned(), mac.to_string()),
@@ -125,6 +126,7 @@ impl Endpoint {
         endpoints.collect()
     }
 
+    /// Writes the endpoint into the runtime's cache, with `details` as one more capability argument.
     pub fn save(&self, runtime: &Runtime, list: &Conflist) -> cni::Result<()> {
         let mut conf = self.conf.clone();
         let details = serde_json::json!(self.details);
@@ -140,7 +142,7 @@ impl Endpoint {
         self.details.id.as_deref() == Some(id)
     }
 
-    /// Makes ADD lease these addresses, and any ones of the other families.
+    /// Makes ADD lease these addresses, and any ones of the other families. An empty list withdraws the request.
     pub fn request(&mut self, addresses: &[IpAddr]) {
         self.conf.args.retain(|(key, _)| key != ADDRESS_ARG);
         if !addresses.is_empty() {
@@ -171,7 +173,8 @@ impl Endpoint {
         }
     }
 
-    /// The addresses that Docker configures.
+    /// The addresses that Docker configures. ADD leases one of each family of the node, also if Docker's network has no
+    /// IPv6.
     pub fn ips(&self) -> impl Iterator<Item = &IpConfig> {
         let ips = self.result.ips.iter();
         ips.filter(|ip| ip.address.is_ipv4() || self.details.has_ipv6)
@@ -188,6 +191,7 @@ impl Endpoint {
         PortMapping::all_of(&self.conf)
     }
 
+    /// Replaces the host ports in the arguments for `portmap`. The caller runs the plugin, and saves the endpoint.
     pub fn set_mappings(&mut self, mappings: &[PortMapping]) {
         let arguments = &mut self.conf.capability_args;
         arguments.remove(port_mapping::CAPABILITY);
@@ -206,7 +210,7 @@ impl Endpoint {
 
     /// Each address of the endpoint with the daemon's DNS server for it, to which the forwarded queries are to go.
     /// Empty for a container that runs its own name server: that server would pass the mark of
-    /// [`queries`](super::queries) on.
+    /// [`queries`](super::queries) on. Also empty if the container's servers are unknown.
     pub fn name_servers(&self) -> Vec<(IpAddr, IpAddr)> {
         let chosen = self.details.dns.as_ref();
         if chosen.is_none_or(|servers| servers.iter().any(IpAddr::is_loopback)) {

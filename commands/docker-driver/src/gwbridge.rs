@@ -78,7 +78,7 @@ impl Gwbridge {
         is_new
     }
 
-    /// Creates the table if it is missing.
+    /// Creates the table if it is missing. Call this before a container gets an interface in `docker_gwbridge`.
     pub fn guard(&self) -> Result<(), Error> {
         let mut content = self.content.lock();
         content.is_needed = true;
@@ -89,8 +89,8 @@ impl Gwbridge {
         Ok(())
     }
 
-    /// Replaces the translations that lead to these endpoints. `wanted` has pairs of an address in `docker_gwbridge`
-    /// and its target in the cluster.
+    /// Replaces the translations that lead to these endpoints, the interfaces of a container. `wanted` has pairs of an
+    /// address in `docker_gwbridge` and its target in the cluster; an empty list removes the translations.
     pub fn lead(&self, endpoints: &[Endpoint], wanted: &[(IpAddr, IpAddr)]) -> Result<(), Error> {
         let mut content = self.content.lock();
         let mut new = content.translations.clone();
@@ -118,6 +118,7 @@ impl Gwbridge {
         content.is_needed = true;
         let mut nft = Handle::new()?;
         match nft.commit(&transaction) {
+            // The table, or an element to delete, does not exist. Then the whole table is written.
             Err(error) if error.is_not_found() => self.replace(&mut nft, &content),
             committed => Ok(committed?),
         }
@@ -139,8 +140,10 @@ impl Gwbridge {
         Ok(())
     }
 
+    /// Writes the whole table in one transaction.
     fn replace(&self, nft: &mut Handle, content: &Content) -> Result<(), Error> {
         let mut transaction = Transaction::new(TABLE);
+        // Adding the table first lets the deletion succeed if there is none.
         transaction.add_table();
         transaction.delete_table();
         self.define(&mut transaction, &content.link_name);

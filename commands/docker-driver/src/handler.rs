@@ -1,4 +1,7 @@
 //! The response to each call of Docker. Work that blocks runs in the [`Driver`], on another thread.
+//!
+//! An endpoint is Docker's term for one interface of a container. The driver itself creates the network `heddle`, and
+//! marks it with the option `MANAGED`. All other networks are those of a user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +110,7 @@ impl Handler {
                 json!({})
             }
             Call::Unpublish(old) => {
+                // An empty list removes the endpoint's ports.
                 driver
                     .call(move |driver| driver.publish(&old.id, &[]))
                     .await?;
@@ -123,6 +127,7 @@ impl Handler {
         Ok(response)
     }
 
+    /// CreateEndpoint. For a user's network, this first finds the network of the cluster for which Docker's id stands.
     async fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
         let endpoint = self
             .driver
@@ -142,6 +147,7 @@ impl Handler {
 
     /// Leases an address. Within [`BOOT_TIMEOUT`], the request is repeated while the node is not ready.
     async fn request_address(&self, request: AddressRequest) -> Result<IpNetwork, Error> {
+        // A request without a MAC is not for an endpoint, but for the gateway or an auxiliary address.
         let mac = request
             .options
             .mac
@@ -175,6 +181,8 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     let cidr = if is_of_user {
         network::pool_of_user(request, &driver.host.node()?.cidrs)?
     } else {
+        // The network `heddle` is created with the node's CIDRs. A request without one is that of Docker before 28,
+        // which wants an IPv4 pool even if the node has none.
         request.pool.ok_or(Error::NeedsIpv4)?
     };
     // IPv6 needs no numbered pool: the request for the IPv4 address leases both addresses.
@@ -201,7 +209,8 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
 fn join_response(joined: &Joined) -> Value {
     let endpoint = &joined.endpoint;
     let names_gateway = !endpoint.details.leaves_ports_to_docker;
-    // Docker could not set a gateway before the interface exists.
+    // Docker could not set a gateway before the interface exists. `DisableGatewayService` keeps Docker from connecting
+    // the container to `docker_gwbridge` for lack of a gateway.
     if joined.is_deferred {
         return json!({"DisableGatewayService": names_gateway});
     }

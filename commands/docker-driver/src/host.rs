@@ -1,4 +1,7 @@
 //! What the driver needs from the kernel, the plugins and the daemon. `system` implements it, and the tests have a fake.
+//!
+//! An endpoint is Docker's term for one interface of a container. Docker publishes ports through a further interface in
+//! its network `docker_gwbridge`.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -129,7 +132,8 @@ impl NodeNetwork {
     pub fn of(list: &Conflist) -> Result<Self, Error> {
         let list: Value = serde_json::from_slice(&list.bytes)?;
         let bridge = &list["plugins"][0];
-        // A subnet that is no CIDR is skipped: ADD reports it.
+        // `ranges` has one set for each pod CIDR, with that CIDR as its first range. A subnet that is no CIDR is
+        // skipped: ADD reports it.
         let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
         Ok(Self {
             cidrs: sets
@@ -140,7 +144,8 @@ impl NodeNetwork {
         })
     }
 
-    /// Whether a container without `--ip` may get the address.
+    /// Whether a container without `--ip` may get the address: it is in a pod CIDR, after the gateway and the reserved
+    /// addresses.
     pub fn is_dynamic(&self, address: IpAddr) -> bool {
         let number = |address| match address {
             IpAddr::V4(address) => u128::from(address.to_bits()),

@@ -102,6 +102,7 @@ impl Inspection {
         let connection = networks
             .values()
             .find(|connection| connection.endpoint == endpoint)?;
+        // Docker's API puts a slash before the name. The container's own name must be the first one.
         let mut names = vec![self.name.trim_start_matches('/').to_owned()];
         names.extend(connection.aliases.iter().cloned());
         names.push(self.config.hostname.clone());

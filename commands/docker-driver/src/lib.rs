@@ -106,6 +106,7 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
         has_removed = removed?;
     }
     server::remove_socket()?;
+    // With empty lists of endpoints and containers, these two calls remove the files and the table.
     daemon_files::write(&config.run_dir, &[])?;
     queries::remove_former_table(&[])?;
     gwbridge::remove()?;

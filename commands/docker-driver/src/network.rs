@@ -1,4 +1,7 @@
 //! The driver's networks in Docker, and the containers in them.
+//!
+//! Each one stands for a network of the cluster: a named group of containers, on any node, that may reach each other.
+//! The driver itself creates the default network, `heddle`; all others are those of a user.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,7 +45,8 @@ pub struct Member {
 }
 
 impl Network {
-    /// The network of the cluster for which this network of Docker stands.
+    /// The network of the cluster for which this network of Docker stands. Its name is that of the option `name`, or
+    /// else Docker's name, which is made valid if necessary.
     pub fn in_cluster(&self) -> Result<Networks, Error> {
         let access = Access::of_flag(self.internal);
         if let Some(name) = self.options.get(NAME_OPTION) {
@@ -54,7 +58,7 @@ impl Network {
         }
     }
 
-    /// The link of a network of the bridge driver.
+    /// The link of a network of the bridge driver. Unless an option names it, Docker uses the beginning of the id.
     pub fn link_name(&self) -> String {
         let chosen = self.options.get(LINK_OPTION).cloned();
         chosen.unwrap_or_else(|| format!("br-{:.12}", self.id))
@@ -119,6 +123,7 @@ pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetw
 
 /// The first option of the request that asks for other addresses than those of the pod CIDR `own`, as text for the user.
 fn refused_option(request: &PoolRequest, own: IpNetwork) -> Option<String> {
+    // The prefix length 0 is that of 0.0.0.0/0, which the driver itself gives to a user's network.
     if let Some(pool) = request.pool
         && pool != own
         && pool.prefix() > 0

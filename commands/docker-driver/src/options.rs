@@ -31,6 +31,7 @@ const SOME_VALUES: [(&str, &[&str]); 8] = [
 
 /// Checks the IPAM driver and the options of a new network. `mtu` returns the MTU of this node's containers.
 pub fn validate(network: &NewNetwork, mtu: impl Fn() -> Result<u64, Error>) -> Result<(), Error> {
+    // The address space of a pool shows which IPAM driver has provided it.
     let mut pools = network.ipv4_pools.iter().chain(&network.ipv6_pools);
     if pools.any(|pool| pool.address_space != NAME) {
         return Err(Error::OtherIpam);

@@ -1,6 +1,10 @@
 //! Makes a container in several networks connect from its address in the server's network, as with the subnets of Docker's bridges.
 //!
 //! The daemon lists the members of these networks in a file. A thread follows the file, and keeps a route to each member in the containers.
+//!
+//! A network is a named group of containers. The first interface of a container is the one that Docker has added; those
+//! of its further networks are additional. All have addresses of the node's pod CIDR, so only a route to each single
+//! member selects the right one.
 
 use std::collections::BTreeMap;
 
@@ -177,6 +181,7 @@ impl FollowedContainer {
             multihoming::route_peers(&mut handle, &routes)
         };
         self.applied = match apply() {
+            // Routes are left out while their interface is missing, so an incomplete update is repeated too.
             Ok(is_complete) => is_complete.then_some(hash),
             // The container may be starting or ending.
             Err(error) => {
@@ -233,6 +238,7 @@ impl RoutedInterface {
                 .ips()
                 .filter_map(|ip| Some((ip.address, ip.gateway?)))
                 .collect(),
+            // The routes in the result of ADD, other than the default routes, lead to cluster CIDRs.
             cluster_cidrs: destinations.filter(|range| range.prefix() > 0).collect(),
         }
     }

@@ -1,4 +1,8 @@
 //! Selects the ports that `portmap` leads to an endpoint.
+//!
+//! An endpoint is Docker's term for one interface of a container. Docker publishes a container's ports in the network
+//! that has its gateway. That is `docker_gwbridge` if the container's own networks name none. "Requested" ports are
+//! those of `-p`, and "bound" ports those that Docker has published.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,6 +28,7 @@ pub fn mappings(
 ) -> Vec<PortMapping> {
     let bound = container.bound_ports();
     let mappings = match gateway {
+        // The other driver leads the ports to its own interface.
         Gateway::OtherDriver => Vec::new(),
         Gateway::Gwbridge if !bound.is_empty() => bound,
         Gateway::Gwbridge | Gateway::Own => {
@@ -45,6 +50,7 @@ fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMa
             host_ip: request.host_ip.or(ANY_IPV4),
             ..*request
         });
+    // A port that the user has limited to one address must not be opened at all IPv4 addresses.
     let with_address: HashSet<_> = requested
         .iter()
         .filter(|request| request.host_ip.is_some())
@@ -79,6 +85,7 @@ fn for_endpoint(mut mappings: Vec<PortMapping>, endpoint: &Endpoint) -> Vec<Port
             published.contains(&(wildcard, ports(mapping)))
         });
         if is_wildcard && is_in_all_families {
+            // A mapping without an address is for all families. `unique_by` then removes that of the other family.
             mapping.host_ip = None;
         }
     }

@@ -49,8 +49,10 @@ pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<
     let Some(mut nft) = open(endpoint)? else {
         return Ok(false);
     };
+    // There are no servers if names are off, or if the container runs its own name server.
     let servers = endpoint.name_servers();
     nft.commit_with_retry(TABLE, |nft, transaction| {
+        // The generation is read first, so that a change after `has_table` fails the commit, which is then repeated.
         let generation = nft.generation()?;
         let exists = nft.has_table(TABLE)?;
         if servers.is_empty() || (exists && existing == Existing::Keep) {
@@ -87,6 +89,7 @@ fn fill(
     transaction.add_base_chain(SOURCE, Hook::SNAT_POSTROUTING);
     let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
     transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
+    // A program's query has the mark too, but must reach Docker's resolver. Only forwarded queries are redirected.
     transaction.add_rule(REDIRECT, to_resolver().then(Expr::accept()), None);
     for (_, server) in servers {
         let marked = || Expr::marked_dns_query(DNS_PORT);
@@ -124,7 +127,8 @@ pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     Ok(())
 }
 
-/// The driver of 8ead46c2 has redirected the queries of its containers in the host's namespace. Deletes that table when they have ended.
+/// An early driver (8ead46c2) has redirected the queries of its containers in the host's namespace. Deletes that table
+/// when they have ended. Only the endpoints of that driver lack `details.dns`.
 pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
     let mut endpoints = containers.iter().flat_map(Container::endpoints);
     if endpoints.all(|endpoint| endpoint.details.dns.is_some()) {

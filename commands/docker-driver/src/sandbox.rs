@@ -2,6 +2,11 @@
 //!
 //! Docker refuses an interface whose address is covered by a route of the container (`checkRouteConflict`, moby's libnetwork/osl), and all
 //! networks have the node's CIDR. So Docker gets only the first interface, and the driver adds the others.
+//!
+//! An endpoint is Docker's term for one interface of a container. A container with ports `leaves_ports_to_docker`: the
+//! driver names no gateway, so Docker adds an interface in its network `docker_gwbridge`, and publishes the ports
+//! there. That interface would bypass the rules of networks, so the driver unplugs it, and translates its addresses to
+//! those of the port target, the endpoint that gets the ports.
 
 use std::fs::File;
 use std::net::IpAddr;
@@ -74,6 +79,7 @@ impl<'a> Sandbox<'a> {
             let Some(link) = self.link_of(endpoint)?.filter(|link| link.up) else {
                 return Ok(false);
             };
+            // Docker was told no gateway for this interface, so it has added no default route.
             if endpoint.details.leaves_ports_to_docker {
                 self.add_default_routes(endpoint, &link)?;
             }
@@ -90,11 +96,14 @@ impl<'a> Sandbox<'a> {
         let pair = self.gwbridge_pair(gwbridge)?;
         let target = self.container.port_target();
         let is_unplugged = pair.as_ref().is_some_and(|pair| !pair.port.up);
+        // Docker's default route shows that it has set the gateway. None is expected for a container without a port
+        // target, whose networks are all internal, nor after the unplugging, which deletes that route.
         let awaits_gateway = target.is_some() && foreign_routes.is_empty() && !is_unplugged;
         if phase == Phase::Joining && awaits_gateway {
             return Ok(None);
         }
         let Some(pair) = pair else {
+            // The container has no interface in `docker_gwbridge`, so any translations to it are removed.
             gwbridge.lead(self.container.endpoints(), &[])?;
             let is_foreign = foreign_routes.iter().any(|route| route.dst.is_ipv4());
             let gateway = if is_foreign {
@@ -137,6 +146,7 @@ impl<'a> Sandbox<'a> {
         // This name cannot be one that Docker chooses later.
         let name = endpoint.link_name();
         if let Some(outside) = self.host.link(&name)? {
+            // The link keeps its name, and gets an empty alias.
             let request = link::move_to_netns(outside.index, &self.netns, &name, "");
             self.host.execute(vec![request])?;
         }
@@ -209,6 +219,8 @@ impl<'a> Sandbox<'a> {
                     .any(|own| own.has_address(address.network.ip()))
             })
         };
+        // An interface that Docker has added leads to another namespace. It is foreign unless it is one of our
+        // endpoints.
         let is_foreign = |index| {
             let mut from_outside = links.iter().filter(|link| link.peer_netns_id.is_some());
             from_outside.any(|link| link.index == index) && !is_own(index)

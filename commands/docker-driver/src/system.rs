@@ -1,5 +1,8 @@
 //! The real [`Host`]. The plugins run with the daemon's conflist in a scratch namespace, from which each new interface
 //! is moved to the host, where Docker takes it.
+//!
+//! An endpoint is Docker's term for one interface of a container, and a sandbox is the container's network namespace.
+//! The trait `Host` describes what each method does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -57,6 +60,7 @@ pub struct System {
 
 impl System {
     pub fn new(config: &Config) -> Result<Self, Error> {
+        // A driver that was killed has left its namespace.
         Netns::remove(Path::new(SCRATCH))?;
         Ok(Self {
             network: config.network.clone(),
@@ -95,6 +99,7 @@ impl System {
         let link = scratch.link(&endpoint.conf.attachment.ifname)?;
         let index = link.ok_or(Error::UnknownEndpoint)?.index;
         let host = Netns::current()?;
+        // The link gets a name that is unique on the host, and an empty alias.
         let request = link::move_to_netns(index, &host, &endpoint.link_name(), "");
         Ok(scratch.execute(vec![request])?)
     }
@@ -131,6 +136,7 @@ impl Host for System {
     }
 
     fn del(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        // The empty list removes the translations from `docker_gwbridge` to this endpoint.
         self.gwbridge.lead(std::slice::from_ref(endpoint), &[])?;
         let conf = RuntimeConf {
             // Without its host end, `bridge` would delete eth0 in the container, which can belong to another network by now.
@@ -149,12 +155,14 @@ impl Host for System {
     }
 
     fn admit(&self, container: &Container, new: &Endpoint) -> Result<(), Error> {
+        // An address without stored networks is in the default network, so there is nothing to store or wait for.
         if container.is_only_in_default_network() {
             return Ok(());
         }
         let sandbox = new.details.sandbox.clone().unwrap_or_default();
         let key = identity::digest(&sandbox.to_string_lossy(), CONTAINER_KEY_DIGITS);
-        // An endpoint of the default network has no key until the container has another one.
+        // The key tells the daemon which leases belong to one container. An endpoint of the default network has no key
+        // until the container has another endpoint, so its lease is written too.
         let is_outdated = |endpoint: &&Endpoint| {
             endpoint.conf.attachment == new.conf.attachment
                 || endpoint.details.networks.are_default()
@@ -191,6 +199,7 @@ impl Host for System {
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error> {
         let mut endpoints = container.endpoints().iter();
         let has_additional = endpoints.any(|endpoint| endpoint.details.is_additional);
+        // Docker alone sets up a container with one interface and a gateway.
         if has_additional || container.leaves_ports_to_docker() {
             let Some(mut sandbox) = Sandbox::open(container)? else {
                 return Ok(false);
@@ -232,6 +241,7 @@ impl Host for System {
 
     fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping> {
         let mut all = self.held_ports.lock();
+        // The old sockets are closed first, so that the same ports can be bound again.
         all.remove(&endpoint.conf.attachment);
         let held = HeldPorts::take(wanted);
         let mappings = held.mappings.clone();
@@ -240,6 +250,7 @@ impl Host for System {
     }
 
     fn is_free(&self, mapping: &PortMapping) -> bool {
+        // The port is bound, and released at once. `mappings` has it only if that has worked.
         !HeldPorts::take(&[*mapping]).mappings.is_empty()
     }
 

@@ -1,4 +1,5 @@
-//! The work that needs Docker's API, which must not be used within a call: it does not respond while Docker starts containers at boot.
+//! The work that needs Docker's API, and so is done outside of Docker's calls to the driver: the API does not respond
+//! while Docker starts containers at boot.
 //!
 //! An event makes the driver read one container. A pass keeps the network `heddle` in existence, deletes the endpoints that Docker has
 //! forgotten, and reads the containers whose events may have been missed.
@@ -93,6 +94,7 @@ impl Upkeep {
         let events = Events::subscribe(&self.api).await?;
         let version = self.api.version().await?;
         self.driver.host.set_docker_version(&version);
+        // Events may have been missed before the subscription, so the first pass reads all containers again.
         self.forget_readings(|_| true);
         tokio::select! {
             ended = self.follow_events(events) => ended,
@@ -148,6 +150,7 @@ impl Upkeep {
         let known = members()
             .map(|(_, member)| member.endpoint.clone())
             .collect();
+        // An error of the collection is returned last, so that the containers are still read.
         let collected = self.driver.call(move |driver| driver.collect(&known)).await;
 
         let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();

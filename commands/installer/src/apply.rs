@@ -1,4 +1,8 @@
 //! Applies a plan, and rolls it back after an error.
+//!
+//! A plan is the list of steps that give the files their wanted content. The manifest is the file in a plugin directory
+//! that lists what installations have put there. A file is unlisted if it is in place already, but missing in the
+//! manifest. To stage a file is to write it under a temporary name.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -42,6 +46,7 @@ pub fn install(
         if steps.is_empty() {
             report_unchanged(directories, report);
         }
+        // A dry run changes nothing, whatever it has planned.
         return Ok(Outcome::Unchanged);
     }
     let mut installation = Installation {
@@ -139,6 +144,7 @@ impl Installation {
         manifest.extend(steps.iter().map(Step::manifest_entry));
         manifest.extend(unlisted);
         manifest.write()?;
+        // `exists` tells the state before the write. Only from here on has a rollback a manifest to remove.
         self.is_first = !manifest.exists();
         files::sync_dir(bin)?;
 

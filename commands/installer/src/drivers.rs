@@ -41,6 +41,7 @@ pub fn install(program: &Program, options: &Options, report: Report) -> Result<(
     let network = netavark::network_file(options.conflist.as_deref());
     let launcher = standard_names::launcher_in(&directories.bin);
     let mut files = Vec::new();
+    // podman's driver is a link to `heddle-cni`, which needs the plugins beside it and a file for the network.
     if Podman::find().is_some_and(|podman| podman.needs_driver()) {
         directories.reasons.push("podman 5");
         files = plugin_files(&directories.bin, program, launcher.as_deref());

@@ -5,6 +5,10 @@
 //! a temporary name in its directory, and then renames the files. Therefore a file that has its final name is complete, and the
 //! manifest lists it, even if the installation is killed.
 //!
+//! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
+//! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
+//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
+//!
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
 //! - `runtimes`: finds the directories of the runtimes on this machine
@@ -81,6 +85,7 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
         Some(dir) => install_daemon(dir, options, report)?,
         None => Outcome::Unchanged,
     };
+    // The drivers have fixed paths, and `--bin-dir` limits the plugins' installation to one directory.
     if options.bin_dir.is_none() {
         drivers::install(&program, options, report)?;
     }

@@ -53,6 +53,7 @@ impl DirectoryLock {
     pub fn try_new(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(NAME);
         loop {
+            // The flags keep a symbolic link or a FIFO with this name from redirecting or blocking the call.
             let file = File::options()
                 .write(true)
                 .create(true)

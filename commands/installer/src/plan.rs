@@ -1,4 +1,8 @@
 //! The changes that an installation has to make. Files of other programs are not changed, except with `--replace`.
+//!
+//! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
+//! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
+//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -135,6 +139,7 @@ impl Step<'_> {
     pub fn stage(&self) -> Result<StagedFile> {
         let target = self.target();
         match self {
+            // A hard link leaves the original in place until the next step replaces it.
             Self::Backup(path) => StagedFile::hard_link(&target, path),
             Self::Write(_, Content::Link(to)) => StagedFile::symlink(&target, to),
             Self::Write(_, Content::File { bytes, mode, .. }) => {
@@ -222,6 +227,7 @@ pub fn plan<'a>(
         let state = FileState::of(path)?;
         let is_foreign = state != FileState::Absent && !content.owns(&state, path, manifest);
         if is_foreign {
+            // `Other` is a directory, a device or a socket, which is never replaced.
             let may_replace = replace && state != FileState::Other;
             if !may_replace {
                 if content.is_program() {
@@ -231,6 +237,7 @@ pub fn plan<'a>(
                 continue;
             }
             let backup = files::backup_path(path);
+            // A backup of an earlier installation may be overwritten, but no other file with that name.
             if FileState::of(&backup)? != FileState::Absent && !manifest.has_backup(path) {
                 let path = path.clone();
                 return Err(Error::BackupExists { path, backup });

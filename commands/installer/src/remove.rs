@@ -1,4 +1,7 @@
 //! Removes installed files, and restores the files that they replaced.
+//!
+//! The manifest is the file in a plugin directory that lists what installations have put there. A backup is another
+//! program's file that `--replace` has renamed to make room for ours.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,8 +42,8 @@ pub fn uninstall(bin: &Path, dry_run: bool, report: Report) -> Result<bool> {
     Ok(true)
 }
 
-/// As [`uninstall`], for a caller that holds the lock. Returns the directories that the installation created, or `None` if there is
-/// no manifest.
+/// As `uninstall`, but takes no lock and removes no directory. Returns the directories that the installation created,
+/// or `None` if there is no manifest.
 pub fn remove_files(bin: &Path, dry_run: bool, report: Report) -> Result<Option<Vec<PathBuf>>> {
     let manifest = Manifest::read(bin)?;
     if !dry_run {

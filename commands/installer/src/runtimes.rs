@@ -213,6 +213,7 @@ fn find_runtimes() -> Result<Vec<FoundRuntime>> {
         });
     }
     let has_nomad = Path::new(NOMAD).is_dir() || is_in_path("nomad");
+    // podman has no configuration that is read here, so its directory is used only without another runtime.
     if all.is_empty() {
         let bin = podman_bin_dir();
         let reason = match bin {

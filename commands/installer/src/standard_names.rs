@@ -2,6 +2,8 @@
 //!
 //! Other installers write to these names, and `cp` follows links. So each name is a file of its own: a launcher, or a copy of the program
 //! where no launcher would find it.
+//!
+//! A launcher is a file with the one line `#!PROGRAM`, by which the kernel runs `heddle-cni` under the file's name.
 
 use std::fs;
 use std::path::Path;
@@ -32,6 +34,7 @@ fn is_mounted_in_place(dir: &Path, mounts: &str) -> bool {
         dir.starts_with(mount_point).then_some((root, mount_point))
     });
     let innermost = containing.max_by_key(|(_, mount_point)| mount_point.len());
+    // A directory on the root file system also counts, whichever part of a file system is mounted there.
     innermost.is_some_and(|(root, mount_point)| mount_point == "/" || mount_point == root)
 }
 

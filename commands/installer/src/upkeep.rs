@@ -1,6 +1,10 @@
 //! Compares the plugins with the manifest of their directory, and restores those that another program has removed or changed.
 //!
 //! A repair writes only what the manifest lists, and runs no program. A standard name that another installer has taken over stays as it is.
+//!
+//! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
+//! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
+//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -111,6 +115,7 @@ pub fn repair(bin: &Path) -> Result<Vec<Damage>> {
     for damage in &damaged {
         let path = &damage.path;
         files::remove_temporary(path);
+        // The three cases are the program, a prefixed name and a standard name.
         if path.ends_with(program::NAME) {
             let bytes = intact_program(&program::default_path(), path, &manifest)?;
             StagedFile::file(path, &bytes, program::MODE)?.publish()?;
@@ -132,6 +137,7 @@ fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
         return Ok(damaged);
     }
     for path in manifest.installed_files() {
+        // The manifest also lists files elsewhere, and a configuration, whose name has an extension.
         let is_plugin = path.parent() == Some(bin) && path.extension().is_none();
         if is_plugin && let Some(kind) = damage_of(path, manifest)? {
             let path = path.to_owned();
@@ -200,6 +206,7 @@ fn intact_program(source: &Path, installed: &Path, manifest: &Manifest) -> Resul
 
 /// The content with which a standard name is restored: the launcher that an installation wrote, or else a copy of the program.
 fn standard_content(bin: &Path, path: &Path, manifest: &Manifest) -> Result<Vec<u8>> {
+    // A launcher has the path under which the installation knew the directory, which need not be `bin`.
     let dirs = manifest.recorded_dirs().iter();
     let mut launchers = dirs.filter_map(|dir| standard_names::launcher_in(dir));
     if let Some(launcher) = launchers.find(|text| lists_content(manifest, path, text.as_bytes())) {

@@ -7,6 +7,11 @@
 //!
 //! So the changes of a plan can be written in any order, and any of them may fail. A plan for n Services takes O(n log n), whatever the
 //! size of the pools.
+//!
+//! A Service has three lists of addresses: `assigned` are those in its status; `recorded` are those in Heddle's
+//! annotation, which marks them as ours; `promised` are those of writes that were sent and may still take effect. A
+//! holder is a Service that has an address; several can share one. A blocked address gets no new holder. Reserved
+//! addresses are those of Nodes and their pods.
 
 mod free;
 mod holders;
@@ -129,6 +134,7 @@ impl<'a> Allocator<'a> {
     /// Step 1: lets a Service keep those of its addresses that are still valid, and blocks the others.
     fn keep_valid_addresses(&mut self, key: &'a Key, service: &'a Service) -> Allocation<'a> {
         let is_served = self.config.serves_class(service.class.as_deref());
+        // An address is ours if we have recorded it, or if it is in a pool and the Service has our `loadBalancerClass`.
         let is_ours = |address: &IpAddr| {
             let is_recorded = service
                 .recorded
@@ -136,6 +142,8 @@ impl<'a> Allocator<'a> {
                 .is_some_and(|recorded| recorded.contains(address));
             is_recorded || (is_served && self.config.pool_of(*address).is_some())
         };
+        // Any other entry in the status, also a host name, is that of another controller. Promised addresses come from
+        // our own writes, so they need no test.
         let is_foreign = service.has_hostname || !service.assigned.iter().all(is_ours);
         let request = if is_served && !is_foreign {
             service.request.as_ref()
@@ -182,6 +190,7 @@ impl<'a> Allocator<'a> {
         }
         self.holders.add(address, allocation.key, request);
         allocation.addresses.push(address);
+        // A Node that reports the address later does not take it away from the Service, which only gets a warning.
         if self.reserved.contains(address) {
             allocation.problem = Some(AllocationProblem::ClaimedByNode(address));
         }
@@ -243,6 +252,7 @@ impl<'a> Allocator<'a> {
         allocation: &mut Allocation,
     ) -> Result<(), AllocationProblem> {
         self.check_requested_pool(request)?;
+        // `addresses` is an error if the Service's request is invalid.
         for address in request.addresses.clone()? {
             if !allocation.addresses.contains(&address) {
                 self.check_new(request, address)?;
@@ -387,6 +397,7 @@ impl Allocation<'_> {
             has_finalizer,
             ..
         } = self.service;
+        // Without our annotation, a Service of another controller has nothing of ours to remove.
         let change = if self.is_foreign {
             recorded.is_some().then_some(Change::Disown)
         } else if self.addresses.is_empty() {

@@ -2,6 +2,9 @@
 //!
 //! Each write requires the version of the Service for which it was planned. Until the watch shows a later version, the outcome is open,
 //! whatever the answer was, and the addresses count as assigned ([`Service::promised`]).
+//!
+//! A plan is one run of the allocator over all Services. It yields a decision for each Service that needs a change of
+//! its addresses, or an Event about a problem. A write is the requests for one decision.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -156,6 +159,8 @@ impl Leader {
             // A new list repeats the versions that are known.
             Some(old) if old.service.version == service.version => old,
             Some(old) => {
+                // A Service that changes how it shares its address must not displace the other holders, so the
+                // allocator lets it yield. That matters only if it has an address.
                 let have_terms_changed =
                     old.service.has_new_terms || old.service.sharing() != service.sharing();
                 service.has_new_terms = have_terms_changed && !service.assigned.is_empty();
@@ -229,6 +234,7 @@ impl Leader {
     /// for that time instead.
     fn schedule(&mut self, mut decision: Decision, now: Instant) -> Option<Write> {
         let tracked = self.services.get(&decision.key)?;
+        // The watch will show the result of that change, which causes the next plan.
         if tracked.is_changing {
             return None;
         }
@@ -266,6 +272,7 @@ impl Leader {
             } = &write.decision;
             tracked.is_changing = change.is_some();
             if let Some(Change::Assign(addresses)) = change {
+                // The addresses of earlier writes stay promised. `retain` only avoids duplicates.
                 let promised = &mut tracked.service.promised;
                 promised.retain(|address| !addresses.contains(address));
                 promised.extend(addresses);

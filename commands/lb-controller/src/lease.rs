@@ -88,6 +88,7 @@ impl<'a> Election<'a> {
         loop {
             let deadline = Instant::now() + RENEW_DEADLINE;
             let attempt = self.attempt().await;
+            // The term counts from before the request, so it can be over when a slow response arrives.
             if attempt == Attempt::Won && Instant::now() < deadline {
                 info!("{} is the leader", self.identity);
                 return deadline;

@@ -118,6 +118,7 @@ impl Service {
             .get(RECORD)
             .map(|text| parse_addresses(text.split(',').take(MAX_RECORDED_ADDRESSES)));
         let is_wanted = spec.kind == "LoadBalancer" && metadata.deletion_timestamp.is_none();
+        // Any other Service matters only while it has addresses to release, or to keep from other Services.
         if !is_wanted && ingress.is_empty() && recorded.is_none() && external_ips.is_empty() {
             return None;
         }

@@ -64,6 +64,7 @@ impl Write {
     /// The strategic merge patch for a change. The subresource `status` also accepts metadata, so one patch changes
     /// addresses, annotation and finalizer atomically, without the right to change `spec`.
     fn patch(&self, change: &Change) -> Value {
+        // In such a patch, `null` removes a field. `Disown` leaves the status to the other controller.
         let mut patch =
             json!({"metadata": {"resourceVersion": self.version, "annotations": {RECORD: null}}});
         if let Change::Assign(addresses) = change {
@@ -93,6 +94,7 @@ impl Write {
         let event = ObjectEvent {
             object: &self.decision.key,
             uid: &self.uid,
+            // The time distinguishes the Events of one Service.
             id: Timestamp::now().as_nanosecond() as u64,
             severity,
             reason,

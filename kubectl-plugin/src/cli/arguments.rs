@@ -125,6 +125,7 @@ impl Call {
 
     /// The arguments for `heddle` on a node: the command and its given options, without operands and without the options with these ids.
     pub fn arguments(&self, omitted: &[&str]) -> Vec<String> {
+        // This definition lacks the options that only the plugin has, such as `--node`, so they are not passed on.
         let heddle = OfNode::augment_subcommands(Command::new(PROGRAM));
         let mut definition = Some(&heddle);
         let mut arguments = Vec::new();

@@ -16,6 +16,7 @@ use crate::cluster::{Daemon, Daemons, Error, Process};
 /// Creates the archive in a privileged pod on the node of `daemon`, saves it in `directory`, and prints its path.
 pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result {
     let runner = Runner::on_host(daemons).await?;
+    // This command writes the archive to its standard output. There is no output after a signal.
     let arguments = ["remote", "report"].map(String::from);
     let output = runner.run(daemon, &arguments, Process::output).await;
     let Some(output) = output.map_err(failure)? else {
@@ -26,6 +27,7 @@ pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result
             String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         )));
     }
+    // The name comes from the cluster, and must not lead out of `directory`.
     let node = daemon.node.replace(std::path::is_separator, "-");
     let path = directory.join(format!(
         "heddle-report-{node}-{}.tar",

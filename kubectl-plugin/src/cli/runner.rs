@@ -101,6 +101,7 @@ impl<'a> Runner<'a> {
         let mut arguments = arguments.to_vec();
         if let Some(columns) = self.columns {
             let option = format!("--columns={}", columns.saturating_sub(indent));
+            // `heddle version` is a harmless command that shows whether the node's release knows the option.
             let trial = self
                 .daemons
                 .output(daemon, &["version".into(), option.clone()])

@@ -40,6 +40,7 @@ impl Daemons {
     pub async fn find(api: Api, namespace: Option<&str>) -> Result<Self, Error> {
         let first = namespace.unwrap_or(NAMESPACE);
         let mut pods = Vec::new();
+        // A text that is no valid name must not become a part of the path. It names no namespace, so it has no pods.
         if is_name(first) {
             let path = pods_path(first);
             pods = api.list_until(&path, &[LABEL], is_daemon).await?;
@@ -82,6 +83,7 @@ impl Daemons {
     /// If there is none.
     pub async fn on(&self, node: &str) -> Result<Daemon, Error> {
         let mut pods = Vec::new();
+        // A text that is no valid name must not become a part of the selector. It names no node, so it has no pods.
         if is_name(node) {
             let field = format!("spec.nodeName={node}");
             let selectors = [LABEL, ("fieldSelector", &field)];

@@ -139,7 +139,7 @@ impl<'a> Resolver<'a> {
         self.by_name(text).await.map_err(|_| workload_error)
     }
 
-    /// The first pod of a workload that has an address.
+    /// The first pod of a workload, such as `deploy/web`, that has an address and is not being deleted.
     async fn pod_of(&self, subject: Subject) -> Result<End, Error> {
         let namespace = subject.namespace.as_deref().unwrap_or(self.namespace);
         if !is_name(namespace) {
@@ -214,6 +214,7 @@ impl<'a> Resolver<'a> {
     /// # Errors
     /// Also if the host is on no node.
     pub async fn node(&self, text: &str) -> Result<String, Error> {
+        // If there is no such node, `node/NAME` can still be a pod in a namespace called `node`.
         if let Some(name) = text.strip_prefix("node/")
             && self.is_node(name).await?
         {
@@ -325,6 +326,7 @@ fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend>
     for slice in slices {
         store.set_slice(slice.metadata.key(), slice.decode().map(Arc::new));
     }
+    // `usable_endpoints` takes an address only for its family.
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let mut backends = Vec::new();
     for (slice, endpoint) in families

@@ -135,6 +135,7 @@ fn manifest(name: &str, daemon: &Value) -> Value {
     let metadata = &daemon["metadata"];
     let spec = &daemon["spec"];
     let container = named(&spec["containers"], &Pod::CONTAINER.into());
+    // Only ConfigMaps and Secrets are mounted: the command finds the node's files in the node's mount namespace.
     let is_configuration =
         |volume: &Value| volume["configMap"].is_object() || volume["secret"].is_object();
     let mounts: Vec<&Value> = items(&container["volumeMounts"])

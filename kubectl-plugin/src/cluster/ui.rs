@@ -56,6 +56,7 @@ impl Ui {
             .map_err(io::Error::other)?;
         let secret = format!("{:032x}", u128::from_ne_bytes(bytes));
         let tunnel = Tunnel::new(daemons, node);
+        // One request shows a failure at once, instead of in the browser.
         tunnel.get("/healthz").await?;
         let shared = Arc::new(Shared { secret, tunnel });
         Ok(Self { listener, shared })
@@ -92,6 +93,7 @@ async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Respons
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     };
     let headers = response.headers_mut();
+    // The tunnel has read the whole body, so the daemon's encoding of the transfer no longer applies.
     headers.remove(header::TRANSFER_ENCODING);
     for (name, value) in [
         (header::REFERRER_POLICY, "no-referrer"),

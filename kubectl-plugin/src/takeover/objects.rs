@@ -117,6 +117,7 @@ impl Objects {
         for slice in self.slices {
             compiler.set_slice(slice.metadata.key(), slice.into_model().map(Arc::new));
         }
+        // The environment is what the compiler knows of the cluster. `update` applies it, and compiles the Services.
         let environment = compiler.next_environment_mut();
         environment.api_servers = api_servers(config);
         environment.service_cidrs = self

@@ -81,7 +81,7 @@ fn invalid(path: &Path, error: &dyn std::error::Error) -> Failure {
     Failure::invalid_input(format!("{}: {error}", display_name(path)))
 }
 
-/// How messages name a file.
+/// How messages name a file. As in kubectl, the path `-` stands for the standard input.
 fn display_name(path: &Path) -> String {
     match path.to_str() {
         Some("-") => "the standard input".to_owned(),

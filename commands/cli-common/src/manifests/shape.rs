@@ -66,7 +66,8 @@ impl Mistake {
 }
 
 impl Shape {
-    /// Returns the first mistake in `value`. `path` names the value in messages, such as `spec.ingress[0]`.
+    /// Returns the first mistake in `value`. `path` names the value in messages, such as `spec.ingress[0]`; it is empty
+    /// for a whole object.
     pub fn check(self, value: &Value, path: &str) -> Result<(), Mistake> {
         let wrong = |remedy: &str| Err(Mistake::value(path, value, remedy));
         match (self, value) {

@@ -1,6 +1,9 @@
 //! Writes suggested policies as YAML in which names and labels are always data.
 //!
 //! kubectl reads YAML 1.1, where `no`, `1e3` and `12:30` are not texts. A text is therefore quoted unless it is an ordinary word.
+//!
+//! A suggestion has the policies that would allow the recorded connections (flows) of a namespace. Its `basis` says how
+//! long and how completely the nodes have recorded.
 
 use std::borrow::Cow;
 

@@ -188,6 +188,7 @@ impl<'a> Checker<'a> {
         let mut losses: BTreeMap<Loss, SendersByReceiver> = BTreeMap::new();
         for (&to, report) in &self.reports {
             for ((from, lost), families) in self.lost_families(to, report.losses) {
+                // If no packet of any family arrives, the sender cannot get replies. With a partial loss, it can.
                 let is_total = lost == LostPackets::All
                     && families.is_superset(&self.common_families(from, to));
                 let loss = Loss {
@@ -284,6 +285,7 @@ impl<'a> Checker<'a> {
     ) -> PathProblem {
         let sender = from[0];
         let receiver = to[0];
+        // The family of the example in the texts.
         let family = if loss.families.contains(&IpFamily::Ipv4) {
             IpFamily::Ipv4
         } else {
@@ -352,6 +354,8 @@ impl<'a> Checker<'a> {
                 &format!("on {name}: heddle nodes; heddle events"),
             );
         }
+        // `untested` counts the paths that have no result yet, and `left_out` the losses that did not fit into the
+        // report's datagram.
         if report.losses.untested > 0 {
             add(
                 "it has not known all other nodes for long enough for a result",

@@ -35,6 +35,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut has_passed_any = false;
     let mut problems = Vec::new();
     for pod in &attachments {
+        // Such a pod has changed its interface on purpose, as for a virtual machine, so CHECK would fail.
         if rearranged.contains(&pod.attachment.container_id) {
             continue;
         }
@@ -70,6 +71,7 @@ fn created_without(
     // `Conflist::load` has parsed these bytes, so this cannot fail.
     let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
     let bridge = &conf["plugins"][0];
+    // `gained_keys` compares the plugin's keys with those that the runtime has cached at the pod's ADD.
     let is_older = |pod: &&RuntimeConf| {
         cni::gained_keys(&runtime.cache_dir, &list.name, &pod.attachment, bridge)
             .iter()

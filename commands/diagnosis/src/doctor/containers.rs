@@ -70,6 +70,7 @@ pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
     // The check `leases` reports a failure.
     let mut handle = Handle::new().ok()?;
     let inventory = Inventory::read(&mut handle, config).ok()?;
+    // The cache also has Docker's containers, which were added above, and one entry for each interface of a container.
     let of_other_runtimes = runtime
         .attachments(&list.name)
         .into_iter()

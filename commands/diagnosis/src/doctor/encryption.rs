@@ -31,7 +31,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// One warning for all peers that this node reaches on another path than WireGuard.
+/// One warning for all peers that this node reaches on another path than WireGuard. A peer without any path gets no
+/// packets, so it is not listed.
 fn unencrypted_peers(context: &Context) -> Option<NodeProblem> {
     let names = context
         .daemon_status()?
@@ -100,6 +101,7 @@ fn key_age(context: &Context) -> Option<NodeProblem> {
     let days = key_age_days(context.config)?;
     let text = format!("the WireGuard key is {days} days old");
     let limit = u64::from(context.config.key_rotation_days);
+    // The limit 0 means never. With a file of nodes, the daemon keeps its key, since peers could not learn a new one.
     let is_rotated = limit > 0 && context.config.membership != MembershipKind::Static;
     if is_rotated && days > limit {
         Some(NodeProblem::warning(SUBJECT, text, "heddle rotate-key"))

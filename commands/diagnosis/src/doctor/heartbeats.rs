@@ -21,6 +21,7 @@ pub(super) fn problems(context: &mut Context) -> Vec<NodeProblem> {
         let family = IpFamily::of(pool.ip());
         // The route to an address that this node holds leads to the loopback interface.
         let interface = interface_to(&mut context.route, pool.ip()).filter(|name| name != "lo");
+        // The unspecified source stands for any other node.
         let packet = FirstPacket {
             source: unspecified(family),
             destination: heartbeat_group(family),

@@ -119,6 +119,7 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
         return Vec::new();
     };
     let config = context.config;
+    // For NetworkPolicies, the plugin `bridge` may isolate ports, so that packets between pods pass netfilter.
     let expects_isolation =
         config.network_policy || config.ingress_policy == Some(IngressPolicy::Isolated);
     let command_to_set_up = |link: &Link| format!("ip link set dev {} up", link.name);

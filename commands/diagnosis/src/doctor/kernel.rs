@@ -14,9 +14,11 @@ struct FeatureUse {
     effect: String,
 }
 
+/// One problem for each feature that this configuration uses and the kernel lacks.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let uses = uses(context.config);
     let all: Vec<_> = uses.iter().map(|used| used.feature).collect();
+    // `missing` probes the kernel, and returns `None` without the privileges for that.
     let Some(missing) = features::missing(&all) else {
         let reason = "this needs root with all capabilities";
         return Some(vec![NodeProblem::unknown("kernel features", reason)]);

@@ -80,6 +80,7 @@ fn full_range(context: &Context, inventory: &Inventory) -> Option<NodeProblem> {
     } else {
         "start further containers on other nodes"
     };
+    // The size is 0 on a node without an IPv4 pod CIDR.
     (size > 0 && used >= size).then(|| {
         NodeProblem::error(
             "leases",

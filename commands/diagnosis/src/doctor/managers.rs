@@ -23,6 +23,7 @@ const LINK_FILES: [&str; 3] = [
 /// The content of `addr_assign_type` for a MAC address that the kernel has generated (`NET_ADDR_RANDOM`).
 const RANDOM_ADDRESS: &str = "1";
 
+/// At most one problem for each of the three programs. The check applies to every node, so it never returns `None`.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut own_links = match context.route.links() {
         Ok(links) => links,

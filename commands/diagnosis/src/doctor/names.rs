@@ -90,6 +90,7 @@ fn examine_container(
         .iter()
         .find(|record| own_networks.contains(&record.network.as_deref().unwrap_or(DEFAULT)))?;
     let subject = format!("container {}", container.name);
+    // Docker gives each container its own resolver, at a fixed loopback address.
     let is_docker = container.name_server == docker_driver::RESOLVER;
     if let Some(cause) = failure_in(container, &full_name(config, record), record) {
         let remedy = if is_docker {

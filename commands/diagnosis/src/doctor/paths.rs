@@ -2,6 +2,10 @@
 //!
 //! If a peer does not respond, this check sends a probe over the underlay. The response shows whether the node, its daemon or
 //! the path is at fault.
+//!
+//! The daemon probes each peer through the overlay. A peer is established if it answers, unreachable if it does not,
+//! and down if the membership source considers it dead. A blockade is a chain of this host's firewall that refuses
+//! packets of the cluster; the check `forwarding` has found these before.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -80,6 +84,7 @@ fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> 
             "disable the source and destination check of the cloud network for both nodes, or allow the pod CIDRs, then systemctl restart heddle; or set \"routing\" to \"vxlan\"",
         ));
     }
+    // An established peer has a `reason` only if large packets are lost. `small_mtu` reports that error instead.
     if let Some(relay) = &peer.relay
         && peer.reason.is_none()
     {
@@ -167,15 +172,16 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config) -> NodeProblem {
         let remedy = format!("heddle doctor on {name}");
         return NodeProblem::error(name, format!("{state}: {reason}"), remedy);
     };
-    // A port is suspected only if the peer's daemon is known to run, and its tunnel loses the probes.
-    let has_direct_tunnel = *state == PeerState::Unreachable && peer.relay.is_none();
+    // The port of the peer's path is suspected only if the peer is not known to be down, and no relay is in between.
+    let suspects_port = *state == PeerState::Unreachable && peer.relay.is_none();
     let port_remedy = match peer.path.port(config) {
-        Some(port) if has_direct_tunnel => format!("; open UDP port {port} on the path"),
+        Some(port) if suspects_port => format!("; open UDP port {port} on the path"),
         _ => String::new(),
     };
-    // A peer whose gossip does not arrive would be down instead of unreachable.
+    // With gossip, the state "unreachable" means that the peer's gossip still arrives, so its daemon runs.
     let sends_gossip =
         config.membership == MembershipKind::Gossip && *state == PeerState::Unreachable;
+    let uses_wireguard = peer.tunnel.is_some();
     match probe_underlay(endpoint, config.probe_port) {
         ProbeResponse::Daemon => {
             let address = match peer.pod_cidrs.first() {
@@ -193,8 +199,9 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config) -> NodeProblem {
             format!("{state}: the node responds at {endpoint}, but no daemon is running"),
             format!("systemctl start heddle on {name}; journalctl -u heddle shows why it ended"),
         ),
-        // Across the internet, the port of the probes is usually closed.
-        ProbeResponse::None if peer.tunnel.is_some() && sends_gossip => NodeProblem::error(
+        // WireGuard peers may be across the internet, where the port of the probes is usually closed. So the silence
+        // says nothing about a peer whose daemon is known to run.
+        ProbeResponse::None if uses_wireguard && sends_gossip => NodeProblem::error(
             name,
             format!("{state}: {reason}"),
             format!("heddle doctor on {name}{port_remedy}"),

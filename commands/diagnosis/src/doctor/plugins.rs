@@ -1,5 +1,8 @@
 //! Checks that the installed plugins are intact and, on a host with only the plugins, that runtimes can parse the network
 //! configurations.
+//!
+//! A manifest is the list of the files, with their checksums, that `heddle install` has put into a plugin directory.
+//! The essential files are `heddle-cni` and its names with the prefix `heddle-`, which Heddle's own conflists use.
 
 use std::collections::BTreeSet;
 use std::env;

@@ -10,6 +10,7 @@ use super::problem::NodeProblem;
 /// The versions of dockerd that panic when a container leaves the network of a plugin (moby 51554).
 const CRASHING_DOCKERS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
 
+/// The state of Docker and podman. `None` if the host has neither, and on Kubernetes, whose pods use no driver.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership == MembershipKind::Kubernetes {
         return None;

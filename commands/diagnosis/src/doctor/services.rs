@@ -126,6 +126,7 @@ fn missing_rules(context: &Context, found: &ProxyInventory) -> Option<NodeProble
         .iter()
         .filter(|objects| objects.family != ignored_family)
         .collect();
+    // The rules of any one mode are enough. Without them, a table that cannot be read may still have the rules.
     if relevant.iter().any(|objects| !objects.is_empty) {
         return None;
     }

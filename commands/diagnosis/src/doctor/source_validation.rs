@@ -1,6 +1,9 @@
 //! The table of source validation: from whom packets and claims are accepted, and which object enforces it.
 //!
 //! Rules of the kernel are looked up in its current ruleset. The daemon itself validates claims, so they are enforced while it runs.
+//!
+//! A claim is what the membership source says about a node, such as its endpoint and its pod CIDRs. A row is one line
+//! of the output: a `NodeProblem`, which has the severity `Ok` if nothing is wrong.
 
 use netlink::nft::{Family, Table};
 use node_api::Guard;

@@ -2,6 +2,9 @@
 //!
 //! Each opening is turned into sample packets. The chains that refuse a sample become [`Blockade`]s, which collect the
 //! refused openings and know the commands that would accept them.
+//!
+//! An opening is what the firewall has to accept: new connections to ports of this host, or the forwarding for a range
+//! of the cluster.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -47,6 +50,7 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
         .map(|address| IpFamily::of(*address))
         .collect();
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
+    // A port with a source range is tested with a pod on the bridge, and any other port with a peer on the uplink.
     for opening in openings(config) {
         match &opening {
             Opening::Ports {
@@ -63,7 +67,8 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
             Opening::Forwarding(range) => evaluation.evaluate_forwarding(*range, &from_peers)?,
         }
     }
-    // A cluster of Kubernetes can have unknown ranges.
+    // On Kubernetes, the cluster CIDRs can be unknown. There is then no opening for forwarding, so this node's pod
+    // CIDRs are evaluated instead.
     if config.cluster_cidrs.is_empty() {
         for range in status.iter().flat_map(|status| &status.pod_cidrs) {
             evaluation.evaluate_forwarding(*range, &from_peers)?;
@@ -105,6 +110,8 @@ impl Evaluation {
             return Ok(());
         };
         for port in ports {
+            // The unspecified destination stands for any address, and a packet without an output is for the host
+            // itself.
             let packet = FirstPacket {
                 source,
                 destination: unspecified(IpFamily::of(source)),

@@ -1,4 +1,7 @@
-//! The guards of the daemon that drop packets of pods: `connection_limit` and `overlay_ports`.
+//! The guards, Heddle's protective firewall rules, that drop packets of pods: `connection_limit` and `overlay_ports`.
+//!
+//! Each step appends hops, the objects on the packet's path, to the trace. It returns `Step::Break`, which `?` passes
+//! on, at a hop that is marked as `lost`, or if `require` gets an error of the kernel.
 
 use std::net::IpAddr;
 

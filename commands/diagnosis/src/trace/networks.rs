@@ -1,4 +1,7 @@
 //! The rules of networks, which the daemon evaluates.
+//!
+//! A network is a named group of containers that may reach each other. Its rules are on the node, so they do not apply
+//! to a packet that never leaves its pod.
 
 use std::net::IpAddr;
 
@@ -22,6 +25,7 @@ pub async fn apply_networks(
     packet: Packet,
 ) {
     let Trace { src, dst, .. } = *trace;
+    // The trace begins with the hops inside the source, whose place is "pod". A packet of the node has none.
     let hops_in_pod = trace
         .hops
         .iter()
@@ -69,6 +73,7 @@ async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr) -> Option<Ho
             format!("{src} is only in an {INTERNAL_NETWORK}"),
             "connect the container to a network that is not internal",
         ),
+        // The only other reason is that the destination's node has not acknowledged the source yet.
         Ok(Some(reason)) => hop.lost(
             format!("{reason}: the node of {dst} has not heard of {src}"),
             "heddle peers: the daemon of that node must run and be reachable",

@@ -1,4 +1,7 @@
 //! The node's own part of the path: routing, forwarding, and iptables.
+//!
+//! Each step appends hops, the objects on the packet's path, to the trace. It returns `Step::Break`, which `?` passes
+//! on, at a hop that is marked as `lost`, or if `require` gets an error of the kernel.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -38,6 +41,7 @@ impl Tracer<'_> {
             self.pass(Hop::new("node", object, "belongs to the node: arrives"))?;
             return Step::Continue(NextStep::Arrived);
         }
+        // A packet counts as the node's own if it has the source address that the route selects.
         let is_forwarded = resolved.src != Some(src);
         if is_forwarded {
             self.pass_forwarding(dst)?;
@@ -68,6 +72,7 @@ impl Tracer<'_> {
             self.pass_interface("node", &dev, "leads to the pods of this node")?;
             return Step::Continue(NextStep::LocalPod);
         }
+        // The responses to a pod arrive on the outgoing interface, which therefore has to forward too.
         if self.input.is_some() {
             self.require_forwarding(dst, &dev.name, "responses")?;
         }
@@ -113,6 +118,7 @@ impl Tracer<'_> {
             None => format!("to {dst}"),
         };
         let hop = Hop::new("node", format!("route {network}"), "").with_ours(is_ours);
+        // Only the route to the pods of another node has to be ours.
         if is_ours || self.leads_to_local_pods(dev) || !self.is_in_cluster(dst) {
             return hop;
         }

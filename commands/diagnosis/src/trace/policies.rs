@@ -42,6 +42,8 @@ pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) 
         Some(service) => service.protocol,
         None => packet.protocol.unwrap_or_default(),
     };
+    // For the node's own connection to a Service, a backend on another node is assumed to see this node's overlay
+    // address, as after masquerading.
     let is_from_node_to_service = sender == Sender::Node && trace.service.is_some();
     let question = Question {
         client: trace.src,
@@ -113,6 +115,8 @@ async fn apply_to_backends(
 /// Inserts each policy's hop among the hops of its node, and removes all hops after one that refuses the packet.
 fn insert_hops(hops: &mut Vec<Hop>, policy_hops: Vec<Hop>) {
     for policy_hop in policy_hops {
+        // A hop's `place` is its node, and its `object` begins with the kind of the object. If the trace has no hop on
+        // that node, the policy's hop comes last.
         let last_before = hops.iter().rposition(|hop| {
             let is_after = OBJECTS_AFTER_POLICIES
                 .iter()

@@ -20,6 +20,7 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
     let is_ours = route.protocol == PROTOCOL;
     let hop = Hop::new(place, format!("route {}", route.dst), "").with_ours(is_ours);
     // The daemon adds such routes for its own pod CIDRs and, if encryption is required, for the cluster CIDRs.
+    // The metric tells the two kinds apart.
     if is_ours && route.priority == OWN_CIDR_METRIC {
         let reason = "it is in this node's pod CIDR, but the node has no pods";
         return Some(hop.lost(reason, "heddle pods shows the addresses in use"));

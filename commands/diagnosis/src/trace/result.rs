@@ -229,6 +229,7 @@ impl Hop {
     pub(super) fn link(place: &str, link: &Link, effect: impl Into<String>) -> Self {
         let kind = link.kind.as_deref().unwrap_or("device");
         let alias = link.alias.as_deref();
+        // The alias is `heddle` for a bridge, and begins with `heddle/` for the link of a pod.
         let is_ours = alias.is_some_and(|alias| alias.starts_with("heddle"));
         Self {
             mtu: Some(link.mtu),

@@ -56,6 +56,7 @@ pub fn ports_at(
         if taken.contains(&(port.port, port.protocol.keyword())) {
             continue;
         }
+        // With `externalTrafficPolicy: Local`, clients outside of the cluster get only the endpoints of this node.
         let endpoints = if client.origin == ClientOrigin::Outside {
             port.backends.external
         } else {
@@ -80,6 +81,7 @@ impl Tracer<'_> {
         dst: IpAddr,
         sender: Sender,
     ) -> Step<Option<ProxiedService>> {
+        // An address of a pod is that of no Service, so the rules need not be read.
         let is_in_own_cidr = self
             .status
             .is_some_and(|status| status.pod_cidrs.iter().any(|cidr| cidr.contains(dst)));
@@ -131,6 +133,7 @@ impl Tracer<'_> {
             format!("Service {dst}:{}/{}", port.port, port.protocol.keyword()),
             format!("{}, {count}, {}", port.name, rules.mode.as_str()),
         ))?;
+        // The status has `services` only if the daemon replaces kube-proxy.
         let is_replaced = self.status.is_some_and(|status| status.services.is_some());
         let selection = if is_replaced {
             "selected by kube-proxy's rules, which may be leftovers: see heddle doctor"

@@ -1,4 +1,7 @@
 //! From the node's route to the next node: nexthop, neighbour, FDB entry, VXLAN device and uplink.
+//!
+//! Each step appends hops, the objects on the packet's path, to the trace. It returns `Step::Break`, which `?` passes
+//! on, at a hop that is marked as `lost`, or if `require` gets an error of the kernel.
 
 use std::net::IpAddr;
 
@@ -27,7 +30,8 @@ impl<'a> Tracer<'a> {
             let effect = route_target(egress.gateway, &egress.dev.name);
             self.pass(Hop::new("node", format!("nexthop {id}"), effect).of_heddle())?;
         }
-        // The destination of the packet on the underlay.
+        // The destination of the packet on the underlay. `DEVICES` are our VXLAN devices, and `TUNNELS` our WireGuard
+        // devices; any other interface sends the packet as it is.
         let outer = match &*egress.dev.name {
             name if DEVICES.contains(&name) => self.encapsulate(egress)?,
             name if TUNNELS.contains(&name) => self.encrypt(egress)?,

@@ -1,4 +1,7 @@
 //! The end of an endpoint, with or without a call of Docker.
+//!
+//! An endpoint is Docker's term for one interface of a container, and a sandbox is the container's network namespace.
+//! An endpoint is stale if its link is gone, or if Docker has forgotten it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,12 +21,14 @@ use crate::queries::Existing;
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Driver {
+    /// DeleteEndpoint. An unknown `id` is no error, because Docker repeats a call whose response was lost.
     pub fn delete_endpoint(&self, id: &str) -> Result<(), Error> {
         self.delete(|endpoint| endpoint.has_id(id))
     }
 
     /// Deletes the endpoints for which Docker's call was missed, given the ids that Docker knows, and repairs the others.
     pub fn collect(&self, known: &BTreeSet<String>) -> Result<(), Error> {
+        // `recent` protects the new endpoints, which Docker's API may not list yet.
         self.recent
             .lock()
             .retain(|_, time| time.elapsed() < CREATION_TIMEOUT);
@@ -42,7 +47,8 @@ impl Driver {
     fn is_abandoned(&self, endpoint: &Endpoint, known: &BTreeSet<String>) -> bool {
         let is_unknown = match &endpoint.details.id {
             Some(id) => !known.contains(id),
-            // The previous driver may have just added the endpoint.
+            // Without an id, CreateEndpoint has not arrived. The previous driver may have just added the endpoint,
+            // which `recent` does not show.
             None => self.started.elapsed() > CREATION_TIMEOUT,
         };
         is_unknown && !self.recent.lock().contains_key(&endpoint.conf.attachment)
@@ -98,12 +104,14 @@ impl Driver {
 
     /// Runs DEL for the first endpoint for which `is_meant` is true, if there is one, and adapts its container.
     pub(super) fn delete(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(), Error> {
+        // An endpoint that has not joined a container has no lock, and is deleted nonetheless.
         let _guard = self.lock_container(&is_meant);
         let Some(endpoint) = self.find(is_meant) else {
             return Ok(());
         };
         self.host.del(&endpoint)?;
         self.endpoints.lock().remove(&endpoint.conf.attachment);
+        // The pools give the addresses back to a container that restarts. Addresses of `--ip` are in no pool.
         if !endpoint.has_requested_addresses() {
             self.pools
                 .lock()

@@ -1,4 +1,8 @@
 //! The names and the ports of a running container.
+//!
+//! An endpoint is Docker's term for one interface of a container. Its description is what only Docker's API tells, such
+//! as the names. The plugin `portmap` leads host ports to one endpoint of each container; Docker itself binds them if
+//! the container `leaves_ports_to_docker`.
 
 use node_host::port_mapping::PortMapping;
 
@@ -46,7 +50,8 @@ impl Driver {
         published
     }
 
-    /// Replaces the ports of an endpoint that Docker takes for the gateway. Only a container that was started before 0.3.0 has any.
+    /// Replaces the ports of an endpoint that Docker takes for the gateway; empty `bindings` remove them. Only a
+    /// container that was started before 0.3.0 has any.
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
         let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
@@ -54,6 +59,7 @@ impl Driver {
         let endpoints = container.endpoints().iter();
         let (own, others): (Vec<_>, Vec<_>) = endpoints.partition(|endpoint| endpoint.has_id(id));
         let endpoint = own.first().ok_or(Error::UnknownEndpoint)?;
+        // Only one endpoint of a container gets the ports, and never one in an internal network.
         let has_other_target = others.iter().any(|other| !other.mappings().is_empty());
         if endpoint.details.networks.are_internal() || has_other_target {
             return Ok(());
@@ -65,6 +71,8 @@ impl Driver {
 
     /// Completes the interfaces of the container, and makes `portmap` lead the ports that Docker has published to it.
     fn lead_ports(&self, container: &Container, inspection: &Inspection) -> Result<(), Error> {
+        // There is nothing to lead if the container lacks its first interface, has no ports for Docker to publish, or
+        // is only in internal networks.
         let Some(gateway) = self.complete(container)? else {
             return Ok(());
         };

@@ -1,5 +1,10 @@
 //! Join: connects an endpoint to its container. What needs a namespace that Docker has yet to create is completed by a
 //! thread.
+//!
+//! An endpoint is Docker's term for one interface of a container, and a sandbox is the container's network namespace.
+//! Docker adds only the first interface; the driver adds the additional ones. A container with ports
+//! `leaves_ports_to_docker`, which publishes them through a further interface in `docker_gwbridge`. That interface
+//! would bypass the rules of networks, so the driver unplugs it: it sets its host end down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +46,7 @@ impl Driver {
             self.host.guard_gwbridge()?;
         }
         let is_additional = endpoint.details.is_additional;
+        // The rules for DNS queries depend on the container's networks, so a further network needs new ones.
         let existing = if is_additional {
             Existing::Replace
         } else {
@@ -52,6 +58,7 @@ impl Driver {
         } else {
             false
         };
+        // Docker adds the interface in `docker_gwbridge` only after this call, so it cannot be unplugged yet.
         if !has_interfaces || container.leaves_ports_to_docker() {
             self.complete_in_background(join.id)?;
         }
@@ -63,6 +70,7 @@ impl Driver {
 
     /// Completes the container as soon as Docker has prepared it, which is shortly before its program starts.
     pub fn complete_at_start(&self, id: &str) -> Result<(), Error> {
+        // The three steps wait, in turn, for the namespace, the first interface and the gateway.
         self.repeat(id, |container| {
             Ok(self.redirect_queries(container, Existing::Keep))
         })?;
@@ -113,6 +121,7 @@ impl Driver {
         let existing = self.container(&join.sandbox);
         endpoint.details.sandbox = Some(join.sandbox.clone());
         endpoint.details.is_additional = existing.is_some();
+        // The first endpoint decides for the whole container.
         endpoint.details.leaves_ports_to_docker = match existing {
             Some(existing) => existing.leaves_ports_to_docker(),
             None => join.options.has_ports(),
@@ -124,7 +133,8 @@ impl Driver {
         Ok(endpoint)
     }
 
-    /// [`Host::unplug_gwbridge`](crate::host::Host::unplug_gwbridge), for a container that can have an interface there.
+    /// Unplugs the container from `docker_gwbridge`, if it can have an interface there. Returns where its gateway is;
+    /// `None` if the namespace does not exist, or Docker has yet to set a gateway.
     fn unplug(&self, container: &Container, phase: Phase) -> Result<Option<Gateway>, Error> {
         if !container.leaves_ports_to_docker() {
             return Ok(Some(Gateway::Own));

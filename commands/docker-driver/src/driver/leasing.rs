@@ -1,4 +1,7 @@
 //! RequestAddress, ReleaseAddress and CreateEndpoint: the life of an endpoint before it has a container.
+//!
+//! An endpoint is Docker's term for one interface of a container. Each network has a pool, the list of the addresses
+//! that its containers have had. An entry of a pool is a slot, with one address of each family.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -43,6 +46,7 @@ impl Driver {
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
     pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
         self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))?;
+        // Only this call tells the pool of an address that was leased before the driver kept pools.
         self.pools.lock().adopt(pool, address);
         Ok(())
     }
@@ -75,6 +79,7 @@ impl Driver {
     /// family.
     fn lease(&self, mac: Mac, pool: PoolId, wanted: Option<IpAddr>) -> Result<Endpoint, Error> {
         match (self.find(|endpoint| endpoint.has_mac(mac)), wanted) {
+            // An endpoint gets its id in CreateEndpoint, after its requests. So this one is of another container.
             (Some(other), _) if other.details.id.is_some() => Err(Error::MacInUse(mac)),
             // `--ip6` arrives after the request for IPv4, which has leased both addresses.
             (Some(own), Some(wanted)) if !own.has_address(wanted) => {
@@ -99,6 +104,7 @@ impl Driver {
         addresses: &[IpAddr],
     ) -> Result<Endpoint, Error> {
         endpoint.request(addresses);
+        // The pools are not used, but their mutex is also the lock for ADD.
         let pools = self.pools.lock();
         self.add(&mut endpoint)?;
         drop(pools);
@@ -119,6 +125,7 @@ impl Driver {
         let is_free = |address| node.is_dynamic(address) && !leased.contains(&address);
         loop {
             let slot = pools.choose(pool, is_free, Instant::now());
+            // Without a slot, nothing is requested, and ADD chooses the addresses.
             endpoint.request(slot.as_deref().unwrap_or_default());
             let added = self.add(&mut endpoint);
             match (added, slot) {

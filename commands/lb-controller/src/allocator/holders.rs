@@ -1,4 +1,7 @@
 //! The Services that have each address, and the conditions for sharing one.
+//!
+//! A holder is a Service that has an address. Services can share one if their annotation `allow-shared-ip` has the same
+//! value, the sharing key, and their ports and traffic policies fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -21,6 +21,8 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
         apply_to_node: jumps_to_services("OUTPUT"),
         ..ProxyRules::new(mode, Vec::new())
     };
+    // A jump to the node ports names an address that has them. A rule that marks packets for masquerading only repeats
+    // the port of another rule. Each remaining rule leads a port to its endpoints.
     for rule in nat.rules(CHAIN).iter().chain(nat.rules(NODE_PORTS)) {
         if calls(rule, NODE_PORTS) {
             rules.node_port_addresses.extend(rule.destination);

@@ -1,4 +1,8 @@
 //! Services in Heddle's own table. The endpoints come from the kernel, only the names from the daemon.
+//! A frontend is an address of a Service with one port and protocol.
+//!
+//! Each step appends hops, the objects on the packet's path, to the trace. It returns `Step::Break`, which `?` passes
+//! on, at a hop that is marked as `lost`, or if `require` gets an error of the kernel.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -106,6 +110,7 @@ impl Tracer<'_> {
             effect: name.clone(),
             ..hop(format!("{address}/{}", frontend.protocol.keyword()))
         };
+        // Only a pod's packet has an input interface. `Cluster` is the origin of the node's own packets.
         let origin = if self.input.is_some() {
             ClientOrigin::LocalPod
         } else {
@@ -148,6 +153,7 @@ impl Tracer<'_> {
     /// For an address that no rules translate: ends the trace if the daemon knows a Service there, or if the address is
     /// in the range of the ClusterIPs.
     pub(super) fn require_no_service(&mut self, dst: IpAddr) -> Step {
+        // `names` has only the frontends at the destination of the trace.
         let known = self.names.frontends.iter().map(|(frontend, _)| *frontend);
         if let Some(frontend) = self.wanted_frontend(dst, known) {
             let reason = format!(
