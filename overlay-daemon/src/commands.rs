@@ -31,7 +31,8 @@ pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
     }
 }
 
-/// Creates the barriers of `encryption = "required"`, and removes the port for multicast, which would bypass them.
+/// Creates the kernel objects that block unencrypted pod traffic for `encryption = "required"`, and removes the port
+/// for multicast, which would bypass them.
 ///
 /// # Errors
 /// The kernel's error.

@@ -64,7 +64,7 @@ async fn serve_status_port(address: Option<SocketAddr>, state: &DaemonState) -> 
         .ports()
         .bind(port, || TcpListener::bind(address))
         .await;
-    // The page asks for the pods, but only root can see them.
+    // The page asks for the pods, but only root may see them, so the response on this port is `null`.
     let mut routes = read_only_routes()
         .route("/pods", get(|| async { Json(()) }))
         .with_state(state.clone());

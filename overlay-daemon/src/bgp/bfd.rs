@@ -3,6 +3,9 @@
 //!
 //! A [`Detector`] receives the packets of all peers on one socket and passes each to the peer's [`BfdPath`]. A path
 //! sends from a socket of its own, and publishes its state to the task of the BGP session.
+//!
+//! A *retained* session is one that an earlier daemon had with a peer whose configuration no longer has BFD. It detects
+//! nothing, and is only kept up for as long as the peer has it, so that the peer does not consider the path lost.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as BlockingSocket};
@@ -140,6 +143,8 @@ impl Detector {
 impl Drop for Detector {
     fn drop(&mut self) {
         for path in &mut self.paths {
+            // A node that shuts down ends the session. Otherwise the last packet asks the peer to keep the session
+            // without further packets for `restart_seconds`.
             let packet = if self.shutdown.is_under_way() {
                 Some(path.session.shut_down())
             } else {
@@ -154,7 +159,8 @@ impl Drop for Detector {
 }
 
 impl BfdPath {
-    /// If the peer has no `bfd_milliseconds`, the session of an earlier daemon is retained.
+    /// Creates the session with a peer, and publishes its first state. If the peer has no `bfd_milliseconds`, the
+    /// session of an earlier daemon is retained.
     pub fn new(
         peer: &BgpPeer,
         node_name: &str,
@@ -164,6 +170,7 @@ impl BfdPath {
         // Without `/proc`, the discriminator is the same after each boot. The protocol allows that.
         let boot_id = crate::system::clocks::boot_id().unwrap_or_default();
         let discriminator = bfd_discriminator(&boot_id, node_name, &peer.address.to_string());
+        // `bfd_discriminator` never returns 0.
         let discriminator = NonZeroU32::new(discriminator).unwrap_or(NonZeroU32::MIN);
         let session = match peer.bfd_milliseconds {
             Some(interval) => {
@@ -186,6 +193,7 @@ impl BfdPath {
         family(&self.peer)
     }
 
+    /// Runs the session's timers, sends the packet that is due, and publishes the state.
     fn advance(&mut self) {
         let packet = self.session.advance(now());
         self.send(packet);
@@ -229,6 +237,7 @@ impl BfdPath {
             return;
         }
         let local = *self.local.borrow_and_update();
+        // Before BGP has a connection, the configured source address is used.
         let source = match local {
             Some(local) => Ok(local),
             None => socket::source(&self.peer, None),
@@ -254,6 +263,7 @@ fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket>
     for _ in 0..MAX_BIND_ATTEMPTS {
         // Without random numbers, the lowest port is tried, which is as valid as any other.
         let random = SysRng.try_next_u32().unwrap_or_default() as u16;
+        // The minimum has the two highest bits set, so the result lies between it and 65535.
         source.set_port(MIN_SOURCE_PORT | random);
         result = BlockingSocket::bind(source);
         if result.is_ok() {

@@ -1,4 +1,7 @@
 //! Moves bytes between a session and its socket.
+//!
+//! The `Session` does no I/O: it collects the bytes to send in its `output`, and is told of received bytes, of the
+//! time, and of the loss of the connection.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

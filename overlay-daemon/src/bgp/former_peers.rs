@@ -28,6 +28,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Ends all former sessions, or tries until the peers have removed the routes themselves.
 pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
     let former = store.watch().borrow().former.clone();
+    // A configured peer has no record if the previous daemon had no session with it. It may be a former peer under
+    // another address: its new session then replaces the former one, which must not be ended.
     let has_new_peers = store.watch().borrow().current.contains(&None);
     let mut tasks = JoinSet::new();
     for record in former {
@@ -62,6 +64,8 @@ pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
 /// Ends the sessions of a daemon that has exited. Returns a line for each peer that has removed the routes. The other
 /// peers remove them after `restart_seconds`.
 pub(super) fn cleanup(config: &Config) -> Vec<String> {
+    // The state has no features, because nothing runs. The store gets no configured peers, so that it takes each stored
+    // session for a former one.
     let store = RecordStore::load(config, &State::new(config, &[]), &[]);
     let records = store.watch().borrow().former.clone();
     let run = || match tokio::runtime::Builder::new_current_thread()

@@ -81,8 +81,10 @@ impl AnnouncementInputs {
                     prefixes.extend(addresses.map(|ip| IpNetwork::from(*ip)));
                 }
             }
+            // An empty list of prefixes withdraws all routes.
             Verdict::Ok | Verdict::Failing(_) => {}
         }
+        // While there is no usable uplink, the last endpoints and the last uplink stay.
         let new = match &report.underlay {
             Some(underlay) => Announced {
                 prefixes,

@@ -57,6 +57,7 @@ impl Feature for BgpFeature {
             None => Vec::new(),
         };
         let records = Arc::new(RecordStore::load(&config, &state, &peers));
+        // Former sessions are ended even if the configuration has no BGP any more.
         let former_peers = former_peers::run(Arc::clone(&records), state.clone());
         context.spawn(async {
             former_peers.await;

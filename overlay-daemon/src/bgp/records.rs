@@ -1,5 +1,7 @@
 //! The sessions whose routes the peers have, stored for the next daemon. That daemon continues them, or ends those that
 //! its configuration no longer has.
+//!
+//! A session is *current* if the configuration has its peer, and *former* if not.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -77,10 +79,12 @@ pub(super) struct RecordStore {
 }
 
 impl RecordStore {
-    /// Reads the records of an earlier daemon, and assigns them to the peers.
+    /// Reads the records of an earlier daemon, and assigns them to the configured `peers`. The records that belong to
+    /// none of these are former ones.
     pub fn load(config: &Config, daemon: &State, peers: &[&BgpPeer]) -> Self {
         let volatile = Cache::new(daemon, config.run_dir.join(FILE.name), CONSEQUENCE);
         let persistent = Cache::new(daemon, FILE.path(&config.state_dir), CONSEQUENCE);
+        // The file in `run_dir` is preferred, because it has the passwords.
         let entries: Option<Vec<StoredRecord>> = volatile.load().or_else(|| persistent.load());
         let mut former = Vec::new();
         for StoredRecord {
@@ -115,6 +119,7 @@ impl RecordStore {
         self.records.borrow().current[index].clone()
     }
 
+    /// Replaces the record of the peer with this position in the configuration, and writes the files if it differs.
     pub fn set(&self, index: usize, record: Option<SessionRecord>) {
         if self.records.borrow().current[index] != record {
             self.change(|records| records.current[index] = record);

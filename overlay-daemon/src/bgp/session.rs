@@ -3,6 +3,9 @@
 //! The task opens or accepts a connection, and then feeds the protocol's [`Session`] with the bytes from the socket,
 //! the routes to announce, the host's addresses and the state of BFD. After each step it publishes the session's
 //! status, and its record for the next daemon.
+//!
+//! A connected session is *settling* until the peer has processed its first routes. If the connection ended earlier,
+//! the peer would remove the routes that it has kept from the previous one (RFC 4724, section 4.2).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
@@ -118,7 +121,7 @@ impl SessionTask {
             .contains(&socket::family(&self.peer));
         let connects = match self.session.state() {
             SessionState::Connect => true,
-            // Another process holds the port.
+            // A passive session waits for the peer, unless the port is not open, as while another process holds it.
             SessionState::Active => !is_listening,
             _ => false,
         };
@@ -155,6 +158,7 @@ impl SessionTask {
             let had_extended_next_hop = self.session.has_extended_next_hop();
             tokio::select! {
                 () = connection::step(&mut self.session, stream) => {
+                    // The peer's OPEN message decides whether IPv4 routes can have an IPv6 next hop.
                     if self.session.has_extended_next_hop() != had_extended_next_hop {
                         self.set_routes();
                     }
@@ -164,13 +168,16 @@ impl SessionTask {
                 Ok(()) = self.path.changed() => {
                     let previous = std::mem::replace(&mut path, *self.path.borrow_and_update());
                     let is_lost = (previous, path) == (Some(BfdState::Up), Some(BfdState::Down));
+                    // Without that setting, the BFD session is only left from an earlier daemon, and its end says
+                    // nothing about the path.
                     if is_lost && self.peer.bfd_milliseconds.is_some() {
                         self.session.end(Notification::PATH_DOWN, now());
                     }
                 }
                 Some(new) = self.incoming.recv() => {
-                    // If both sides have connected at the same time, the connection of this node stays.
-                    // A connection whose address cannot be read is broken, and is replaced.
+                    // If both sides have connected at the same time, the connection that this node has opened stays;
+                    // only an accepted one has the port of BGP at this end. A connection whose address cannot be read
+                    // is broken, and is replaced.
                     let is_own = stream.local_addr().is_ok_and(|local| local.port() != socket::PORT);
                     if !(is_own && self.session.is_settling()) {
                         *stream = new;
@@ -203,7 +210,9 @@ impl SessionTask {
         self.follow_addresses(stream, had_address)
     }
 
-    /// Updates the next hops, or ends the session if its address is gone. Returns whether the address is in the list.
+    /// Updates the next hops, or ends the session if its address is gone. Returns whether the address is in the list of
+    /// the host's addresses. That list can lag behind a new connection, so an address counts as gone only if
+    /// `had_address`, the result of the previous call, is true.
     fn follow_addresses(&mut self, stream: &TcpStream, had_address: bool) -> bool {
         let has_address = self.evaluate_link(|link| link.own_address().is_some()) == Some(true);
         let local = *self.local.borrow();
@@ -241,7 +250,7 @@ impl SessionTask {
     /// Publishes the status of the session, and stores its record.
     fn publish(&self) {
         let path = *self.path.borrow();
-        // A retained BFD session detects nothing.
+        // A BFD session that is only left from an earlier daemon detects nothing, so the status omits it.
         let bfd = path.filter(|_| self.peer.bfd_milliseconds.is_some());
         let missing = missing_routes(&self.peer, &self.session, &self.announced.borrow().prefixes);
         self.state.send_if_modified(|state| {
@@ -271,6 +280,7 @@ impl SessionTask {
             router_id: self.router_id,
             local: (*self.local.borrow())?,
             has_extended_parameters: self.session.has_extended_parameters(),
+            // Once the peer has had a BFD session, the flag stays while that session is down.
             has_bfd: path.is_some_and(|state| state == BfdState::Up || had_bfd()),
         })
     }

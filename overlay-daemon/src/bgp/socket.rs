@@ -72,7 +72,8 @@ pub(super) async fn connect(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<
     connect_from(peer, source(peer, uplink)?).await
 }
 
-/// The configured source address. For a link-local peer, it has the scope of the peer's interface, or else of `uplink`.
+/// The configured source address, or else the wildcard address, which leaves the choice to the kernel. The port is 0.
+/// For a link-local peer, the address has the scope of the peer's interface, or else of `uplink`.
 pub(super) fn source(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<SocketAddr> {
     let scope = if peer.address.is_link_local() {
         let interface = peer

@@ -148,6 +148,7 @@ impl Speaker {
         services: &mut watch::Receiver<ServiceAddresses>,
         announced: &watch::Sender<Announced>,
     ) {
+        // Half of a peer's restart time is left for establishing the session.
         let patience = self
             .bgp
             .peers_of(&self.config.node_name)

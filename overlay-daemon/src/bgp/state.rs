@@ -84,6 +84,7 @@ pub(super) fn missing_routes(
         .iter()
         .find(|prefix| !session.announced().contains_key(prefix))?;
     let family = if prefix.is_ipv4() { "IPv4" } else { "IPv6" };
+    // If the session carries the prefix's family, the prefix can only have been left out for lack of a next hop.
     let (cause, remedy) = if session.families().contains(&IpFamily::of(prefix.ip())) {
         let alternative = if prefix.is_ipv4() {
             format!("enable extended next hops (RFC 8950) on {address}")
@@ -156,7 +157,7 @@ impl BgpState {
     }
 }
 
-/// The warning for a session that lacks routes, has failed, or waits for a passive peer.
+/// The warning for a session that lacks routes, has failed, or waits for the peer to connect (the state `Active`).
 fn session_warning(session: &BgpSession) -> Option<Warning> {
     let peer = session.peer();
     let (text, remedy) = if session.is_established() {

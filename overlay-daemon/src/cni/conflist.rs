@@ -27,6 +27,7 @@ const LISTED_PODS: usize = 5;
 pub struct Conflist {
     directory: PathBuf,
     path: PathBuf,
+    /// The name under which release 0.2.0 has hidden the file from the runtime.
     disabled_path: PathBuf,
     network: String,
     bridge: String,
@@ -107,11 +108,13 @@ impl Conflist {
         let Ok(old) = serde_json::from_slice::<Value>(&bytes) else {
             return false;
         };
+        // The old content is an input too, because the plugins that other programs have added stay.
         old == self.render(pod_cidrs, mtu, &old)
     }
 
     /// Whether neither the configuration nor another program has added a plugin.
     pub(super) fn has_only_own_plugins(&self) -> bool {
+        // `foreign_plugins::of` leaves out the configured plugins in its second argument, and here there are none.
         self.chained_plugins.is_empty() && foreign_plugins::of(&self.stored(), &[]).is_empty()
     }
 
@@ -279,7 +282,8 @@ impl Conflist {
             "ipam": self.ipam(pod_cidrs),
         });
         if self.has_fast_path {
-            // Adding the qdisc to the link of a running pod would drop packets.
+            // The programs of the fast path need the qdisc `clsact`, and adding it to the link of a running pod would
+            // drop packets. The capability tells the plugin of a pod's egress limit, which conflicts with that qdisc.
             plugin["clsact"] = json!(true);
             plugin["capabilities"]["bandwidth"] = json!(true);
         }
@@ -298,6 +302,7 @@ impl Conflist {
         if let Some(socket) = &self.network_socket {
             plugin["networkSocket"] = json!(socket);
         }
+        // `policySocket` implies `subnetViaGateway`.
         if let Some(socket) = &self.policy_socket {
             plugin["policySocket"] = json!(socket);
         } else if self.has_services {
@@ -339,6 +344,7 @@ impl Conflist {
         if conflist["name"] != *self.network || bridge["type"] != "heddle-bridge" {
             return Vec::new();
         }
+        // `Self::ipam` writes one set of ranges for each pod CIDR, with a single range in it.
         let sets = bridge["ipam"]["ranges"].as_array().into_iter().flatten();
         let subnets = sets.filter_map(|set| set[0]["subnet"].as_str());
         // The daemon writes only valid subnets, so any other is not one of its pod CIDRs.

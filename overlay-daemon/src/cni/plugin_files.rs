@@ -1,6 +1,9 @@
 //! Keeps the installed plugins intact. If a damaged one cannot be restored, the node is not ready.
 //!
 //! The files are compared with their manifest at the start, and whenever a directory or its program has changed.
+//!
+//! Damage is *essential* if it concerns the program or a plugin name with Heddle's prefix, which Heddle's own conflists
+//! use. Damage to a plugin with a standard name, such as `bridge`, leaves the node ready.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -43,6 +46,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     };
     let directories = upkeep::directories();
     let mut interval = ticks::every(CHECK_INTERVAL);
+    // These stamps are `None` while there is a problem, so that the repair is tried again at each tick.
     let mut stamps_when_intact = None;
     let mut last_program = None;
     loop {

@@ -162,9 +162,11 @@ fn repair_after(change: Change, paths: &RecordedPaths) -> Vec<String> {
         }
     }
     if !outcome.restored.is_empty() {
-        // The fast path would repeat for a second what passed while the source check was missing.
+        // The fast path has recorded which packets passed while the source check was missing, and would let such
+        // packets pass for another second.
         paths.clear();
     }
+    // The rules in the host's firewall are repaired after either kind of change.
     outcome.merge(repair::host_firewalls());
     for object in &outcome.restored {
         info!(object, "rules of the plugins restored");

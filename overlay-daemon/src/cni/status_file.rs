@@ -50,6 +50,7 @@ impl StatusFile {
         // Readable by runtimes of other users.
         let response = response.to_string();
         let written = files::replace(&self.0, response.as_bytes(), 0o644, Durability::None);
+        // `heddle-bridge` also reads the file for ADD, which a problem with this impact must prevent.
         let refuses_add = matches!(verdict, Verdict::Failing(condition) if condition.impact == Impact::NoAddresses);
         if written.is_err() && refuses_add {
             // The old response would let ADD pass. Without the file, the plugin refuses it.

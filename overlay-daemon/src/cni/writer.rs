@@ -45,6 +45,7 @@ impl Default for ConflistState {
 /// What the conflist depends on, besides the configuration.
 #[derive(PartialEq, Eq)]
 struct ConflistInputs {
+    /// Whether the membership source has reported at all.
     is_known: bool,
     may_assign_addresses: bool,
     cidrs: Vec<IpNetwork>,
@@ -109,6 +110,8 @@ impl FileWriter {
             if previous.as_ref() == Some(&inputs) {
                 continue;
             }
+            // The test blocks, so it runs on another thread, and only once. It logs its own result, so nothing waits
+            // for it.
             if inputs.mtu.is_some() && !has_tested_kernel {
                 has_tested_kernel = true;
                 let conflist = self.conflist.clone();
@@ -155,6 +158,7 @@ impl FileWriter {
     async fn update_conflist(&self, inputs: &ConflistInputs) -> Result<String, Problem> {
         let path = self.conflist.path().display().to_string();
         let cidrs = inputs.cidrs.clone();
+        // A conflist that release 0.2.0 has hidden from the runtime gets its name back.
         self.conflist.reveal()?;
         if cidrs.is_empty() {
             return missing("not written yet: this node has no pod CIDR");
@@ -163,6 +167,7 @@ impl FileWriter {
             // The status file refuses ADD. The runtime needs the conflist for DEL.
             return Err(fenced_problem());
         }
+        // The MTU is missing until the kernel has the objects for `cidrs`.
         if inputs.mtu.is_none() {
             // The kernel state stays incomplete while the bridge has the route to a CIDR that now belongs to a peer.
             let conflist = self.conflist.clone();

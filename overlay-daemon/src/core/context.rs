@@ -179,9 +179,10 @@ async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infall
     while changes.changed().await.is_ok() {
         let delay = DELAY_PER_PEER.mul_f64(previous.peers.len() as f64);
         sleep(delay.max(COMPARISON_DELAY)).await;
+        // The status below includes the changes during the delay.
         changes.mark_unchanged();
         let status = state.status();
-        // The initial values of the outputs are not events.
+        // Until the overlay has made its first pass, the outputs have their initial values, which are not events.
         if status.passes > 0 {
             let events = state.events_between(&previous, &status);
             state.events().record_all(events);

@@ -87,7 +87,8 @@ impl Ring {
                 (self.last_id, 1)
             }
         };
-        // An event is not an effect of its own effects.
+        // A repeated event keeps its id, which its earlier effects name as their cause. It must not become its own
+        // cause through one of them.
         let cause = cause::of(&details, at, &self.events).filter(|cause| *cause != id);
         self.events.push_back(Event {
             id,

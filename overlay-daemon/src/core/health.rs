@@ -85,6 +85,7 @@ impl HealthTracker {
         previous: &Verdict,
         now: Instant,
     ) -> Verdict {
+        // `unknown` is the worst impact that a starting feature cannot rule out yet.
         if conditions.unknown >= Some(threshold) {
             return Verdict::Unknown;
         }
@@ -92,6 +93,7 @@ impl HealthTracker {
             let problems = conditions.problems.iter();
             problems.filter(|condition| condition.impact >= threshold)
         };
+        // If several problems have lasted long enough, the one whose impact has the shortest delay is reported.
         let due = relevant()
             .filter(|condition| self.due[&condition.impact] <= now)
             .min_by_key(|condition| delay(condition.impact));

@@ -77,7 +77,8 @@ impl State {
         receiver
     }
 
-    /// Makes the caller the receiver of all messages of this type.
+    /// Makes the caller the receiver of all messages of this type. Only the first call for a type has that effect: a
+    /// later one returns a closed queue.
     pub fn open_queue<T: Produced + Send>(&self, capacity: usize) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel(capacity);
         let slot = self.value::<T, Arc<OnceLock<_>>>();
@@ -85,7 +86,8 @@ impl State {
         receiver
     }
 
-    /// The queue for messages of this type. The queue is closed while its feature is off.
+    /// The queue for messages of this type. The queue is closed while its feature is off. A sender that is taken before
+    /// `open_queue` has been called stays closed.
     pub fn queue<T: Produced + Send>(&self) -> mpsc::Sender<T> {
         let opened = self.value::<T, Arc<OnceLock<_>>>().get().cloned();
         opened.unwrap_or_else(|| {

@@ -35,6 +35,7 @@ pub struct SavedValue {
 impl SavedValue {
     /// Whether the daemon is known to have changed the sysctl since the last boot.
     pub fn is_of_this_boot(&self) -> bool {
+        // `read` has dropped the values of other boots, so a boot id can only be the current one.
         self.boot.is_some()
     }
 }
@@ -54,6 +55,7 @@ fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
         files::read_json(&file(config), Limit::Large)?.unwrap_or_default();
     let boot = boot_id();
+    // A value without a boot id was written by a release up to 0.2.0, possibly in this boot, so it stays.
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
     Ok(saved)
 }
@@ -88,7 +90,8 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
         Err(error) if error.is_not_found() => return Ok(()),
         Err(error) => return Err(failed(&error)),
     };
-    // The settings of our own device are deleted together with it.
+    // The sysctls of the overlay's VXLAN and WireGuard devices, whose names are part of the key, are deleted together
+    // with these devices, so there is nothing to restore.
     if !key.contains(DEVICE) && !key.contains(TUNNEL) {
         save(config, key, before, value).map_err(|error| {
             let file = file(config).display().to_string();

@@ -87,6 +87,7 @@ pub async fn run(
     // A problem stops the daemon, and is returned after the features have finished.
     context.exit(result.clone().unwrap_or(Exit::Stop)).await;
     if result == Ok(Exit::Reload) {
+        // A further SIGHUP would otherwise terminate the new program before it has installed its handler.
         reload::block_signal();
         service_manager::report_reload();
     }

@@ -1,4 +1,6 @@
 //! Responds to the path queries of `heddle trace` on other nodes.
+//!
+//! A *path query* names the source and the destination of a packet, and asks what this node would do with it.
 
 mod lookup;
 
@@ -26,6 +28,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     let mut queries = channel.register(&[Kind::PathQuery], MAX_CONCURRENT_LOOKUPS);
     let lookups = Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS));
     while let Some(datagram) = queries.recv().await {
+        // A malformed query has no id to which a reply could refer.
         let Some((id, query)) = PathQuery::decode(&datagram.bytes) else {
             continue;
         };
@@ -39,6 +42,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         tokio::spawn(async move {
             let lookup = task::spawn_blocking(move || lookup::lookup(&config, &report, &query));
             match lookup.await {
+                // Without a source address, the kernel selects one.
                 Ok(Ok(reply)) => channel.send(None, datagram.from, &reply.encode(id)).await,
                 Ok(Err(problem)) => debug!(%problem, "cannot answer a path query"),
                 Err(error) => debug!(%error, "the lookup for a path query was interrupted"),

@@ -20,6 +20,7 @@ pub(super) async fn run(state: State) -> Infallible {
     let mut queries = channel.register(&[Kind::SummaryQuery], MAX_QUEUED_QUERIES);
     let mut latest: Option<(Instant, Vec<u8>)> = None;
     while let Some(query) = queries.recv().await {
+        // A malformed query has no id to which a reply could refer.
         let Some(id) = summary::query_id(&query.bytes) else {
             continue;
         };
@@ -31,6 +32,7 @@ pub(super) async fn run(state: State) -> Infallible {
         }
         let (_, encoded) =
             latest.get_or_insert_with(|| (Instant::now(), Summary::of(&state.status()).encode()));
+        // Without a source address, the kernel selects one.
         channel
             .send(None, query.from, &summary::reply(id, encoded))
             .await;

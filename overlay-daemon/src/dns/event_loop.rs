@@ -3,6 +3,9 @@
 //! For each set of gateway addresses, the loop binds the sockets and starts to serve them. Then it keeps three things
 //! in force until the addresses change: the stored sockets, the table of the redirection, and the registration with
 //! systemd-resolved.
+//!
+//! The *redirection* leads port 53 of the gateway addresses to the server's port. Sockets are *stored* with systemd or
+//! with a helper process, so that queries wait in them while the daemon restarts.
 
 #[cfg(test)]
 mod tests;
@@ -215,6 +218,7 @@ impl<H: Host> EventLoop<H> {
             redirect::fill(transaction, servers, self.port, docker);
         })?;
         if is_replaced {
+            // Port 53 of a loopback address is not redirected, so its connections stay.
             let gateways: Vec<IpNetwork> = servers
                 .iter()
                 .filter(|server| !server.is_loopback())

@@ -104,6 +104,8 @@ impl Forwarder {
         }
     }
 
+    /// Sends the query with the id `id` from an idle or new socket, and waits for the response. The caller limits the
+    /// time.
     async fn ask_by_udp(
         &self,
         query: &Query,
@@ -119,7 +121,8 @@ impl Forwarder {
         SockRef::from(&socket).connect(&server.into())?;
         SockRef::from(&socket).send(&query.with_id(id))?;
         let mut response = vec![0; query.max_udp_size().max(MIN_BUFFER).into()];
-        // Datagrams that are no response to this query are ignored.
+        // `adopt` checks that a datagram responds to this query, and restores the client's id in it. Other datagrams
+        // are ignored.
         let code = loop {
             let length = socket.recv(&mut response).await?;
             if let Some(code) = query.adopt(id, &mut response[..length]) {
@@ -155,6 +158,8 @@ impl Forwarder {
     }
 }
 
+/// Sends the query with the id `id` in a new connection. `Query::adopt` checks that the server's message responds to
+/// the query, and restores the client's id in it.
 async fn ask_by_tcp(query: &Query, id: [u8; 2], server: SocketAddr) -> io::Result<Response> {
     let mut connection = TcpStream::connect(server).await?;
     stream::write(&mut connection, &query.with_id(id)).await?;

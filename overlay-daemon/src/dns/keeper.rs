@@ -153,7 +153,8 @@ impl Keeper {
         }
     }
 
-    /// Copies the keeper's sockets into this process, for [`sockets::take_inherited`].
+    /// Copies the keeper's sockets into this process, for [`sockets::take_inherited`]. The kernel adds them to the open
+    /// descriptors of the process, where that function finds them, so the message itself is not read.
     pub fn receive_sockets(&mut self) -> io::Result<()> {
         self.0.write_all(&[HAND_OVER])?;
         let mut byte = [0];

@@ -2,6 +2,10 @@
 //!
 //! A response is the query's own header and question with appended records, whose names point to the question. This echoes the case of
 //! the name, and gives each record a known size. The data of a query's records is never parsed.
+//!
+//! Heddle's Docker driver *marks* the queries that a container sends to Docker's resolver by a reserved bit in their
+//! flags, so that they are redirected to this server when Docker forwards them. A second bit, the *repeat mark*, asks
+//! for SERVFAIL, upon which the query is sent again from the container's own address.
 
 use std::net::IpAddr;
 use std::ops::Range;

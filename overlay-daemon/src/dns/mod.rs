@@ -61,6 +61,7 @@ impl Feature for Dns {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
+        // The store is opened even without `names`, so that the sockets of a previous daemon are closed.
         let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
         if !config.names {
             if let Err(error) = withdraw(&config) {

@@ -1,7 +1,8 @@
 //! Redirects port 53 of the gateway addresses to `names_port`. The server thus works beside one that holds port 53 of all addresses,
 //! as dnsmasq and BIND do by default.
 //!
-//! The table also redirects the marked queries that dockerd forwards from this namespace: see `commands/docker-driver/src/queries.rs`.
+//! The table also redirects the queries of containers that dockerd forwards from this namespace. Heddle's Docker driver
+//! has *marked* these by a reserved bit in their flags: see `commands/docker-driver/src/queries.rs`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -45,6 +46,7 @@ pub enum Docker {
 pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
     let existed = delete_table(TABLE)?;
     if existed {
+        // Without the table, each entry that leads to another port than 53 is stale.
         delete_stale_connections(cluster_cidrs, DNS_PORT);
     }
     Ok(existed)

@@ -2,6 +2,10 @@
 //!
 //! The client's address tells which networks it sees. The name is then looked up in the zone of the containers, and in
 //! the host's `/etc/hosts`. What neither has is forwarded to the servers that the container has chosen, or to the host's.
+//!
+//! A *marked* query is one that Docker's resolver has forwarded for a container, possibly from an address of the host.
+//! A *member* is an address of a container that has another network than the default one. The *directory* has the names
+//! and the members of all nodes, and the *local members* are those in this node's leases.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -168,13 +172,15 @@ impl Resolver {
             None => false,
         };
         let networks = self.zone.directory.read().networks(client);
+        // The directory has no other networks for the client, but without the leases that may be outdated.
         if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
             return None;
         }
         Some(Viewer::Container(networks))
     }
 
-    /// Whether an address is outside the cluster CIDRs, or one that a node has itself in its pod CIDR.
+    /// Whether an address is that of a host and not of a container: it is outside the cluster CIDRs, or that of a
+    /// node's VXLAN device or gateway.
     fn is_host(&self, address: IpAddr) -> bool {
         match self.pod_cidr_of(address) {
             Some(cidr) => overlay_addresses(cidr).any(|of_node| of_node == address),
@@ -184,6 +190,7 @@ impl Resolver {
 
     /// Whether the kernel's rules may give a local address other networks than the default one.
     fn may_have_rules(&self, client: IpAddr) -> bool {
+        // The function takes the path of the socket, and reads the file beside it.
         match admission::ruled_addresses(&self.socket) {
             Ok(ruled) => ruled.contains_key(&client),
             // The query then fails, rather than be answered for the wrong network. `names` warns of the leases.

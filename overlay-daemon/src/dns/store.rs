@@ -1,4 +1,5 @@
-//! Keeps the sockets open while no daemon runs, so that queries wait in them: by systemd's file descriptor store, or by a keeper.
+//! Keeps the sockets open while no daemon runs, so that queries wait in them: by systemd's file descriptor store
+//! (sd_notify(3)), or without systemd by a *keeper*, the helper process `heddle keep-sockets`.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -31,12 +32,15 @@ impl SocketStore {
         {
             warn!(%error, "cannot take over the DNS sockets of the previous daemon");
         }
+        // The sockets are open descriptors of this process by now, whether they come from systemd, from the keeper, or
+        // from the daemon before a reload.
         (Self { run_dir, keeper }, sockets::take_inherited())
     }
 
     /// Replaces the stored sockets by these, which are all that this process has.
     pub fn replace(&mut self, listeners: &[Listener]) {
         let previous = self.keeper.take();
+        // Without systemd, `notify` sends nothing.
         notify("FDSTOREREMOVE=1\nFDNAME=dns", &[]);
         if listeners.is_empty() {
             Keeper::remove_socket(&self.run_dir);
@@ -53,6 +57,7 @@ impl SocketStore {
                 }
             }
         }
+        // The previous keeper ends last, so that some other process has the sockets at all times.
         if let Some(previous) = previous {
             // The call fails if that keeper has already ended.
             let _ = previous.dismiss();

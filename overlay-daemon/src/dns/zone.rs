@@ -1,4 +1,8 @@
 //! Decides the answer to a question from what this node knows: the names of containers, and the host's `/etc/hosts`.
+//!
+//! The *directory* has the names of the containers of all nodes. It is *complete* when the names of each peer have
+//! arrived or are overdue; until then, a name that it lacks may still exist. A *viewer* is the client of a query, which
+//! finds only the names in its own networks. An *apex* is the name of a zone itself.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -48,6 +52,7 @@ impl Zone {
             return lookup;
         }
         if asks_for(query, RecordType::SOA) && self.apex(&query.name) == Some(&query.name) {
+            // The query's name is an apex, so the SOA record skips none of its bytes.
             return Lookup::Found(vec![RecordData::Authority(0)]);
         }
         let names = self.directory.read();
@@ -71,6 +76,7 @@ impl Zone {
 
     /// Makes the response. `records` has those of the requested type, and is `None` if the name does not exist.
     pub fn respond(&self, query: &Query, records: Option<&[RecordData]>) -> Vec<u8> {
+        // A name outside all zones, such as one from `/etc/hosts`, counts as its own zone.
         let zone = || self.apex(&query.name).unwrap_or(&query.name);
         match records {
             None => query.denial(ResponseCode::NXDomain, zone()),
@@ -115,6 +121,7 @@ impl Zone {
             return Lookup::Found(Vec::new());
         };
         let records = names.index.names(address);
+        // With the domain appended, a name can be too long to be valid.
         let target = viewer
             .visible(&records)
             .map(|name| self.pointer_target(query, name))
@@ -128,6 +135,7 @@ impl Zone {
     /// The name in the answer to a reverse query: the full one, or for Docker the one without the domain.
     /// Docker's resolver calls a local container `NAME.NETWORK`, and access rules must match wherever the container runs.
     fn pointer_target(&self, query: &Query, name: ScopedName) -> String {
+        // A marked query is one that Docker's resolver has forwarded.
         if query.is_marked() && name.network != DEFAULT {
             name.to_string()
         } else {

@@ -2,6 +2,10 @@
 //!
 //! One map for each direction leads from the address of a pod to its chain. The cost per packet depends on the number
 //! of rules in these chains only, not on that of pods and policies.
+//!
+//! The elements of a set of *services* are the named ports of pods: address, protocol and port number. A set is
+//! *shared* if several selectors use it; each element then includes the number of its selector, and so does the rule's
+//! key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -166,7 +170,8 @@ fn numbered_service_type(family: IpFamily) -> Type {
     }
 }
 
-/// The elements of a set of addresses or services. A set of networks never changes.
+/// The elements of a set of addresses or services. There are none for a set of networks: `add_set` fills it, and it
+/// never changes.
 fn keys(elements: &Elements) -> Vec<Element> {
     let service =
         |(address, protocol, port): &PodPort| Key::service_at(*address, protocol.number(), *port);
@@ -224,8 +229,9 @@ fn verdicts(verdict: &Verdict) -> Vec<Expr> {
         Verdict::Allow => vec![Expr::return_from_chain()],
         Verdict::Refuse => vec![Expr::jump(REFUSE)],
         Verdict::Deny => vec![Expr::jump(DENY)],
-        // Unlike `ct state established`, this includes UDP flows without replies. A dropped packet never confirms its
-        // entry.
+        // The peer may be a pod that has not been listed yet, so existing connections continue and new ones are
+        // dropped. Unlike `ct state established`, a confirmed entry includes UDP flows without replies. A dropped
+        // packet never confirms its entry.
         Verdict::Pending => vec![
             Expr::ct_status_confirmed().then(Expr::return_from_chain()),
             Expr::jump(DENY),
@@ -250,6 +256,7 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
         Direction::Egress => Expr::destination_in_set(set.family(), set.as_str()),
     };
     match peer {
+        // An empty expression matches each packet.
         Peer::Any => vec![Expr::default()],
         Peer::Domains(domains) => super::grants::matches(domains),
         Peer::Set(sets) => names(sets)

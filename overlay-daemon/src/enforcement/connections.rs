@@ -77,6 +77,7 @@ impl ConnectionEnforcer {
             if !changes.may_end_connections(rules) {
                 return;
             }
+            // The known addresses of a rule set are those of the local pods.
             self.ended.extend(&changes.removed_known);
         }
         self.remove_paths(rules);
@@ -88,6 +89,7 @@ impl ConnectionEnforcer {
     /// will belong to other pods.
     pub fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet) {
         let ended = std::mem::take(&mut self.ended);
+        // An address that is known again has been given to a new local pod since.
         let has_ended = |address| ended.contains(&address) && !rules.known.contains(&address);
         let refused: Vec<Connection> = connections
             .iter()
@@ -149,6 +151,7 @@ fn is_refused(
         packet.source,
         packet.source_port,
     );
+    // If both directions have the same verdict, conntrack need not be asked.
     if as_original == as_reply {
         return as_original;
     }

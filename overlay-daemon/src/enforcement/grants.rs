@@ -1,4 +1,8 @@
 //! The sets with the addresses that pods have resolved, for the [`compiled`](super::compiled) rules with domain names.
+//!
+//! A *grant* allows one pod to reach one address that it has resolved. Its *number* identifies the list of domain names
+//! in the rule. Each list has two numbers: one for grants whose DNS answer is valid, and one for those whose answer has
+//! expired. The comment of a grant has the TTL and the name, from which the next daemon continues.
 
 use domain_rules::{Grant, GrantChanges};
 use netlink::nft::{

@@ -13,6 +13,12 @@
 //! A connection is checked each second while it is fast. A TCP connection is followed until its conntrack entry is
 //! closed: once the entry has missed packets, a reset or a silent peer always needs a correction, and the programs
 //! report both. A UDP connection is followed only while it is fast.
+//!
+//! A *flow* is one direction of a connection, and its *way* is its entry in the eBPF map `ways`. An *obstacle* is a
+//! rule or setting of the host that must see each packet of a connection; a *clearance* records that an examination has
+//! found none. A *correction* brings a conntrack entry to the state that it would have if it had seen all packets,
+//! according to the connection's `Course`. The *permit* lets all packets take the *shortcut* past the VXLAN devices for
+//! a short time.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -200,6 +206,7 @@ impl<K: ConnectionKernel> Connections<K> {
         let has_current_rules = self.kernel.refresh_rules();
         // Outdated rules permit and admit nothing. The programs repeat their reports after a second.
         if has_current_rules {
+            // The permit expires by itself, so an idle node needs no examination.
             if demands.is_node_busy || self.fast_connections > 0 {
                 self.renew_permit();
             }
@@ -289,6 +296,7 @@ impl<K: ConnectionKernel> Connections<K> {
             return Ok(());
         };
         let key = Flow::new(flow.protocol(), &entry.connection.original);
+        // The examination needs the links of the original direction first.
         let both_ends = if key == *flow {
             [ends, ends.reversed()]
         } else {
@@ -463,6 +471,7 @@ impl<K: ConnectionKernel> Connections<K> {
             _ => None,
         };
         let is_finished = clearance.is_none() && !needs_corrections(&entry);
+        // `Replaced` means that a SYN has passed, so the addresses and ports belong to a new connection.
         if course == Course::Replaced || is_finished {
             self.forget(key);
             return Ok(());

@@ -79,6 +79,7 @@ pub fn correct(
     course: Course,
 ) -> netlink::Result<Option<Tracked>> {
     let mut entry = read_entry(conntrack, connection)?;
+    // A packet can advance the entry's state between the read and the change. The loop then corrects the entry again.
     let mut assumed_flags = 0;
     while let Some(Tracked {
         tcp_state: Some(state),
@@ -125,7 +126,9 @@ fn needed_change(
 ) -> Option<TcpChange> {
     let right_state = match (course, state) {
         (Course::Replaced, _) => return None,
+        // Connection tracking has not accepted a valid RST.
         (Course::Reset, TcpState::Established) => TcpState::Close,
+        // Connection tracking has accepted a RST that the receiver has ignored.
         (Course::StrayReset, TcpState::Close) => TcpState::Established,
         _ => state,
     };

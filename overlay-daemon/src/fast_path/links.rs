@@ -2,6 +2,9 @@
 //!
 //! A thread follows the kernel's events. Each link that needs the programs passes through the [`AttachStage`]s, one in
 //! each round of the loop.
+//!
+//! There are two hooks. tcx (Linux 6.6) needs no preparation of a link, and its programs run before all filters. `tc`
+//! filters need the queueing discipline `clsact`; a link that has it is *prepared*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
@@ -123,6 +126,7 @@ impl Links {
         let uplink = self.usable_uplink(&changed)?;
         self.links
             .retain(|index, link| link.kind != LinkKind::Uplink || Some(*index) == uplink);
+        // The uplink can change without an event for the new one, so it is always read.
         if let Some(uplink) = uplink {
             changed.insert(uplink);
         }
@@ -193,6 +197,7 @@ impl Links {
         let now = Instant::now();
         Ok(match kind {
             LinkKind::Pod => {
+                // If the conflist has plugins of other projects, the filters wait until these have run.
                 let delay = match *self.chain.borrow() {
                     PluginChain::Own => Duration::ZERO,
                     PluginChain::Mixed => PLUGINS_TIME,
@@ -258,8 +263,10 @@ impl KnownLink {
         }
     }
 
+    /// Prepares the link for filters. That of a pod only changes its stage.
     fn enable_filters(&mut self) {
-        // The plugin `bridge` prepares the link of a pod before it is up. Later, that would drop packets.
+        // The plugin `bridge` has added `clsact` to the link of a pod before it was up. Adding it later would drop
+        // packets.
         if self.kind == LinkKind::Pod {
             self.stage = AttachStage::Prepared;
             return;
@@ -270,6 +277,7 @@ impl KnownLink {
         };
     }
 
+    /// Attaches the programs. A failure ends in `AttachStage::Failed`, unless another hook can be tried.
     fn attach(&mut self, programs: &mut Programs) {
         let problem = match programs.attach(&self.name, self.kind, self.hook) {
             Ok(_programs) => {

@@ -2,6 +2,8 @@
 //!
 //! A *way* is the entry of the map `ways` for one direction of a connection: the daemon sets its mode, and the programs
 //! record in it what the slow path has done with a packet. The structures are kept as bytes, at the offsets of `layout`.
+//!
+//! A recorded way is also called a *path*. The programs forward packets by it until it expires, after a second at most.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -195,7 +197,8 @@ pub struct Observation {
 struct Way([u8; way::SIZE]);
 
 impl Way {
-    /// A way without a record, of packets that are answered by `replies`.
+    /// A way without a record. `replies` is the flow with which the answers arrive, so its opposite is the flow with
+    /// which the packets of this way leave, after NAT.
     fn new(replies: &Flow) -> Self {
         let mut bytes = [0; way::SIZE];
         bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
@@ -217,11 +220,14 @@ impl Way {
             index: u32::from_ne_bytes(field(bytes, way::TO)),
             is_pod: bytes[way::IS_TO_POD] != 0,
         };
+        // No link has the index 0.
         let is_recorded = to.index != 0;
         Observation {
             fast_packets: u64::from_ne_bytes(field(bytes, way::FAST_PACKETS)),
             slow_packets: u32::from_ne_bytes(field(bytes, way::SLOW_PACKETS)),
             ends: is_recorded.then_some(Ends { from, to }),
+            // The field `ends` of `struct way` has the flags that end a connection, and is unrelated to the type
+            // `Ends`.
             tcp_flags: bytes[way::ENDS],
             retransmissions: bytes[way::RETRANSMISSIONS],
             has_stray_reset: bytes[way::HAS_STRAY_RESET] != 0,
@@ -240,6 +246,7 @@ impl Way {
     fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
+        // Two flags encode the transmission; `Transmission::Original` sets neither.
         if let Mode::Fast(transmissions) = mode {
             bytes[way::MUST_LEAVE_SOCKET] =
                 (transmissions[direction] == Transmission::Clone).into();

@@ -162,7 +162,8 @@ fn start_threads(
     Ok(())
 }
 
-/// Has the records of the programs cleared before the overlay deletes what a route leads to.
+/// Registers a callback that makes the programs forget their recorded paths and VXLAN headers. The overlay calls it
+/// before it deletes the FDB entry of a peer, to which these records may lead.
 fn clear_with_routes(state: &State, paths: RecordedPaths, peers: RecordedPeers) {
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {

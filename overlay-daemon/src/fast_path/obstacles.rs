@@ -2,6 +2,10 @@
 //!
 //! [`Obstacles::refresh`] keeps a copy of the host's rules and queueing disciplines. nftables is read again when its
 //! generation has changed; the rest reports no changes, and is polled. The examinations work on that copy.
+//!
+//! What must see each packet is an *obstacle*, and keeps the connection on the slow path. The *shortcut* lets the
+//! packets of all connections bypass the VXLAN devices. A `Pace` limits how often a read is repeated: its `start`
+//! returns `None` during the pause after the previous read.
 
 use std::time::Duration;
 
@@ -242,8 +246,8 @@ impl Obstacles {
         self.check_entry(entry)?;
         let links = [self.interfaces(ends[0])?, self.interfaces(ends[1])?];
         for Interfaces { from, .. } in &links {
-            // A tcx program that follows ours would miss the packets. On the link of a pod, ours is a filter, which
-            // runs after all tcx programs.
+            // A tcx program that follows ours, which is one of the count, would miss the packets. On the link of a pod
+            // (a port of the bridge), ours is a filter, which runs after all tcx programs.
             if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
@@ -340,8 +344,9 @@ impl Obstacles {
         Ok(())
     }
 
-    /// How the programs have to pass on the packets that arrive on a link. Those of a pod must not fill the send
-    /// buffer of their socket while they wait in a shaper.
+    /// How the programs have to pass on the packets that arrive on a link. Those of a pod are cloned if the host has a
+    /// shaper, so that they do not fill the send buffer of their socket while they wait in it. A VXLAN device leaves
+    /// packets with several segments in a state that only the slow path corrects, so these are not forwarded.
     fn transmission(&self, from: &Interface) -> Transmission {
         if from.is_port && self.qdiscs.has_shaper {
             Transmission::Clone

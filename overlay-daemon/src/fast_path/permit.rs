@@ -40,6 +40,8 @@ impl PermitMap {
             end_of_validity()
         };
         let devices = permit.devices.map(u32::to_ne_bytes);
+        // `struct permit` has the time `until`, the devices, the first source port, and the number of source ports
+        // without the last one.
         let ports_without_last = permit.last_port.saturating_sub(permit.first_port);
         let ports = [
             permit.first_port.to_ne_bytes(),

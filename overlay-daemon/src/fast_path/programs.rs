@@ -107,6 +107,7 @@ impl Programs {
     pub fn load(vxlan_port: u16, paths: &RecordedPaths) -> Result<(Self, Maps), Problem> {
         let vxlan_port = vxlan_port.to_be();
         let mut loader: EbpfLoader = ebpf::loader();
+        // The programs compare the port in network byte order. `true` makes a missing variable an error.
         let loaded = loader
             .override_global("vxlan_port", &vxlan_port, true)
             .load(OBJECT);

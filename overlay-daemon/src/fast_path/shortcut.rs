@@ -66,6 +66,7 @@ pub fn examine(
     qdiscs: &Qdiscs,
     vxlan_port: u16,
 ) -> Result<Permit, ShortcutObstacle> {
+    // The permit has the interface index of each device, and 0 for one that does not exist.
     let mut permit = Permit::default();
     for (index, name) in permit.devices.iter_mut().zip(DEVICES) {
         if let Some(device) = route.link(name)? {
@@ -162,6 +163,8 @@ fn check_rules(
             destination: any,
             destination_port: vxlan_port,
         };
+        // The tunnel device is `from`. The outer packets pass neither a known output link nor the bridge, so the device
+        // fills those fields too.
         let passage = Passage {
             protocol: UDP,
             packets,

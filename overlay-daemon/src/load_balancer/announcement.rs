@@ -64,6 +64,7 @@ impl Announcer {
                 ctx_in: Some(&context),
                 ..TestRunOptions::default()
             };
+            // The program returns 0, or a negative error number.
             match program.test_run(options).map(|result| result.return_value) {
                 Ok(0) => {}
                 result => debug!(?result, %address, "cannot announce an address"),
@@ -128,6 +129,7 @@ fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
     let mac = mac.bytes();
     let address = address.octets();
 
+    // The fields are type, code, checksum (filled in below), flags, and three reserved bytes.
     let icmp_header = [
         NEIGHBOUR_ADVERTISEMENT,
         0,
@@ -145,6 +147,7 @@ fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
     message[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
 
     let ethernet = [&ALL_NODES_MAC[..], &mac, &TYPE_IPV6].concat();
+    // The fields are version, traffic class and flow label (four bytes), payload length (two), next header, hop limit.
     let ip_start = [VERSION_6, 0, 0, 0, 0, LENGTH, ICMPV6, HOP_LIMIT];
     [&ethernet[..], &ip_start, &address, &all_nodes, &message].concat()
 }

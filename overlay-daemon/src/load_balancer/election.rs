@@ -11,6 +11,10 @@
 //! be restarting its daemon, so its successor first probes the address, which the holder's kernel answers. Only a holder with a worse
 //! [`Standing`] is preempted. Of two holders, the one with the higher term stays: the later one, unless it was cut off when it took the
 //! address.
+//!
+//! A *claim* is a node's `Phase` for an address, and a *heartbeat* is the datagram that carries its claims. A *probe*
+//! is an ARP or NDP request. The *term* counts the takeovers of an address. The *rank* is a hash that orders the nodes
+//! for an address. A *handicap*, such as a cordon, makes a node less suited as a holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -180,12 +184,14 @@ impl Election {
                     role: *role,
                     rank: rank(&self.node, *address),
                     phase: inherited.contains(address).then_some(Phase::Holding),
+                    // An inherited address is announced in the next tick, in which its age is 0.
                     since: self.now + 1,
                     term: ADOPTED_TERM,
                     highest_term: ADOPTED_TERM,
                     holder: None,
                     seen: self.now,
                     is_ever_seen: false,
+                    // An existing holder gets the time to be heard before this node bids.
                     vacant_from: self.now + SILENCE,
                     offered_until: 0,
                     probe: BidProbe::default(),
@@ -409,6 +415,7 @@ impl Candidacy {
             return;
         };
         let is_answered = answers.addresses.contains(&target) && !is_offered;
+        // Another target is an address of the same holder, whose probe this address has shared.
         if target == address {
             self.probe.has_failed = !is_answered;
         }

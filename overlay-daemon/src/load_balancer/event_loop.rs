@@ -2,6 +2,11 @@
 //!
 //! In each tick, it reads the segments if the links have changed, gives each wanted address to the election of its
 //! segment, advances the elections, writes the held addresses to the kernel, sends, and publishes a report.
+//!
+//! A *segment* is one address family of a link to a LAN. A *lease* is an address that this node holds: a local address
+//! with a lifetime, for which the kernel answers ARP and NDP. As a `Role::Candidate` this node may take an address, as
+//! a `Role::Keeper` only keep it, and as a `Role::Observer` it must not hold it. Its *standing* says how well suited it
+//! is as a holder; a node takes the addresses of a holder that is less suited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -226,6 +231,8 @@ impl BalancerLoop {
             segment.election.configure(&roles, &inherited);
             segment.choose_witnesses(&peers);
         }
+        // The inherited addresses matter only until the wanted ones are known. Until then, one that this node has given
+        // up is forgotten, so that it is not taken again without an election.
         if wanted.is_some() {
             self.inherited.clear();
         } else {
@@ -280,6 +287,7 @@ impl BalancerLoop {
         let traffic = self.health.borrow_and_update().traffic.clone();
         // Marking the membership here, before `read_membership` looks at it, lets no change go unnoticed.
         let is_shutting_down = self.membership.borrow_and_update().is_shutting_down;
+        // While the health is unknown, as after a restart, the node neither takes nor releases an address.
         match traffic {
             _ if is_leaving => Role::Observer,
             Verdict::Ok if !is_shutting_down => Role::Candidate,
@@ -304,6 +312,7 @@ impl BalancerLoop {
             .iter()
             .all(|node| node.endpoints.iter().any(is_on_link));
         self.has_remote_peers = !membership.is_settled || !are_all_on_link;
+        // `nodes` are the other nodes. Without any, no successor can appear, so the leases may long outlive the daemon.
         let is_alone = membership.is_settled && membership.nodes.is_empty();
         self.leases.lifetime = if is_alone { SOLE_LIFETIME } else { LIFETIME };
         membership

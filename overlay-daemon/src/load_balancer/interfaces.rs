@@ -60,6 +60,7 @@ pub(super) fn read(
         routes.retain(|route| {
             IpFamily::of(route.dst.ip()) == family && route.protocol != Some(PROTOCOL)
         });
+        // A route without a gateway leads into the segment. A default route would make it contain each address.
         let on_link: Vec<_> = routes
             .iter()
             .filter(|route| route.gw.is_none() && route.nexthop_id.is_none())
@@ -112,5 +113,6 @@ fn usable_mac(link: &Link, bridge: &str) -> Option<Mac> {
     if !link.carrier || is_for_pods || link.kind.as_deref() == Some("dummy") {
         return None;
     }
+    // The default MAC address consists of zeros, as that of the loopback interface.
     link.mac.filter(|mac| *mac != Mac::default())
 }

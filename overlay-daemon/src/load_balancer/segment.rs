@@ -1,4 +1,8 @@
 //! Connects the election of one segment to the network.
+//!
+//! A *probe* is an ARP or NDP request, which the kernel sends when its neighbour entry is changed; the state of that
+//! entry shows the answer in the next tick. A *witness* is a router or another node that is probed as well, to learn
+//! whether this node is cut off. A node that takes an address while it is cut off yields to the other holder later.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -127,6 +131,7 @@ impl Segment {
                 let probe = match self.reachability(handle, witness) {
                     Some(Reachability::Confirmed | Reachability::Cached) => solicitation.unicast(),
                     Some(Reachability::Unknown) => solicitation.broadcast(),
+                    // A configured entry is never confirmed by an answer.
                     Some(Reachability::Static) | None => continue,
                 };
                 requests.extend(probe);
@@ -144,6 +149,7 @@ impl Segment {
     }
 }
 
+/// Opens the socket for heartbeats. An interface has at least one address, and the first one is the source.
 fn open_socket(node: &str, interface: &SegmentInterface) -> Result<HeartbeatSocket, Problem> {
     HeartbeatSocket::open(node, interface.index, interface.addresses[0]).map_err(|error| {
         let remedy = if error.kind() == std::io::ErrorKind::PermissionDenied {

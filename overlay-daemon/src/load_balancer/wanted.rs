@@ -2,6 +2,9 @@
 //!
 //! The addresses follow from the Services and the Nodes, and are stored in `announced.json` for a start without the API
 //! server.
+//!
+//! The `Origin` of the Services and of the Nodes says where they come from, and its values are ordered: `Pending` (the
+//! first list is incomplete), `Overdue` (it is late), `Disk` (a stored copy is used), `ApiServer`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -141,7 +144,8 @@ fn update_exclusion(addresses: &mut WantedAddresses, membership: &Membership, co
     }
 }
 
-/// The faults that this node has to report: all if it is a reporter, and else those of the addresses that it probes.
+/// The Kubernetes Events that this node has to create. A *reporter* is one of the few nodes that create the Events
+/// which all nodes would, so it reports all faults. Another node reports those of the addresses that it probes.
 fn notices_of<'a>(
     addresses: impl Iterator<Item = &'a ExternalAddress>,
     report: &BalancerReport,
@@ -170,6 +174,7 @@ fn served(uses: impl Iterator<Item = (IpAddr, TrafficPolicy, Served)>) -> BTreeM
     for (address, policy, served) in uses {
         let verdict = verdicts.entry(address).or_default();
         match (policy, served) {
+            // No node serves this Service, so it has no say in which node holds the address.
             (TrafficPolicy::Local, Served::Nowhere) => {}
             (_, Served::Elsewhere) => *verdict = Some(false),
             // Without any endpoint, the holder rejects the clients.

@@ -1,5 +1,6 @@
-//! The table `bridge heddle_multicast`: only multicast of applications passes the port, in both directions. The bridges of all nodes stay
-//! separate links for unicast, broadcast, neighbour discovery and snooping.
+//! The table `bridge heddle_multicast`: only multicast of applications passes the *port*, in both directions. That port
+//! is the VXLAN device that connects the pods' bridge to those of the peers. The bridges of all nodes stay separate
+//! links for unicast, broadcast, neighbour discovery and snooping.
 
 use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction};
 use node_api::names::MULTICAST_DEVICE;

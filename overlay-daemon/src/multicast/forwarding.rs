@@ -2,6 +2,9 @@
 //!
 //! The kernel uses the MDB entries of the group, or else those of the unspecified group. Link-local groups, and all groups before Linux 6.4,
 //! use the FDB entries of the all-zero MAC (`vxlan_mdb_entry_skb_get`, drivers/net/vxlan/vxlan_mdb.c).
+//!
+//! The *interest* of a peer is the set of groups that its pods listen to, or all groups. The MDB is the kernel's
+//! multicast database, in which a group has one entry for each destination.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -107,6 +110,7 @@ impl Forwarding {
             port: port.peer_port,
         };
         let [unspecified_v4, unspecified_v6] = OTHER_GROUPS;
+        // The kernel drops what is sent to the unspecified address of the device's family.
         let nowhere = IpFamily::of(port.local).choose(unspecified_v4, unspecified_v6);
         let (mut wanted, mut delivery) = Self::plan(interests, nowhere);
         if self.groups.is_empty() {

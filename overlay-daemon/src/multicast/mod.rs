@@ -102,8 +102,8 @@ impl Feature for Multicast {
     }
 }
 
-/// Removes the port, whose frames would bypass the barriers for unencrypted packets, and then its filter. Returns whether one of them
-/// existed.
+/// Removes the port, whose frames would bypass the blocking of unencrypted packets, and then its filter. Returns
+/// whether one of them existed.
 ///
 /// # Errors
 /// The kernel's error.

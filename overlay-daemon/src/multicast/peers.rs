@@ -31,6 +31,7 @@ impl Reachable {
             let mut endpoints = peer.endpoint.into_iter().chain(peer.other_endpoint);
             match endpoints.find(|endpoint| endpoint.is_ipv4() == local.is_ipv4()) {
                 Some(endpoint) => {
+                    // A peer's VXLAN device has the first address of its pod CIDR.
                     reachable.endpoints.insert(cidr.network(), endpoint);
                 }
                 None => reachable.other_family.push(name.to_string()),
@@ -46,6 +47,7 @@ pub(super) fn members(membership: &Membership) -> Option<BTreeSet<IpAddr>> {
         return None;
     }
     let nodes = membership.nodes.iter();
+    // A node has tunnel keys, those of WireGuard, only if it encrypts.
     let unencrypted = nodes.filter(|node| node.tunnel_keys.is_none());
     let endpoints = unencrypted.flat_map(|node| node.endpoints.iter().copied());
     Some(endpoints.collect())

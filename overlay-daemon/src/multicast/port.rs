@@ -146,7 +146,8 @@ fn attach(handle: &mut Handle, config: &Config, device: u32, bridge: u32) -> net
     Ok(())
 }
 
-/// Deletes a device that was created for another `vni`. The guards do not cover it, and the overlay may need its VNI.
+/// Deletes a device that was created for another `vni`. The firewall rules that guard the VXLAN port do not cover its
+/// VNI, which the overlay may also need for itself.
 pub(super) fn delete_if_renumbered(handle: &mut Handle, config: &Config) -> netlink::Result<()> {
     let device = handle.link(MULTICAST_DEVICE)?;
     if device

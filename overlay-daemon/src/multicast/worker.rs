@@ -1,6 +1,9 @@
 //! Keeps the kernel's objects and the peers up to date. A pass reads all objects, and writes the differences.
 //!
 //! Each round of the loop handles an event, runs a pass if one is due, sends the due datagrams, and pauses.
+//!
+//! The *device* or *port* is a second VXLAN device, which is a port of the pods' bridge. The *exchange* tells the peers
+//! the groups that this node's pods listen to, its *interest*, and collects theirs.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -86,6 +89,7 @@ async fn follow(
                     is_idle = false;
                     worker.handle_event(event);
                 })?;
+                // The readiness is cleared only when the socket was empty, so that no event is left waiting.
                 if is_idle {
                     readiness.clear();
                 }
@@ -144,7 +148,8 @@ impl<'a> MulticastWorker<'a> {
         })
     }
 
-    /// Takes the peers and the desired device from the overlay, as soon as it has a device and guards.
+    /// Takes the peers and the desired device from the overlay. Does nothing until the overlay has its own device and
+    /// has completed a pass, which `programmed_cidrs` shows: only then do its firewall rules guard the VXLAN port.
     fn set_overlay(&mut self, report: &OverlayReport) -> netlink::Result<()> {
         let Some(port) = MulticastPort::read(&mut self.handle, self.config)? else {
             return Ok(());
@@ -247,6 +252,8 @@ impl<'a> MulticastWorker<'a> {
         self.exchange.set_own(own, Instant::now());
 
         let observed = Forwarding::read(&mut self.handle, device, port, &mdb)?;
+        // The entries of an earlier daemon stand in for the peers' groups until these answer, so that a restart
+        // interrupts no stream.
         if !self.has_adopted {
             self.has_adopted = true;
             self.exchange.adopt(observed.interests(), Instant::now());
@@ -268,6 +275,7 @@ impl<'a> MulticastWorker<'a> {
     fn send(&mut self) -> u32 {
         let mut count = 0;
         for (peer, bytes) in self.exchange.take_due_datagrams(Instant::now()) {
+            // Peers recognise the sender by its address in the overlay. Without one, the datagram counts as lost.
             let Some(source) = self.channel.overlay_address(peer) else {
                 continue;
             };

@@ -1,4 +1,7 @@
 //! The names and the members of networks of all nodes, for lookups from any thread.
+//!
+//! A *member* is an address of a container that has another network than the default one. Each node publishes a *table*
+//! of records, with its names and its members.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,6 +35,8 @@ pub struct Content {
 impl Content {
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: NodeTable) {
+        // The essential records, which a full table keeps before all others, are those that describe members. A node
+        // may publish only the addresses in its own CIDRs.
         let records = entry.table.essential_records();
         let members = members::decode(records.filter(|record| entry.owns(record.address)));
         self.set_members(node, members);

@@ -3,6 +3,8 @@
 //! inotify reports which files of the two directories have changed, and only these are read again. All files are read
 //! at an interval, after lost events, and whenever inotify is not available. One start of a container causes several
 //! reads, so a read that finds the former content says so, and its caller has nothing to do.
+//!
+//! A *member* is an address of a container that has another network than the default one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -149,6 +151,8 @@ impl LeaseWatch {
         let is_valid = |tracking: &Tracking| {
             Some(tracking.watches) == watches && Instant::now() < tracking.expiry
         };
+        // The tracking is taken, so that after a failed read the next call reads all files. It is void if a watch has
+        // changed, because events may then have been missed.
         let tracking = self.tracking.take().filter(is_valid);
         let expiry = match &tracking {
             Some(tracking) => tracking.expiry,
@@ -190,6 +194,7 @@ impl LeaseWatch {
         let Some(tracking) = &self.tracking else {
             return sleep(POLL_INTERVAL).await;
         };
+        // While an ancestor is watched, any event may be the creation of the missing directory.
         let awaits_directory = tracking.watches.iter().any(|watch| watch.is_of_ancestor);
         // The loop ends with EAGAIN after the last event, upon which `async_io` waits for further ones.
         let read_relevant = || {

@@ -1,4 +1,7 @@
 //! What the operator has changed with `heddle names add` and `heddle names remove`.
+//!
+//! The names of containers come from their leases, as `LeaseNames`. The operator can add further names, and hide those
+//! of running containers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

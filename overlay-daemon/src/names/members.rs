@@ -8,6 +8,9 @@
 //! | `-.shop.-internal` | that network is internal |
 //!
 //! A container that is only in the default network has no such record.
+//!
+//! A *member* is an address with such records. Their prefix `-.` is `ESSENTIAL`, which makes a full table keep them
+//! before all names.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -64,6 +64,8 @@ impl Feature for NamesFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
+        // A node that has had names goes on replicating without them, because its peers would otherwise keep its last
+        // members for ever.
         if !config.names && !switched_off::is_known_to_peers(&config) {
             return Ok(());
         }
@@ -106,6 +108,7 @@ impl Feature for NamesFeature {
             let names = entry
                 .records()
                 .filter_map(|record| ScopedName::parse(record.name));
+            // The table of a node that is down or silent is hidden: its names do not resolve.
             if entry.is_hidden {
                 down += names.count();
             } else {

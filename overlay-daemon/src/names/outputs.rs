@@ -1,4 +1,6 @@
 //! What the isolation of networks needs besides the directory.
+//!
+//! A *member* is an address of a container that has another network than the default one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -2,6 +2,10 @@
 //!
 //! The loop reads the leases and the file with the operator's changes, and publishes the result: the table in the
 //! directory and for the replication, the local members for the networks, and a report for the operator.
+//!
+//! A *member* is an address of a container that has another network than the default one. A *listed* name has the form
+//! that `heddle names` shows: `NAME`, or `NAME.NETWORK` outside the default network. A record is *foreign* if its
+//! address is outside this node's CIDRs.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -132,6 +136,7 @@ impl OwnNames {
             tokio::select! {
                 () = self.watch.changed() => {}
                 () = sleep(RETRY_DELAY), if !self.manual.is_readable() => {}
+                // A request to read the leases is answered at the top of the loop, after the read.
                 1.. = self.refreshes.recv_many(&mut refreshes, MAX_QUEUED_COMMANDS) => {}
                 cidrs = wait_for_other_cidrs(&mut membership, &self.cidrs) => {
                     self.cidrs = cidrs;

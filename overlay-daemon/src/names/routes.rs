@@ -27,11 +27,13 @@ pub(super) fn router() -> Router<State> {
 async fn list(
     extract::State(state): extract::State<State>,
 ) -> Result<Json<Vec<ListedName>>, Rejection> {
+    // The queue is open only while `names` is on.
     if state.queue::<NameCommand>().is_closed() {
         return Err(disabled());
     }
     let mut names = state.watch::<OwnReport>().borrow().removed.clone();
     for (node, entry) in state.shared::<Directory>().read().index.entries() {
+        // The table of a node is hidden while that node is down or silent.
         let name_state = if entry.is_hidden {
             NameState::Down
         } else {

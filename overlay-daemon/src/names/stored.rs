@@ -1,4 +1,7 @@
 //! The directory on disk, so that a restarted daemon answers at once.
+//!
+//! The directory has the *table* of each node: its names, and its *members*, the addresses of containers that have
+//! another network than the default one. The isolation of networks depends on the members.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,9 @@
 //! The table of a node whose names were switched off: the members of networks, and no names.
 //!
 //! Such a node goes on replicating. Its peers cannot tell silence from a fault, so they would keep its last members for ever.
+//!
+//! A *member* is an address of a container that has another network than the default one. The records that describe
+//! members are the *essential* ones of a table.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,7 +23,8 @@ use super::outputs::LocalMembers;
 use super::own::OwnTable;
 use crate::core::{State, publish};
 
-/// Whether this node has had names, so that its peers may hold a table of it.
+/// Whether this node has had names, so that its peers may hold a table of it. That shows in the stored copy of all
+/// tables, or in the file that lists the local members with rules.
 pub(super) fn is_known_to_peers(config: &Config) -> bool {
     state_files::NAMES.path(&config.state_dir).exists()
         || config.run_dir.join(admission::FILE).exists()
@@ -87,6 +91,7 @@ fn table_of(leases: &Leases) -> Table {
     let records = names.iter().map(|(name, address)| Record {
         name,
         address: *address,
+        // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
         origin: Origin::Manual,
     });
     let (table, _excess) = Table::new(records);

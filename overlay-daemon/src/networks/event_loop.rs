@@ -3,6 +3,11 @@
 //! A round follows each change of the members, the nodes or the tables, and each request. It reads the local members,
 //! waits briefly until the peers have acknowledged the new ones, and writes the rules. Then the requests are answered,
 //! so that a container is admitted only when its rules are in force.
+//!
+//! A *member* is an address of a container that has another network than the default one. The *directory* has the table
+//! that each node publishes, with its members; a peer *acknowledges* the table of this node that it holds. The *ledger*
+//! records which peers are still *unaware* of each local member, and lists the local members in a file for the plugin.
+//! The *peer file* tells Docker's driver the addresses in some networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -125,6 +130,7 @@ impl<H: Host> EventLoop<H> {
     /// Runs a round after each event, answers the requests, and publishes the [`RulesProblem`].
     pub async fn run(mut self) -> Infallible {
         let mut members = self.directory.read().watch_members();
+        // The previous daemon's rules stay in force while this one catches up with its peers.
         if self.has_inherited_rules {
             self.wait_for_contact_with_peers().await;
         }
@@ -223,7 +229,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// The names of the other nodes in the directory, without those that are down or silent.
+    /// The names of the other nodes in the directory, without those whose table is hidden because they are down or
+    /// silent.
     fn running_peers(&self) -> BTreeSet<String> {
         let directory = self.directory.read();
         let entries = directory.index.entries();
@@ -233,7 +240,8 @@ impl<H: Host> EventLoop<H> {
             .collect()
     }
 
-    /// Compiles the rules for the members of all nodes, and writes both tables and both files.
+    /// Compiles the rules for the members of all nodes, and writes both nftables tables, the peer file and the ledger's
+    /// file.
     fn write_rules(&mut self) -> Result<(), Problem> {
         let mut remote = self.directory.read().members().clone();
         remote.remove(&self.config.node_name);

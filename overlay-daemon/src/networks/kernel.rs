@@ -1,6 +1,10 @@
 //! Writes both tables, and ends the connections that they no longer allow.
 //!
 //! A table is patched if it is intact and its content is known, and replaced if not, or if the patch fails.
+//!
+//! A *member* is an address of a container that has another network than the default one. The table `inet
+//! heddle_networks` filters routed packets by their addresses, and `bridge heddle_networks` the frames between the
+//! ports of the bridge. A port is *closed* if its container is not in the default network.
 
 use std::sync::Arc;
 
@@ -62,6 +66,7 @@ impl<H: Host> Kernel<H> {
         rules: &RuleSet,
         changes: &Changes,
     ) -> netlink::Result<()> {
+        // The known addresses of these rules are those of the members of all nodes.
         let has_members = !rules.known.is_empty();
         if !has_members {
             self.surroundings = None;
@@ -100,6 +105,7 @@ impl<H: Host> Kernel<H> {
         if has_same_ports && self.segment_table.is_intact() {
             return Ok(());
         }
+        // The content stays unknown until the write has succeeded, so that the table is replaced after an error.
         let old = self.segment.take();
         let has_closed_port = ports.values().any(|port| port.is_closed);
         if !has_closed_port {

@@ -3,6 +3,9 @@
 //! On its own node, a file tells the plugin which addresses have rules, so that their next owners wait for the daemon. Between nodes, a
 //! wrong connection needs outdated records on both, as after a partition. So a new interface outside the default network is closed
 //! to the containers of each node until that node has acknowledged its networks.
+//!
+//! A *member* is an address of a container that has another network than the default one. A node is *unaware* of a
+//! member until the copy of this node's table of names that it holds has the member's networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,6 +39,8 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Reads the file of the previous daemon. Without a readable file, all members count as new.
     pub fn new(config: &Config) -> Self {
+        // `ruled_addresses` takes the path of the daemon's socket, as the plugin knows it, and reads `admission::FILE`
+        // beside it. That is the file at `path` below.
         let stored = match admission::ruled_addresses(&config.run_dir.join(SOCKET)) {
             Ok(addresses) => Some(addresses),
             Err(error) => {
@@ -75,7 +80,8 @@ impl Ledger {
                     unaware.retain(|node| peers.contains(node.as_str()));
                     unaware
                 }
-                // A running container of the default network has been connected to another one.
+                // The interface is in the default network, and has become a member because its running container has
+                // been connected to another one. What the peers assume about it stays true.
                 _ if local.member.attached.are_default() => BTreeSet::new(),
                 _ => {
                     new_addresses.push(address);

@@ -1,4 +1,7 @@
 //! Why the daemon refuses a new attachment.
+//!
+//! A *member* is an address of a container that has another network than the default one. The *directory* has the
+//! members of all nodes, as far as they fit into the table that each node publishes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -50,6 +53,7 @@ pub(super) fn check(
             Some(local) => &local.member,
             None => &in_default_network,
         };
+        // `attached` are the networks of the interface, and `networks` those of its whole container.
         let has_requested_networks = member.attached.names().eq(new.networks.names());
         if !has_requested_networks {
             return Err(Refusal::NoLease(*address));

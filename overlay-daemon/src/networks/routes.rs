@@ -30,6 +30,7 @@ pub(super) fn router() -> Router<State> {
 async fn list(
     extract::State(state): extract::State<State>,
 ) -> Result<Json<Vec<ListedNetwork>>, Rejection> {
+    // The queue is open only while the loop of the networks runs.
     if state.queue::<NetworkRequest>().is_closed() {
         return Err(rejection(Refusal::Unavailable));
     }

@@ -2,6 +2,9 @@
 //!
 //! The table compares ports, so no address or route in a container matters. Containers with the same chain in the rules form a class, whose set
 //! has the ports that they may reach. The rules are symmetric, so the table needs no connection tracking.
+//!
+//! A *member* is an address of a container that has another network than the default one. A port is *closed* if its
+//! container is not in the default network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -105,6 +108,7 @@ impl Segment {
         add_rules(transaction, FORWARD, forward_rules());
         transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
         add_rules(transaction, INPUT, input_rules());
+        // The classes and the elements are added as the difference from an empty table.
         self.update(transaction, &Self::default());
     }
 

@@ -5,6 +5,9 @@
 //!
 //! The table lasts as long as the isolation, whatever the state of the DNS server is. So it also stops the queries that `inet heddle_dns`
 //! has not redirected, which another name server would resolve.
+//!
+//! A *member* is an address of a container that has another network than the default one. The *known* addresses of a
+//! rule set are those of the members of all nodes.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -98,6 +101,7 @@ fn add_deny_rules(transaction: &mut Transaction, node: &Surroundings, log_group:
     );
     // Not a reset: this node may learn of a new container just after its first packet.
     transaction.add_rule(DENY, Expr::drop_packet(), None);
+    // Without a log group, the chain for logging stays empty.
     if let Some(group) = log_group {
         log_limit::add_sets(transaction);
         for rule in log_rules(&node.cluster_cidrs, group) {
@@ -145,7 +149,9 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
             transaction.add_rule(PREROUTING, query.then(Expr::accept()), None);
         }
     }
-    // Before version 26, dockerd forwards the queries of internal containers from here: see `commands/docker-driver/src/queries.rs`.
+    // Before version 26, dockerd forwards the queries of internal containers from this namespace. Heddle's Docker
+    // driver has marked them as to be repeated (see `commands/docker-driver/src/queries.rs`), and they must not reach
+    // the host's own resolver.
     let mut forwarded = Expr::output_interface("lo", Op::Equal)
         .then(Expr::udp_destination_port(DNS_PORT))
         .then(Expr::dns_message_to_be_repeated());

@@ -70,6 +70,7 @@ pub fn rules() -> impl Iterator<Item = Expr> {
 /// The rule that writes to all maps of a family, for the packets of one protocol.
 fn storing_rule(family: IpFamily, protocol: u8) -> Expr {
     let key = Concatenation::new(family, &[Excerpt]);
+    // The whole range of ports matches each packet of the protocol.
     let mut rule = Expr::destination_ports(protocol, 0, u16::MAX);
     for map in family.choose(IPV4, IPV6) {
         rule = rule.then(key.record(map.name, map.parts, TIMEOUT));
@@ -79,6 +80,7 @@ fn storing_rule(family: IpFamily, protocol: u8) -> Expr {
 
 /// The destination that the client of a logged packet has used; `None` if that is the packet's own, or unknown.
 pub fn original(nft: &mut Handle, table: Table, packet: &Headers) -> Option<SocketAddr> {
+    // The excerpt is no address, but its 16 bytes make the same key as an IPv6 address does.
     let key = Key::from(IpAddr::from(packet.excerpt?));
     let logged = SocketAddr::new(packet.destination, packet.port?);
     let family = IpFamily::of(packet.source);

@@ -1,5 +1,8 @@
 //! The netfilter queue of the daemon. The kernel drops all held packets when a base chain of any table is deleted,
 //! and when the process ends. This module lets them pass before either happens.
+//!
+//! A packet is *held* while it waits in the queue for the daemon's verdict. `Queue::release_all` lets the held packets
+//! and all later ones pass, until `Queue::hold`.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 

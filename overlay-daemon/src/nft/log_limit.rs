@@ -80,6 +80,7 @@ pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr>
     let mut excess = Vec::new();
     for family in IpFamily::ALL {
         let mut outside = is_outside(family);
+        // The names of the overlay's VXLAN and WireGuard devices begin with these.
         for device in [DEVICE, TUNNEL] {
             outside = outside.then(Expr::input_interface_prefix(device, Op::NotEqual));
         }
@@ -105,7 +106,8 @@ pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr>
 
 /// The [`rules`] for a chain that logs refused connections and returns. `cidrs` contain all pods.
 pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
-    // Late segments of closed connections, whose sender may be the server.
+    // Invalid TCP segments, with any port, are not logged: they are late ones of closed connections, whose sender may
+    // be the server.
     let stray =
         Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX).then(Expr::ct_state_invalid());
     let is_outside = |family| {
@@ -126,6 +128,7 @@ pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
 /// The kernel's error.
 pub fn suppressed(nft: &mut Handle, table: Table) -> netlink::Result<u64> {
     let rules = nft.rule_handles(table, CHAIN)?;
+    // Of the rules in this chain, only those for the limits have a counter.
     Ok(rules.iter().map(|rule| rule.packets).sum())
 }
 

@@ -146,7 +146,8 @@ pub fn lacks_feature(error: &netlink::Error) -> bool {
 
 /// Deletes a table through this socket. Returns whether the table existed.
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
-    // Held packets are released only for a table that exists.
+    // Deleting base chains makes the kernel drop the packets in the daemon's netfilter queue, so these are released
+    // first. A missing table does not need that.
     if !handle.has_table(table)? {
         return Ok(false);
     }

@@ -318,6 +318,7 @@ impl Subject {
     fn is_affected_by(&self, notification: &Notification) -> bool {
         match self {
             Self::Managed(expected) => match notification.part_of(expected.table) {
+                // Rules add the elements of a dynamic set themselves, so these are not compared.
                 Some(TablePart::Elements(set)) => !expected.is_dynamic_set(set),
                 part => part.is_some(),
             },

@@ -89,6 +89,7 @@ impl ManagedTable for KernelTable {
         let transaction = replacement(self.expected.table, fill);
         let mut written = self.expected.lock();
         written.begin_write();
+        // Deleting the old base chains would make the kernel drop the packets in the daemon's netfilter queue.
         without_held_packets(|| self.handle.commit(&transaction))?;
         let mut fingerprint = Fingerprint::default();
         fingerprint.apply(&transaction);
@@ -116,6 +117,7 @@ impl ManagedTable for KernelTable {
     fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool> {
         let table = self.expected.table;
         let mut written = self.expected.lock();
+        // The table counts as intact again only if the comparison succeeds.
         written.begin_write();
         let found = self.handle.fingerprint(table)?;
         let is_missing = found == Fingerprint::default();

@@ -1,4 +1,7 @@
 //! What follows from the problems of all Services: Kubernetes Events, and the stored owners of contested frontends.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. It is *contested* if several
+//! Services claim it. A *notice* is a Kubernetes Event that has yet to be created.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,6 +67,7 @@ impl Conflicts {
             self.owners.clone_from(&owners);
             self.cache.store(owners);
         }
+        // All nodes find the same problems, so only a few of them, the reporters, create the Events.
         let notices = if nodes.is_reporter {
             notices_of(compiler)
         } else {

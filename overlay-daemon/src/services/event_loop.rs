@@ -3,6 +3,10 @@
 //! Each turn of the loop passes the [`ServiceInputs`] to the compiler. Once they are complete, an update compiles a
 //! portion, writes it, publishes statistics, health answers and events, and deletes stale flows and affinities. After a
 //! failed write, the inputs are still followed, but the next update waits for [`RETRY_DELAY`].
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. Flows and affinities are *stale* if
+//! they lead to an endpoint that their frontend no longer has. A *review* stores which Service owns a frontend that
+//! several claim, and reports the problems of Services to Kubernetes.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -186,6 +190,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         self.progress.write_problem = None;
         match self.writer.write(&mut self.kernel, compiler, changes) {
             Ok(WriteScope::Changes) => {}
+            // The table had unknown content, so any flow may be stale, also one to a frontend that the write has
+            // removed.
             Ok(WriteScope::Everything(removed)) => self.stale.note_everything(compiler, removed),
             Err(error) => {
                 self.progress.write_problem = Some(Problem {

@@ -68,6 +68,7 @@ pub(super) async fn run(state: State) -> Infallible {
     }
 }
 
+/// Opens a port on all addresses of the host; `MODE_PORT` only on the loopback interface.
 async fn listen(port: u16) -> std::io::Result<TcpListener> {
     if port == MODE_PORT {
         return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;

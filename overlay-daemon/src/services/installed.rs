@@ -1,4 +1,10 @@
 //! Reads what the kernel's table does with a new connection, by the same lookups as its rules, without a daemon.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. Its endpoints are in numbered
+//! *slots*: those of `Group::Main` for most clients, and those of `Group::Local` for clients outside the cluster if it
+//! has `externalTrafficPolicy: Local`. Each `Element` stands for an entry of one set: `Restricted` for a frontend with
+//! source ranges, `Sticky` for one with session affinity, `Rejected` for one without endpoints on any node, and
+//! `Masqueraded` for one that masquerades all clients.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -167,7 +173,8 @@ impl InstalledTable {
         Ok(self.get(element)?.is_some())
     }
 
-    /// The kernel's element that has the key of this one.
+    /// The kernel's element that has the key of this one; `None` if it is missing, or if the element is a parameter of
+    /// the rules, which is in no set.
     fn get(&mut self, element: Element) -> netlink::Result<Option<nft::Element>> {
         let Some(((set, family), encoded)) = sets::encode(element) else {
             return Ok(None);

@@ -98,6 +98,8 @@ impl Feature for Services {
         context.track::<TableProgress>();
         context.track::<BlockedPorts>();
 
+        // The inputs need a client of the API server, which only a task can create, so the loop's thread gets them
+        // later.
         let (inputs_sender, inputs) = oneshot::channel();
         let (notices_sender, notices) = watch::channel(Default::default());
         let conflicts = Conflicts::new(&config, &state, notices_sender);

@@ -1,4 +1,8 @@
 //! The names of the Services at an address, which the kernel's table does not contain.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. A *journal* is the daemon's copy of
+//! one kind of Kubernetes objects on disk. `FormerCopy` is the content of `proxy.json`, in which an earlier release has
+//! stored the Services; it is read if the journals are missing.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,6 +30,8 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     *compiler.next_environment_mut() = stored.environment;
     let owners_file = state_files::PROXY_OWNERS.path(&config.state_dir);
     let owners = state_file::load(&owners_file, IfDamaged::Ignore);
+    // If several Services claim a frontend, the stored owner keeps it, as in the daemon. Without a usable file, none is
+    // preferred.
     compiler.prefer_owners(owners.unwrap_or_default());
     for (key, service) in stored.services {
         compiler.set_service(key, Some(service));
@@ -76,6 +82,7 @@ pub(super) fn names_at(
     address: IpAddr,
 ) -> ServiceNames {
     let environment = compiler.environment();
+    // A ServiceCIDR can cover the addresses of hosts by mistake.
     let is_in_service_cidr =
         services::within(&environment.service_cidrs, address) && !environment.may_be_host(address);
     let owners: Vec<_> = compiler

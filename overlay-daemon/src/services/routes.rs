@@ -54,6 +54,7 @@ async fn respond<T: Send + 'static>(
     if !progress.is_enabled {
         return Err(StatusCode::NOT_FOUND);
     }
+    // The first write follows the complete objects, so a failed one shows as well that the compiler has them.
     if !progress.is_written && progress.write_problem.is_none() {
         return Err(StatusCode::SERVICE_UNAVAILABLE);
     }

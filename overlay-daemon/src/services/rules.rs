@@ -3,6 +3,13 @@
 //! nftables takes the modulus of a random number only from the rule, and validates all elements of a verdict map whenever one is added. So
 //! there is no chain for each number of endpoints. Instead, a frontend has its number rounded up to a power of two, and the chain for that
 //! size draws slots until one is occupied. More than half of the slots are occupied.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. Its endpoints are in numbered
+//! *slots*: those of `Group::Local` for clients outside the cluster if it has `externalTrafficPolicy: Local`, and those
+//! of `Group::Main` for all others. A frontend is *special* if it is in one of four sets, whose lookups all other
+//! frontends skip: `Restricted` (it has source ranges), `Sticky` (session affinity), `LocalPolicy`, and `Masqueraded`
+//! (all its clients are). `Rejected` has the frontends without an endpoint on any node, and `Addresses` the addresses
+//! whose other ports are refused.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -166,6 +173,7 @@ impl Layout {
             }
         }
         for inside in self.inside_clients() {
+            // Clients inside the cluster use all endpoints despite the policy.
             rules.push((LOCAL_POLICY, inside.then(Expr::return_from_chain())));
         }
         if self.has_announced {
@@ -237,6 +245,7 @@ impl Layout {
             rules.push((SPECIAL_MASQUERADE, inside.then(Expr::masquerade_randomly())));
         }
         for (family, protocol) in families_and_protocols() {
+            // The remaining clients are outside the cluster, and keep their address with the policy `Local`.
             let is_local = protocol.then(original(family).in_set(&Set::LocalPolicy.name(family)));
             rules.push((SPECIAL_MASQUERADE, is_local.then(Expr::return_from_chain())));
         }
@@ -266,7 +275,8 @@ impl Layout {
         rules
     }
 
-    /// Marks the translated connections that the rules for pods in the iptables chain FORWARD do not accept.
+    /// The rules that mark a translated connection between two hosts that are no pods. The rules for pods in the
+    /// iptables chain FORWARD do not accept such a connection, so that chain recognises it by the mark.
     fn forward_rules(&self) -> Rules {
         let is_new = Expr::ct_status_unconfirmed().then(Expr::ct_status_dnat());
         let mut rules = vec![(FORWARD, is_new.then(Expr::goto(BETWEEN_HOSTS)))];
@@ -363,7 +373,8 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
             transaction.add_rule(entry, has_size.then(Expr::jump(&name)), None);
         }
     }
-    // Slot 0 serves a packet that meets a transaction between two lookups.
+    // A transaction can change the size between two lookups of a packet, so that none of the chains above translates
+    // it. Such a packet gets slot 0, which is the only result of a draw modulo 1.
     for family in IpFamily::ALL {
         transaction.add_rule(entry, translate(family, Random(1)), None);
     }

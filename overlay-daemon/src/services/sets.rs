@@ -1,4 +1,7 @@
 //! The sets of the table, and the encoding of the compiler's elements.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. Its endpoints are the values of
+//! numbered *slots*. A *parameter* is a netmask or a timeout that nftables takes only from a rule, so it is in no set.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -5,6 +5,10 @@
 //!
 //! TCP handshakes that began before their frontend are deleted too: their retransmissions, and later connections from
 //! their ports, would never be translated.
+//!
+//! A *frontend* is an address, a protocol and a port at which a Service is served. Its *route* has its endpoints, of
+//! which the *serving* ones still answer and may keep their flows. An *affinity* binds a client of a frontend to an
+//! endpoint.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -131,12 +135,14 @@ fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFami
     };
     let is_inside = compiler.environment().is_inside(affinity.client);
     let choices = route.choices(is_inside);
+    // The endpoints of a route are sorted.
     let may_be_chosen = choices.binary_search(&affinity.endpoint).is_ok();
     route.affinity.is_none() || !may_be_chosen
 }
 
 /// Whether a handshake goes to the address of a Service without having been translated.
 fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
+    // The responder is the destination after NAT.
     entry.responder == entry.destination && compiler.has_address(entry.destination)
 }
 

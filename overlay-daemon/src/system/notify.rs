@@ -29,6 +29,7 @@ pub fn notify(message: &str, descriptors: &[RawFd]) {
     }
 }
 
+/// Sends one datagram. `socket` is a path, or with a leading `@` a name in the abstract namespace.
 fn send(socket: &OsStr, message: &str, descriptors: &[RawFd]) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => UnixAddr::new_abstract(name)?,

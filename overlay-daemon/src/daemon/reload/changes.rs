@@ -171,6 +171,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     // These sources derive the pod CIDRs from the cluster CIDRs and the prefix lengths.
     let divides_range = is_source(MembershipKind::Gossip) || is_source(MembershipKind::Etcd);
     let uses = |path| usage.peers.iter().any(|peer| peer.path == path);
+    // Multicast always travels by VXLAN, whatever the path to a peer is.
     let uses_vxlan =
         uses(PeerPath::Vxlan) || uses(PeerPath::DirectAndVxlan) || (has_peers && old.multicast);
     let uses_routers = uses(PeerPath::Native);
@@ -215,7 +216,8 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
 
     let mut peers = usage.peers.iter();
     let has_relays = peers.any(|peer| peer.is_hidden || peer.relay.is_some());
-    // Without the step through "preferred", this node and a peer would use different paths.
+    // Without the step through "preferred", this node and a peer would use different paths. So "required" is accepted
+    // only when each peer that has a path is reached by WireGuard.
     let skips_preferred = match (old.encryption, *encryption) {
         (Encryption::Required, Encryption::Off) => has_peers,
         (_, Encryption::Required) => {

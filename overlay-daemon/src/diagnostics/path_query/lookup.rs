@@ -1,4 +1,7 @@
 //! The response to a query, read from the current kernel state and the leases.
+//!
+//! A query names the source and the destination of a packet from another node, and says in `is_vxlan` whether the
+//! packet arrives through the overlay's devices or directly on the uplink.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -102,10 +105,12 @@ fn passes_rp_filter(
         let mode = rp_filter("all").max(rp_filter(&link.name));
         mode != STRICT_RP_FILTER || Some(link.index) == return_index
     };
+    // If none of the interfaces can be read, the check finds no obstacle.
     links.is_empty() || links.iter().any(accepts)
 }
 
-/// Whether the packet and its response are forwarded.
+/// Whether the sysctls allow forwarding on the interface on which the packet arrives, and on the bridge, on which its
+/// response arrives.
 fn is_forwarding_enabled(
     config: &Config,
     report: &OverlayReport,
@@ -160,12 +165,14 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
     let Some(mut nft) = logged(nft::Handle::new()) else {
         return false;
     };
+    // The names of all our tables begin with that of `TABLE`, and such tables are skipped.
     let chains = logged(refusing_chains(
         &mut nft,
         FilterHook::Forward,
         &packet,
         TABLE.name,
     ));
+    // A refusal has exceptions if an earlier rule, which cannot be evaluated, may accept the packet.
     chains.is_some_and(|chains| chains.iter().any(|chain| !chain.refusal.has_exceptions))
 }
 
@@ -186,13 +193,16 @@ fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> Result<PodState
     })
 }
 
+/// The state of the bridge or of a pod's host end, for the reply.
 fn interface_state(link: &Link) -> InterfaceState {
     let alias = link.alias.as_deref().unwrap_or_default();
     InterfaceState {
         mtu: link.mtu,
         is_up: link.up,
+        // A bridge takes its carrier from its ports, so the state of the pod's port reports a missing one.
         has_carrier: link.carrier || link.bridge.is_some(),
         is_forwarding: link.port.as_ref().is_none_or(|port| port.forwarding),
+        // The plugins give the bridge the alias `heddle`, and a host end one that begins with `heddle/`.
         is_ours: alias.starts_with("heddle"),
     }
 }
