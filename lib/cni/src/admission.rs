@@ -1,6 +1,8 @@
 //! How a new attachment waits until the daemon has put the rules of its networks in force.
 //!
 //! ADD sends an [`Admission`] to the daemon's socket, and continues when the daemon has responded.
+//!
+//! A *network* is a named group of containers that may reach each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -63,6 +65,7 @@ impl Admission {
     /// # Errors
     /// Code 7 if the daemon refuses the attachment, code 11 if it does not run or cannot write the rules.
     pub fn request(&self, socket: &Path) -> Result<()> {
+        // With `CONFLICT` and `SERVICE_UNAVAILABLE`, the body of the response is the daemon's explanation.
         let cause = match daemon::post(socket, PATH, &json!(self), PATIENCE) {
             Ok((NO_CONTENT, _)) => return Ok(()),
             Ok((CONFLICT, refusal)) => return Err(Error::invalid_config(refusal)),

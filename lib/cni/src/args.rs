@@ -22,7 +22,7 @@ impl CniArgs {
         &self.0
     }
 
-    /// The value of the last pair with this key, whatever the other pairs are.
+    /// The value of the last pair with this key. Unlike `parse`, this does not fail for malformed or unknown pairs.
     pub fn value(&self, key: &str) -> Option<&str> {
         self.values(key).last()
     }

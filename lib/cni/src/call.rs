@@ -26,7 +26,9 @@ pub struct Call {
 }
 
 impl Call {
-    /// The CHECK of an existing attachment, from the stored configuration, arguments and result of its ADD. It has no network namespace.
+    /// Rebuilds a call for an existing attachment from the stored configuration, arguments and result of its ADD. The
+    /// call has the form of a CHECK, with that result as `prevResult`, but without a network namespace or plugin
+    /// directories.
     ///
     /// # Errors
     /// If the configuration is invalid.

@@ -74,6 +74,7 @@ impl Env {
         } else {
             names::check_container_id(&attachment.container_id)?;
         }
+        // DEL must also work after the namespace is gone.
         if netns.is_none() && command != Command::Del {
             missing.push("CNI_NETNS");
         }
@@ -92,7 +93,8 @@ impl Env {
     }
 }
 
-/// Validates a call of a plugin that supports `versions`. `doc` is the configuration from stdin.
+/// Validates a call of a plugin that supports `versions`. `doc` is the configuration from stdin, or the error of
+/// decoding it, which is reported only if the variables of the attachment are valid.
 pub(crate) fn validate(
     command: Command,
     env: &Env,
@@ -121,6 +123,7 @@ pub(crate) fn validate(
         text(&env.netns_override).to_ascii_lowercase().as_str(),
         "1" | "true"
     );
+    // ADD and DEL in the plugin's own namespace would change the host's interfaces. CHECK changes nothing.
     if let Some(netns) = &netns
         && command != Command::Check
         && !netns_override

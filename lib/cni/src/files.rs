@@ -109,6 +109,7 @@ fn require_regular(file: &File) -> io::Result<fs::Metadata> {
 /// # Errors
 /// If the file cannot be opened, or is not a regular file.
 pub fn open_lock(path: &Path, mode: u32) -> io::Result<File> {
+    // `O_NONBLOCK` keeps a FIFO at this path from blocking the call, and `O_NOFOLLOW` rejects a symbolic link.
     let mut read_only = OpenOptions::new();
     read_only
         .read(true)
@@ -195,6 +196,7 @@ pub fn reject_foreign_links(directory: &Path) -> io::Result<()> {
         if !metadata.is_symlink() || belongs_to_root {
             continue;
         }
+        // `/proc/self` belongs to the user of this process.
         let own_user = fs::metadata("/proc/self")?.uid();
         if metadata.uid() != own_user {
             return Err(io::Error::new(

@@ -121,6 +121,7 @@ impl de::Error for DecodeError {
     }
 
     fn invalid_type(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        // serde describes a number by the name of its Rust type, which means nothing to the author of a configuration.
         let expected = expected.to_string();
         let range = match expected.as_str() {
             "u8" => "a whole number from 0 to 255",
@@ -142,6 +143,7 @@ impl de::Error for DecodeError {
     }
 
     fn missing_field(field: &'static str) -> Self {
+        // The path is not empty from the start, so `at` records no value, and `Display` prints "missing key".
         let mut missing = DecodeError::new("");
         missing.path.push(field.to_owned());
         missing
@@ -257,6 +259,8 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
         visitor.visit_map(Members::new(members))
     }
 
+    /// Looks up each field of the struct by the rules of Go, and gives it to serde in the struct's own spelling.
+    /// Unknown keys and `null` values never reach serde.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,

@@ -64,6 +64,7 @@ fn open_and_verify_name(path: &Path, options: &mut OpenOptions) -> io::Result<Fi
 /// `InvalidInput` if it is not.
 pub fn require_own(file: &File) -> io::Result<Metadata> {
     let metadata = file.metadata()?;
+    // The count is 0 if the file was removed after it was opened.
     if metadata.is_file() && metadata.nlink() <= 1 {
         Ok(metadata)
     } else {

@@ -2,6 +2,8 @@
 //!
 //! netavark and podman execute it with `info`, `create`, `setup NETNS` or `teardown NETNS`, and exchange JSON on stdin and stdout
 //! (`plugin-API.md` in github.com/containers/netavark). Results are cached as by a CNI runtime, so GC and `heddle pods` see the containers.
+//!
+//! The *siblings* of an attachment are the other attachments of the same container.
 
 mod network;
 mod request;
@@ -85,6 +87,8 @@ fn setup(request: &Request) -> Result<Value> {
     siblings::adapt(&runtime, &list, &mut conf);
     delete_previous_attachment(&runtime, &list, &conf)?;
     let mut result = add_despite_orphans(&runtime, &list, &conf)?;
+    // `adapt` may have chosen a name server in place of the result's servers, which a sibling already has. That server
+    // has an IPv4 address, so a container without IPv4 cannot use it.
     if let Some(server) = siblings::name_server(&conf)
         && result.ips.iter().any(|ip| ip.address.is_ipv4())
     {
@@ -135,6 +139,7 @@ fn add_despite_orphans(
 fn wait_for_first_status(list: &Conflist) {
     // Parsing cannot fail: `list` was parsed from these bytes.
     let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
+    // Only the daemon's conflist names a status file. The file is below `/run`, so it is missing after a boot.
     let Some(file) = conf["plugins"][0]["statusFile"].as_str() else {
         return;
     };
@@ -179,6 +184,7 @@ fn is_orphan(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> bool {
         return false;
     };
     let has_lost_netns = conf.netns.as_ref().is_some_and(|netns| !netns.exists());
+    // An interface without a sandbox is on the host.
     let mut host_links = result
         .interfaces
         .iter()
@@ -238,6 +244,7 @@ fn runtime() -> Runtime {
 fn status(result: &AddResult) -> Value {
     let mut interfaces = json!({});
     for (index, interface) in result.interfaces.iter().enumerate() {
+        // An interface without a sandbox is on the host.
         if interface.sandbox.is_none() {
             continue;
         }

@@ -20,6 +20,8 @@ use crate::{AddResult, Attachment, Call, CniArgs, Code, Command, Error, Result, 
 
 /// The default of libcni for [`Runtime::cache_dir`].
 pub const CACHE_DIR: &str = "/var/lib/cni";
+/// The value of `CNI_ARGS` for GC and STATUS, which are not about one attachment.
+const NO_ARGS: &str = "";
 
 /// The directories of a container runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,7 +209,7 @@ impl Runtime {
         for plugin in &list.plugins {
             let conf = plugin.for_gc(list, valid);
             let outcome = self
-                .invocation(plugin, Command::Gc, &no_attachment, &conf, "")
+                .invocation(plugin, Command::Gc, &no_attachment, &conf, NO_ARGS)
                 .run();
             if let Err(error) = outcome {
                 let message = format!("failed to GC plugin {}: {error}", plugin.plugin_type);
@@ -228,7 +230,7 @@ impl Runtime {
         for plugin in &list.plugins {
             let conf = plugin.for_network(list);
             let rt = RuntimeConf::default();
-            self.invocation(plugin, Command::Status, &rt, &conf, "")
+            self.invocation(plugin, Command::Status, &rt, &conf, NO_ARGS)
                 .run()?;
         }
         Ok(())
@@ -279,11 +281,14 @@ impl Runtime {
     }
 }
 
-/// The calls of all plugins for each attachment in the cache, in the form of [`Call::recorded`]. Invalid files are ignored.
+/// Rebuilds a call for each plugin of each attachment in the cache, from which the plugins learn what their kernel
+/// objects should be. Each call has the configuration and the arguments of the ADD, and its final result as
+/// `prevResult`. Invalid files are ignored.
 pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
     let mut calls = Vec::new();
     for cache::CachedAdd { list, rt, result } in cache::all_adds(cache_dir) {
         for plugin in &list.plugins {
+            // The configuration needs no `prevResult`, because `Call::recorded` sets it.
             let call = plugin.for_attachment(&list, None, &rt).and_then(|conf| {
                 Call::recorded(
                     rt.attachment.clone(),

@@ -53,6 +53,7 @@ pub struct Reply {
 
 /// Processes the call of this process: the `main` function of a plugin.
 pub fn run(plugin: &dyn Plugin) -> ExitCode {
+    // A program that aborts on a panic cannot catch it, so the hook prints the error document for the runtime.
     #[cfg(panic = "abort")]
     std::panic::set_hook(Box::new(|info| {
         let error = Error::new(Code::Internal, format!("internal error: {info}"));
@@ -104,7 +105,8 @@ pub(crate) fn write_stdout(document: &[u8]) -> io::Result<()> {
     File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(document)
 }
 
-/// Reads the configuration, unless the plugin was started from a terminal without a command or with VERSION.
+/// Reads the configuration. Reads nothing without a command, or for VERSION on a terminal: a person who tries the
+/// plugin by hand would otherwise wait for it to read the keyboard.
 fn read_stdin(env: &Env, stdin: &mut Vec<u8>) -> io::Result<()> {
     let required = match env.command() {
         None => false,
@@ -185,7 +187,8 @@ fn add(plugin: &dyn Plugin, call: &Call) -> Result<Value> {
     }
 }
 
-/// A copy of the call whose configuration lacks the keys that were added after ADD, which CHECK must ignore.
+/// A copy of the call whose configuration lacks the keys that were added after ADD, as by an upgrade. CHECK must ignore
+/// them, because ADD has not created what they describe. The runtime's cache has the configuration of ADD.
 fn without_gained_keys(call: &Call) -> Call {
     let conf = &call.conf;
     let gained = gained_keys(CACHE_DIR.as_ref(), &conf.name, &call.attachment, conf.raw());

@@ -48,6 +48,7 @@ impl PluginDir {
     /// Returns and clears the list of calls, each as `COMMAND name`.
     pub(crate) fn take_calls(&self) -> Vec<String> {
         let file = self.path().join("calls");
+        // The file is missing if no plugin has been called since the last time.
         let text = fs::read_to_string(&file).unwrap_or_default();
         let _ = fs::remove_file(file);
         text.lines().map(str::to_owned).collect()

@@ -1,4 +1,7 @@
 //! Values of which only some bits are known, and conditions on them.
+//!
+//! The evaluation of a rule considers all packets of one direction of a connection at once. What is *constant* is
+//! unknown but equal in all of them, and what is *varying* can differ between them.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,8 @@
 //! Evaluates the conditions of a rule for packets of which only some bits are known.
+//!
+//! A rule is a list of steps for the registers of nftables, and a `Register` is an offset in their bytes. A `Truth` is
+//! the result of a condition: `Always` or `Never` if it is known, `Constant` if it is unknown but equal for all
+//! packets, and `Varying` if it can differ between them.
 
 use std::sync::Arc;
 
@@ -60,6 +64,7 @@ impl<'a> Evaluator<'a> {
                 self.write(*to, &bytes);
             }
             Step::Derive { from, to } => {
+                // The function is not computed: its result is unknown, and varies if its input does.
                 let field = if self.is_varying(*from) {
                     Field::Varying
                 } else {
@@ -81,6 +86,7 @@ impl<'a> Evaluator<'a> {
             Step::Dispatch(register, elements) => {
                 for (element, verdict) in elements {
                     let key = self.read(*register);
+                    // An element without a key is an interval or a default, which may match any key.
                     let is_element = match element {
                         Some(element) => is_in(key, &[element.clone()..=element.clone()]),
                         None => uncertainty(key),
@@ -101,6 +107,7 @@ impl<'a> Evaluator<'a> {
 
     /// Adds a condition, which the later verdicts of the rule depend on.
     pub fn require(&mut self, condition: Truth) {
+        // The order is `Always`, `Constant`, `Varying`, `Never`, so the greater result is that of both conditions.
         self.truth = self.truth.max(condition);
     }
 

@@ -1,4 +1,7 @@
 //! Finds the rules in the table `nat` of iptables that exempt packets from source NAT.
+//!
+//! `heddle doctor` reports such rules. The search does not evaluate rules: it looks only at their conditions on the two
+//! addresses and at their last step, which is the verdict or the target.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -124,6 +127,7 @@ enum Selector {
 impl Selector {
     /// Whether the condition holds for at least one of these addresses.
     fn may_match(self, addresses: IpNetwork) -> bool {
+        // Two networks overlap only if one contains the other, and `NotIn` fails only if it covers all addresses.
         match self {
             Self::In(network) => {
                 network.contains(addresses.ip()) || addresses.contains(network.ip())

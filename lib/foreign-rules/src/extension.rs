@@ -2,6 +2,10 @@
 //!
 //! An extension has a name, a revision, and its options in a C structure, here called `info`. The structures are in
 //! include/uapi/linux/netfilter/xt_NAME.h. A decoder returns `None` if `info` is too short for its structure.
+//!
+//! The steps describe what a rule does with all packets of one direction of a connection. A match that is not evaluated
+//! becomes a `Step::Condition`: `Constant` if its result is equal for all those packets, `Varying` if it can differ. A
+//! `Step::Effect` means that the rule must see each packet. `SCRATCH` is the register of all translated matches.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -83,6 +87,7 @@ pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step
                 .into_iter()
                 .collect(),
         ),
+        // `None`: the assigned value comes from no register, and counts as equal for all packets.
         "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     }
@@ -117,6 +122,7 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
     const DESTINATION_TYPES_OFFSET: usize = 2;
     const FLAGS_OFFSET: usize = 4;
     const XT_ADDRTYPE_LOCAL: u16 = 1 << 2;
+    // The types are bit masks, and 0 means that the rule has no condition on that address.
     if u16_at(info, SOURCE_TYPES_OFFSET) != Some(0) {
         return depends_on_origin();
     }
@@ -128,10 +134,12 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
         return vec![Step::Condition(Truth::Constant)];
     }
     let is_inverted = false;
+    // `Field::IsLocal` is one byte, which is 1 for an address of the host. The arguments are the mask and the value.
     compare_masked(Field::IsLocal, &[1], &[1], is_inverted).into()
 }
 
-/// The match `set`, whose `struct xt_set_info` begins with the index of the set.
+/// The match `set`, whose `struct xt_set_info` begins with the index of the set. The lookup is not evaluated.
+/// `Step::Set` names the set, whose elements may have counters.
 fn ipset(info: &[u8]) -> Option<Vec<Step>> {
     let index = u16_at(info, 0)?;
     Some(vec![
@@ -173,6 +181,7 @@ fn sctp(info: &[u8]) -> Option<Vec<Step>> {
             steps.extend(port_in(port, &[range], inverted & flag != 0));
         }
     }
+    // The types of the chunks differ between the packets of a connection.
     if flags & XT_SCTP_CHUNK_TYPES != 0 {
         steps.push(Step::Condition(Truth::Varying));
     }
@@ -202,6 +211,8 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
             is_inverted,
         ));
     }
+    // The other options, such as `--ctorigdst`, are not evaluated. The alias flag only means that the rule was written
+    // as `-m state`.
     let has_other_options = flags & !(XT_CONNTRACK_STATE | XT_CONNTRACK_STATE_ALIAS) != 0;
     if has_other_options {
         steps.push(Step::Condition(Truth::Constant));
@@ -231,6 +242,7 @@ fn tcp(info: &[u8]) -> Option<Vec<Step>> {
         &[flags],
         are_flags_inverted,
     ));
+    // `--tcp-option`: the options differ between the packets of a connection.
     if option != 0 {
         steps.push(Step::Condition(Truth::Varying));
     }

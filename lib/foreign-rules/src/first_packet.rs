@@ -1,4 +1,8 @@
 //! The first packet of a connection, and the verdicts that a rule can have for that packet.
+//!
+//! A `Truth` is the result of a condition: `Always` or `Never` if it is known, `Constant` if it is unknown but equal
+//! for all packets, and `Varying` if it can differ between them. There is only one packet here, so both of the latter
+//! mean "unknown".
 
 use std::net::IpAddr;
 
@@ -38,6 +42,7 @@ impl FirstPacket {
     /// The verdicts of a rule that can apply, each with whether it does.
     pub(super) fn verdicts<'a>(&'a self, rule: &'a DecodedRule) -> Vec<(Truth, &'a Verdict)> {
         let mut evaluator = Evaluator::new(self);
+        // Whether the previous step has loaded the index of an interface.
         let mut has_loaded_index = false;
         for step in rule {
             match step {
@@ -48,6 +53,7 @@ impl FirstPacket {
                 {
                     evaluator.require(Truth::Never.inverted_if(*is_inverted));
                 }
+                // An effect such as `limit` may end the rule, so the later verdicts are uncertain.
                 Step::Effect(name) if !STATEMENTS.contains(&name.as_str()) => {
                     evaluator.require(Truth::Varying);
                     evaluator.execute(step);
@@ -65,6 +71,7 @@ impl FirstPacket {
         match header {
             Header::Link => Vec::new(),
             Header::Network => {
+                // In both families, the destination directly follows the source.
                 let offsets = IpHeader::of(IpFamily::of(self.source));
                 let mut bytes = unknown(offsets.source);
                 bytes[offsets.protocol] = Byte::known(self.protocol);
@@ -98,11 +105,13 @@ impl Packets for FirstPacket {
             Field::InputName => name(self.input.as_deref()),
             Field::OutputName => name(self.output.as_deref()),
             Field::State | Field::IptablesState => known(&NEW.to_ne_bytes()),
+            // The packet has no mark, and its new connection has no status bit yet.
             Field::Mark | Field::Status => known(&[0; 4]),
             // A packet without an output interface is for the host itself.
             Field::IsLocal if self.output.is_none() && !self.destination.is_multicast() => {
                 known(&[1])
             }
+            // `NAME_LENGTH` is also the size of a register, which is enough for any of these fields.
             Field::EtherType
             | Field::IsLocal
             | Field::InputIndex

@@ -3,6 +3,9 @@
 //!
 //! Each list has the ends of the names of an `enum` in include/uapi/linux/netfilter/nf_tables.h, in their order. `!`
 //! marks a harmful one.
+//!
+//! The fast path forwards packets past the firewall, so *harmless* means that an expression need not see each packet.
+//! The position of a name in its list is the kernel's number for it.
 
 /// An expression, and `enum nft_NAME_attributes`.
 const EXPRESSIONS: [(&str, &str); 17] = [

@@ -35,6 +35,7 @@ pub(crate) struct SetHeader {
 
 /// The names of the sets that may count packets, by the index that rules refer to. The request loads the module `ip_set`.
 pub(super) fn counting_sets(socket: &mut Socket) -> Result<HashMap<u16, String>> {
+    // The header `struct nfgenmsg`, with zeros for all address families.
     let nfgenmsg = vec![0; 4];
     let protocol = emit(&DefaultNla::new(IPSET_ATTR_PROTOCOL, vec![PROTOCOL]));
     let flags = emit(&DefaultNla::new(
@@ -60,6 +61,7 @@ pub(crate) fn parse(payload: &[u8]) -> Option<SetHeader> {
     let index = set.get(IPSET_ATTR_INDEX)?;
     let flags = set.nested(IPSET_ATTR_DATA).number(IPSET_ATTR_CADT_FLAGS);
     Some(SetHeader {
+        // Unlike in the structures of iptables, the index is in network byte order here.
         index: u16::from_be(u16_at(index.0, 0)?),
         name: set.text(IPSET_ATTR_SETNAME),
         has_counters: flags.is_some_and(|flags| flags & IPSET_FLAG_WITH_COUNTERS != 0),

@@ -84,7 +84,7 @@ impl LegacyTable {
         ChainRefusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
     }
 
-    /// All rules, as far as they translate destinations.
+    /// A summary of each rule of each chain, with the parts that decide where a connection is translated to.
     pub fn nat_rules(&self) -> Vec<NatRule> {
         let mut summaries = Vec::new();
         for (chain, rules) in &self.chains {
@@ -182,6 +182,7 @@ impl Layout {
             Error::io(format!("read the table {name} of {}", self.program))(errno.into())
         };
         let raw = self.read_with_retry(name).map_err(failed)?;
+        // `EBADMSG` stands for a table that is malformed.
         self.parse(name, &raw.info, &raw.entries)
             .ok_or_else(|| failed(Errno::EBADMSG))
     }
@@ -234,6 +235,7 @@ impl Layout {
                 table: table.to_owned(),
                 name: name.to_owned(),
                 hook,
+                // The policy is set below, from the last entry of the chain.
                 drops: false,
                 devices: Vec::new(),
             });
@@ -266,6 +268,7 @@ impl Layout {
         let mut rule_entries = Vec::new();
         let mut offset = 0;
         while offset < entries.len() {
+            // The length of an entry is its field `next_offset`, two bytes behind `target_offset`.
             let length = usize::from(u16_at(entries, offset + self.target_field_offset + 2)?);
             let entry = entries.get(offset..offset + length)?;
             let target = Extension::parse(entry.get(self.target_offset(entry)?..)?)?;
@@ -279,6 +282,7 @@ impl Layout {
         }
         let mut chains: BTreeMap<String, Vec<DecodedRule>> = BTreeMap::new();
         for (offset, entry) in rule_entries {
+            // An entry belongs to the last chain that starts at or before it.
             let (_, chain) = starts.range(..=offset).next_back()?;
             let rule = self.parse_rule(entry, &starts)?;
             chains.entry(chain.clone()).or_default().push(rule);
@@ -305,6 +309,7 @@ impl Layout {
             rule.extend(extension::condition(&name, revision, info));
             matches = matches.get(EXTENSION_HEADER + info.len()..)?;
         }
+        // Each rule of iptables counts the packets that pass all its matches.
         rule.push(Step::Counter);
         let Extension {
             name,
@@ -404,6 +409,7 @@ fn standard_target(verdict: i32, is_goto: bool, starts: &ChainStarts) -> Option<
         DROP => Verdict::Refuse,
         ACCEPT => Verdict::Accept,
         RETURN => Verdict::Return,
+        // The only other verdict of iptables is `QUEUE`, which passes each packet to a program.
         ..0 => return Some(Step::Effect("QUEUE".into())),
         offset => {
             let chain = starts.get(&(offset as usize))?.clone();

@@ -13,6 +13,9 @@
 //! - `sets`, `ipset`: which sets limit or count packets
 //! - `passage`, `first_packet`, `bits`: what is known about the packets
 //! - `evaluate`: evaluates a rule with this knowledge
+//!
+//! The fast path forwards the packets of a connection past the firewall, so it must leave a connection alone if a rule
+//! must see each packet. A `Passage` describes the packets of one direction of such a connection.
 
 mod bits;
 mod evaluate;
@@ -159,8 +162,8 @@ impl Ruleset {
         Ok(has_changed)
     }
 
-    /// The name of an object `ct timeout`, if any table has one. A rule assigns such an object at the first packet, and
-    /// the conntrack entry does not show it.
+    /// The name of an object `ct timeout`, if any table has one. Any connection may then have other timeouts than the
+    /// usual ones: a rule assigns such an object at the first packet, and the conntrack entry does not show it.
     pub fn timeout_policy(&self) -> Option<&str> {
         self.timeout_policies.first().map(String::as_str)
     }
@@ -190,6 +193,7 @@ impl Ruleset {
                 Ok(rules)
             };
             let findings = per_packet::evaluate(base, passage, &mut read_chain)?;
+            // `first_rule` also considers the sets that the packets reach, whose elements may limit or count them.
             if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
                 let family = nftables::family_name(base.family);
                 found.chain = format!("{family} {} {}", base.table, found.chain);

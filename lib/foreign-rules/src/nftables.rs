@@ -2,6 +2,11 @@
 //!
 //! An expression that is unknown, harmful or cannot be decoded becomes a [`Step::Effect`], so that no rule is taken for
 //! harmless by mistake. The constants are those of include/uapi/linux/netfilter/nf_tables.h.
+//!
+//! The steps describe what a rule does with all packets of one direction of a connection. A field that is not modelled
+//! is `Field::Constant` if it is equal for all those packets, and `Field::Varying` if it can differ. `Step::Effect`
+//! means that the rule must see each packet; `Step::Test` and `Step::Derive` are a condition and a function that are
+//! not computed.
 
 use std::net::SocketAddr;
 
@@ -55,7 +60,7 @@ pub(super) fn family_name(family: u8) -> &'static str {
     }
 }
 
-/// The base chains of all families, without NAT chains.
+/// The base chains of all families, without NAT chains, which see only the first packet of a connection.
 pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     let query = query(NFPROTO_UNSPEC, &[]);
     socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
@@ -63,7 +68,8 @@ pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     })
 }
 
-/// Parses a chain; `None` for a regular chain and for a NAT chain.
+/// Parses a base chain; `None` for a regular chain, which has no hook, and for a NAT chain, which sees only the first
+/// packet of a connection.
 pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_CHAIN_TABLE: u16 = 1;
     const NFTA_CHAIN_NAME: u16 = 3;
@@ -78,6 +84,7 @@ pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
     if chain.text(NFTA_CHAIN_TYPE) == "nat" {
         return None;
     }
+    // The kernel reports the devices of a hook as a list, as a single name, or as both.
     let listed_devices = hook.nested(NFTA_HOOK_DEVS).all().map(|(_, name)| name);
     let devices = listed_devices.chain(hook.get(NFTA_HOOK_DEV));
     Some(BaseChain {
@@ -247,6 +254,7 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
             }
             "nat" if data.number(NFTA_NAT_TYPE) == Some(NFT_NAT_DNAT) => {
                 let mut destinations = Vec::from_iter(constant_destination(&rule, data));
+                // A map in braces belongs to this rule alone, so each of its values is a possible destination.
                 if last_set.starts_with(ANONYMOUS_MAP) {
                     let elements = read_elements(&last_set)?;
                     destinations.extend(elements.iter().filter_map(mapped_destination));
@@ -258,6 +266,7 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
                 last_set = data.text(NFTA_LOOKUP_SET);
                 let step = lookup_step(&last_set, data, read_elements)?;
                 rule.push(step.unwrap_or(Step::Effect(name)));
+                // The evaluation expects the name of the set directly after the step of its lookup.
                 rule.push(Step::Set(SetId::Nftables(last_set.clone())));
             }
             _ => {
@@ -384,6 +393,7 @@ fn immediate_step(data: Attributes<'_>) -> Option<Step> {
         return Some(Step::Verdict(verdict));
     }
     match data.register(NFTA_IMMEDIATE_DREG)? {
+        // The data is a verdict that `verdict` does not know, such as `NF_QUEUE`.
         VERDICT_REGISTER => None,
         to => Some(Step::Load(
             to,
@@ -402,6 +412,7 @@ fn payload_step(data: Attributes<'_>) -> Option<Step> {
     const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
     const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
     let offset = data.number(NFTA_PAYLOAD_OFFSET)? as usize;
+    // No load can be longer than the registers, and the limit bounds the memory for a malformed message.
     let length = REGISTERS_LENGTH.min(data.number(NFTA_PAYLOAD_LEN)? as usize);
     let field = match data.number(NFTA_PAYLOAD_BASE)? {
         NFT_PAYLOAD_LL_HEADER => Field::Header(Header::Link, offset, length),
@@ -556,6 +567,7 @@ fn route_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_FIB_FLAGS: u16 = 3;
     const NFTA_FIB_F_SADDR: u32 = 1;
     let is_of_source = data.number(NFTA_FIB_FLAGS).unwrap_or(0) & NFTA_FIB_F_SADDR != 0;
+    // Both results are unknown and equal for all packets. `Origin` also records that the rule depends on the source.
     let field = if is_of_source {
         Field::Origin
     } else {

@@ -1,4 +1,7 @@
 //! The packets of one direction of a connection: which chains they pass, and what these can read.
+//!
+//! Such packets are a *passage*. Each byte that a rule can load is known, *constant* (unknown, but equal in all the
+//! packets) or *varying* (it can differ between them).
 
 use std::net::IpAddr;
 
@@ -125,6 +128,7 @@ impl<'a> Passage<'a> {
         let Self { from, to, .. } = *self;
         let routed_from = self.routed_link(from);
         let routed_to = self.routed_link(to);
+        // A device of a chain is a name or a prefix. All are treated as prefixes, which at worst adds a view.
         let is_hooked =
             |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
         match (chain.family, chain.hook) {
@@ -133,10 +137,11 @@ impl<'a> Passage<'a> {
                 vec![view(Some(routed_from), Some(routed_to))]
             }
             (INET, INET_INGRESS) | (NETDEV, INGRESS) => {
+                // A packet from a port passes this hook on the port and, if it is routed, again on the bridge.
                 let links = [from, routed_from].into_iter().filter(is_hooked);
                 links.map(|link| view(Some(link), None)).collect()
             }
-            // The kernel skips this hook for a redirected packet.
+            // The kernel skips this hook for a packet that the fast path redirects, so its rules matter, too.
             (NETDEV, EGRESS) => {
                 let links = [to, routed_to].into_iter().filter(is_hooked);
                 links.map(|link| view(None, Some(link))).collect()
@@ -267,6 +272,7 @@ impl<'a> Passage<'a> {
         if self.role != Role::Translated {
             known_bits |= IPS_NAT_MASK;
         }
+        // The known bits outside `ALWAYS_SET` are 0. Those for NAT are known only if there is no translation.
         partly_known(ALWAYS_SET, !known_bits)
     }
 }
@@ -312,10 +318,12 @@ impl Packets for View<'_> {
             Field::IptablesState => match role {
                 Role::Tunnel => known(&IPTABLES_UNTRACKED.to_ne_bytes()),
                 Role::Forwarded => known(&ESTABLISHED.to_ne_bytes()),
+                // The match `conntrack` has a state for each kind of NAT, and which of them applies is unknown.
                 Role::Translated => partly_known(ESTABLISHED, IPTABLES_NAT),
             },
             Field::Direction => known(&[self.passage.is_reply.into()]),
             Field::Status => self.passage.status(),
+            // `NAME_LENGTH` is also the size of a register, which is enough for any of these fields.
             Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {
                 vec![Byte::CONSTANT; NAME_LENGTH]
             }

@@ -4,6 +4,11 @@
 //! Most rules treat all packets of a connection alike, and only accept, drop or mark them: one packet shows what
 //! happens to the others. This module looks for the rest: rate limits, quotas, logs, counters, changes of the packet,
 //! and conditions that differ between packets. An unknown expression counts as such a rule.
+//!
+//! The fast path forwards packets past the firewall, so such a rule keeps a connection on the slow path. A *passage* is
+//! the packets of one direction of the connection, and a *view* is a passage with the interfaces that one hook sees. A
+//! `Truth` is the result of a condition: `Always` or `Never` if it is known, `Constant` if it is unknown but equal for
+//! all packets, and `Varying` if it can differ between them.
 
 use std::collections::HashMap;
 
@@ -15,7 +20,8 @@ use super::passage::{BaseChain, Passage, View};
 use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
-/// The chains of the CNI plugins `firewall`. Both have rules for each address, whose counters nobody has asked for.
+/// The chains of the reference plugin `firewall` and of ours. Both have a rule for each address of a pod, whose counter
+/// exists only because iptables gives one to every rule.
 const CNI_CHAINS: [&str; 2] = ["CNI-FORWARD", "HEDDLE-FORWARD"];
 
 /// The result of [`evaluate`].
@@ -158,8 +164,9 @@ impl Evaluation<'_> {
     }
 }
 
-/// The verdicts that a rule of `chain` can have, each with whether it applies; or, as the error, why the rule must see
-/// each packet. Calls `record_lookup` for each set that the packets reach.
+/// Evaluates one rule of `chain`. Returns the verdicts that it can have, each with whether it applies. `Err` is no
+/// failure, but the finding: the reason why the rule must see each packet. Calls `record_lookup` for each set that the
+/// packets reach.
 fn evaluate_rule<'a>(
     view: &'a View<'_>,
     rule: &'a DecodedRule,
@@ -171,7 +178,13 @@ fn evaluate_rule<'a>(
     let mut has_statement = false;
     let mut has_counter = false;
     for (position, step) in rule.iter().enumerate() {
+        let logs_refusal = matches!(
+            rule[position..],
+            [Step::Log, Step::Verdict(Verdict::Refuse)]
+        );
         match step {
+            // The rule sets a mark or the priority, from a register or, with `None`, to a constant. One packet shows
+            // the result unless the value or the earlier conditions differ between packets.
             Step::Assign(register) => {
                 let is_varying = register.is_some_and(|from| evaluator.is_varying(from));
                 if is_varying || evaluator.truth == Truth::Varying {
@@ -180,21 +193,23 @@ fn evaluate_rule<'a>(
                 has_statement = true;
             }
             Step::Counter => has_counter = true,
-            // If this rule logs one packet, it refuses all of them.
-            Step::Log if matches!(rule[position..], [_, Step::Verdict(Verdict::Refuse)]) => {}
+            // A rule that logs and then refuses has nothing to log for a connection whose packets pass. If it refuses
+            // only some of them, the check of the verdicts below finds it.
+            Step::Log if logs_refusal => {}
             Step::Log => return Err(Need::Effect("log".into())),
             Step::Effect(name) => return Err(Need::Effect(name.clone())),
             Step::Translate(_) => return Err(Need::Effect("nat".into())),
             Step::Verdict(_) | Step::Dispatch(..) => has_statement = true,
             _ => {}
         }
-        // `Step::Set` follows its lookup, which may end the rule, so the set is recorded before the lookup.
+        // A lookup is decoded as two steps: its condition, and then `Step::Set` with the name of the set. The set sees
+        // the packets even if that condition ends the rule, so it is recorded one step early.
         if let Some(Step::Set(set)) = rule.get(position + 1) {
             record_lookup(set);
         }
         evaluator.execute(step);
         if evaluator.truth == Truth::Never {
-            // A counter before the condition has seen the packet.
+            // The rest of the rule never applies, but a counter before the failed condition counts each packet.
             return if has_counter {
                 Err(Need::Counter)
             } else {
@@ -206,12 +221,16 @@ fn evaluate_rule<'a>(
     if verdicts.iter().any(|(truth, _)| *truth == Truth::Varying) {
         return Err(Need::Condition);
     }
-    // Each rule of iptables has a counter. Counting is taken for the rule's purpose if it has no other statement, or if
-    // it lets the packets of one address pass.
+    // Each rule of iptables has a counter, so a counter alone does not show that anybody reads it. A rule that neither
+    // decides nor marks is taken for one that counts, even if it has no counter: that only costs the fast path.
+    if !has_statement {
+        return Err(Need::Counter);
+    }
+    // Counting is also taken for the purpose of a rule that lets the packets of one address pass, as in accounting.
     let lets_pass = matches!(verdicts[..], [(_, Verdict::Accept | Verdict::Return)]);
     let counts_one_address =
         has_counter && lets_pass && !CNI_CHAINS.contains(&chain) && selects_one_address(rule);
-    if !has_statement || counts_one_address {
+    if counts_one_address {
         return Err(Need::Counter);
     }
     Ok(verdicts)
@@ -219,6 +238,8 @@ fn evaluate_rule<'a>(
 
 /// Whether a rule requires a value of the whole source or destination address, instead of a prefix.
 fn selects_one_address(rule: &DecodedRule) -> bool {
+    // iptables-legacy masks every address, a single one with all bits set. Such a step is skipped, so that the
+    // comparison directly follows the load.
     let changes_nothing = |step: &Step| match step {
         Step::Mask { mask, .. } => mask.iter().all(|byte| *byte == 0xff),
         _ => false,

@@ -1,4 +1,7 @@
 //! Finds the chains that drop or reject the first packet of a connection, without sending the packet.
+//!
+//! Only some properties of the packet are known, so a rule matches certainly (`Truth::Always`) or only possibly. A
+//! refusal counts only if it is certain.
 
 use std::collections::HashMap;
 
@@ -65,6 +68,7 @@ impl FilterHook {
 }
 
 /// The base chains of nftables at a hook that refuse the packet, except in tables whose names start with `own_prefix`.
+/// Only tables of the packet's family and of the family `inet` see the packet.
 ///
 /// # Errors
 /// The kernel's error.

@@ -1,4 +1,6 @@
 //! Remembers which sets limit or count packets. A set is read when a packet can reach a rule that looks it up.
+//!
+//! A rule that looks up such a set must see each packet of a connection, which keeps the connection off the fast path.
 
 use std::collections::HashMap;
 
@@ -46,13 +48,14 @@ impl StatefulSets {
         Ok(findings.rule)
     }
 
+    /// Forgets what is known about the sets of nftables. Call it when the ruleset has changed.
     pub fn forget_nftables(&mut self) {
         self.nftables.clear();
     }
 
     /// Reads the sets of ipset again if a rule has needed them. Returns whether the stateful ones have changed.
     pub fn refresh_ipset(&mut self, socket: &mut Socket) -> Result<bool> {
-        // After an error, nothing is known, and the next lookup reads the sets.
+        // The value is taken out, so that nothing is known after an error, and the next lookup reads the sets.
         let Some(known) = self.ipset.take() else {
             return Ok(false);
         };

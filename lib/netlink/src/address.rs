@@ -119,6 +119,7 @@ fn message(index: u32, network: IpNetwork) -> AddressMessage {
         IpNetwork::V4(_) => AddressFamily::Inet,
         IpNetwork::V6(_) => AddressFamily::Inet6,
     };
+    // As with `ip address`, a loopback address gets the scope `host`.
     if network.ip().is_loopback() {
         message.header.scope = AddressScope::Host;
     }
@@ -129,7 +130,7 @@ fn message(index: u32, network: IpNetwork) -> AddressMessage {
     message
 }
 
-/// The broadcast address of an IPv4 subnet; `None` for a `/31` or `/32`, which has none.
+/// The broadcast address of an IPv4 subnet; `None` for IPv6, a `/31`, a `/32` and a loopback address, which have none.
 fn broadcast(network: IpNetwork) -> Option<Ipv4Addr> {
     match network {
         IpNetwork::V4(v4) if v4.prefix() < 31 && !v4.ip().is_loopback() => Some(v4.broadcast()),
@@ -176,6 +177,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
     Ok(Some(Address {
         index: u32::from_ne_bytes(index),
         network,
+        // An optimistic address also has the tentative flag, but it can be used already.
         tentative: flags & IFA_F_TENTATIVE != 0 && flags & IFA_F_OPTIMISTIC == 0,
         duplicate: flags & IFA_F_DADFAILED != 0,
         secondary: flags & IFA_F_SECONDARY != 0,

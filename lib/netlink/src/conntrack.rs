@@ -157,6 +157,7 @@ impl Handle {
         let mut fields = vec![ProtoTuple::Protocol(Protocol::from(protocol))];
         fields.extend(port.map(ProtoTuple::DestinationPort));
         let partial_tuple = ConntrackAttribute::CtaTupleOrig(vec![TuplePart::Proto(fields)]);
+        // The partial tuple has the wanted values, and the filter says which fields the kernel compares with them.
         let mut query = message(family, &partial_tuple);
         query.extend(protocol_filter(port));
         let mut found = self
@@ -279,7 +280,8 @@ fn protocol_filter(port: Option<u16>) -> Vec<u8> {
     encode_nested(CTA_FILTER, directions)
 }
 
-/// The message that selects the entry to which a packet belongs.
+/// The message that selects the entry to which a packet belongs. The kernel finds an entry by the tuple of either
+/// direction, although the attribute is that of the original one.
 fn by_tuple(protocol: u8, packet: &Tuple) -> Vec<u8> {
     let tuple = vec![
         TuplePart::Ip(vec![
@@ -298,7 +300,7 @@ fn by_tuple(protocol: u8, packet: &Tuple) -> Vec<u8> {
     )
 }
 
-/// Encodes `struct nfgenmsg` and one attribute.
+/// Encodes `struct nfgenmsg`, whose version and resource id are 0, and one attribute.
 fn message(family: IpFamily, attribute: &ConntrackAttribute) -> Vec<u8> {
     let family = family.choose(NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6);
     let mut bytes = emit(&NetfilterHeader::new(family, 0, 0));
@@ -321,6 +323,7 @@ pub(crate) fn parse_entry(
         return Ok(None);
     }
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
+    // The original tuple and the zone select the entry. The id keeps a newer entry with that tuple from being deleted.
     let mut key = header.to_vec();
     try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {

@@ -66,7 +66,8 @@ impl Error {
         }
     }
 
-    /// Whether the object does not exist.
+    /// Whether the object does not exist. The kernel says `ENODEV` for a link, `ESRCH` for a route, `EADDRNOTAVAIL` for
+    /// an address, and `ENOENT` for most other objects.
     pub fn is_not_found(&self) -> bool {
         matches!(
             self.errno(),
@@ -97,13 +98,15 @@ impl Error {
         self.errno() == Some(Errno::EAFNOSUPPORT)
     }
 
-    /// Whether the kernel does not support the kind of link (net/core/rtnetlink.c, `__rtnl_newlink`).
+    /// Whether the kernel does not support the kind of link (net/core/rtnetlink.c, `__rtnl_newlink`). Older kernels
+    /// send no text with this error. With another text, the kind is known and something else is unsupported.
     pub fn is_unknown_link_kind(&self) -> bool {
         matches!(self, Self::Kernel { errno: Errno::EOPNOTSUPP, text, .. }
             if text.as_deref().is_none_or(|text| text == "Unknown device type"))
     }
 
-    /// Whether the same request may succeed a moment later.
+    /// Whether the same request may succeed a moment later: objects have changed meanwhile or are in use (`EBUSY`), or
+    /// a buffer of the kernel was full (`ENOBUFS`).
     pub fn is_busy(&self) -> bool {
         matches!(self, Self::DumpInterrupted(_) | Self::RulesetChanged)
             || matches!(self.errno(), Some(Errno::EBUSY | Errno::ENOBUFS))

@@ -35,8 +35,8 @@ impl FdbEntry {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Adds a destination to the all-zero MAC, which stands for all others. Equals
-    /// `bridge fdb append MAC dev NAME dst IP self permanent`.
+    /// Adds a further destination for the MAC, which is the all-zero one that stands for all MACs without an entry.
+    /// Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
@@ -50,6 +50,7 @@ impl FdbEntry {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = self.dev;
+        // `NTF_SELF`: the entry belongs to the VXLAN device itself, not to a bridge of which it is a port.
         message.header.flags = NeighbourFlags::Own;
         message.header.state = NeighbourState::Permanent;
         // The destination may be of either address family, although the family of the message is AF_BRIDGE.

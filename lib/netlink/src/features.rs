@@ -1,5 +1,8 @@
 //! Probes for kernel features. Each one makes the request that needs the feature, so that the kernel also loads its
 //! modules.
+//!
+//! Only the kernel's acceptance of a request matters, so the rates, groups, protocols and names in the probes are
+//! arbitrary.
 
 use std::net::Ipv4Addr;
 use std::thread;

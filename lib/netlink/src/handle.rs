@@ -203,7 +203,8 @@ impl Handle {
         address::list(&mut self.0, index)
     }
 
-    /// The leased addresses of all links that have this mark.
+    /// The expiring addresses of all links that `LeasedAddress::replace` has added with this `mark`, which is their
+    /// metric.
     ///
     /// # Errors
     /// The kernel's error.
@@ -306,6 +307,7 @@ impl Handle {
     /// # Errors
     /// The kernel's error.
     pub fn route_to(&mut self, destination: IpAddr) -> Result<Option<ResolvedRoute>> {
-        route::read::lookup(&mut self.0, destination, None)
+        let any_link = None;
+        route::read::lookup(&mut self.0, destination, any_link)
     }
 }

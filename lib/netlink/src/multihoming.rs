@@ -1,8 +1,9 @@
 //! A second interface of a container in the subnet of its first one.
 //!
-//! The source check drops a packet that leaves by another interface than the one with its source address. So a rule
-//! selects a routing table by that address, and each interface uses only its own addresses in ARP. In the main table,
-//! the routes have a high metric: they take over when the first interface is removed.
+//! The node's guard against forged addresses, the source check, drops a packet that leaves by another interface than
+//! the one with its source address. So a rule selects a routing table by that address, and each interface uses only its
+//! own addresses in ARP. In the main table, the routes have a high metric: they take over when the first interface is
+//! removed.
 //!
 //! With one subnet for all networks, the main table gives each packet the address of the first interface.
 //! [`route_peers`] corrects that for new connections, and `replies` for the replies of UDP servers.
@@ -62,6 +63,8 @@ impl AdditionalInterface {
         batch.extend(stale_rules.iter().map(SourceRule::delete));
         for &(own, gateway) in &self.addresses {
             if !has_address(own.ip()) {
+                // The kernel's route to the subnet would compete with that of the first interface, so `push_routes`
+                // adds one with a high metric instead.
                 let flags = address::Flags {
                     nodad: true,
                     noprefixroute: true,
@@ -82,6 +85,7 @@ impl AdditionalInterface {
         }
         handle.execute(batch)?;
 
+        // With only one interface, a reply cannot get the address of another one.
         let has_other_interface = addresses
             .iter()
             .any(|address| address.index != link.index && !address.network.ip().is_loopback());
@@ -97,6 +101,7 @@ impl AdditionalInterface {
         let metric = BASE + index;
         let own_table = BASE + index;
         let mut push_route = |destination: IpNetwork, gw: Option<IpAddr>| {
+            // `None` is the main table.
             for table in [None, Some(own_table)] {
                 let route = Route {
                     gw,
@@ -121,6 +126,7 @@ impl AdditionalInterface {
     /// Makes each interface use only its own addresses in ARP, and enables IPv6 on the link `name` if it needs it. The
     /// calling thread must be in the container's namespace.
     fn set_sysctls(&self, name: &str) -> Result<()> {
+        // An interface answers only requests for its own addresses (1), and names only those in its own requests (2).
         sysctl::ensure("net/ipv4/conf/all/arp_ignore", "1")?;
         sysctl::ensure("net/ipv4/conf/all/arp_announce", "2")?;
         if self.addresses.iter().any(|(own, _)| own.is_ipv6()) {

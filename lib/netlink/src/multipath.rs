@@ -1,4 +1,6 @@
 //! Finds out whether the host chooses among several next hops, by a route with several paths or by a group of nexthops.
+//!
+//! On such a host, the fast path leaves out its shortcut past the VXLAN device.
 
 use netlink_packet_core::NlasIterator;
 

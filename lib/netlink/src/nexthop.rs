@@ -74,6 +74,7 @@ impl Nexthop {
     /// Deletes the nexthop and the routes that use it. Equals `ip nexthop delete id ID`.
     pub fn delete(&self) -> Request {
         let id = [DefaultNla::new(NHA_ID, self.id.to_ne_bytes().to_vec())];
+        // The id alone selects the nexthop: the kernel rejects a deletion whose header has a protocol or flags.
         self.request(RTM_DELNEXTHOP, 0, message(AF_UNSPEC, 0, 0, &id), "delete")
     }
 

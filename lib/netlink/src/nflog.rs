@@ -82,6 +82,7 @@ impl Listener {
             ConfigNla::Cmd(ConfigCmd::Bind),
             ConfigNla::Mode(ConfigMode::new_packet(copied_bytes)),
             batch_limit,
+            // The kernel numbers the packets, so that `Losses` can count the missing ones.
             ConfigNla::Flags(ConfigFlags::SEQ),
         ] {
             message.extend(emit(&attribute));

@@ -70,6 +70,7 @@ impl Queue {
         );
         queue.socket.execute(&[request])?;
         queue.socket.set_non_blocking()?;
+        // After a reported overrun, the socket would discard the unread messages, whose packets would stay held.
         queue.socket.ignore_overruns()?;
         queue.hold()?;
         Ok(queue)
@@ -117,8 +118,8 @@ impl Queue {
     pub fn release_all(&mut self) -> Result<()> {
         const QUARTER_OF_ALL_IDS: u32 = 1 << 30;
         self.send(CONFIGURE, NFQA_CFG_QUEUE_MAXLEN, &HOLD_NONE)?;
-        // The last id may be unread. Ids wrap around, and "up to" covers half of them, so one of four evenly spaced ids
-        // follows all held packets.
+        // The id of the last held packet is unknown, because its message may be unread. Ids wrap around, and "up to"
+        // covers the half of them before the given one, so one of four evenly spaced ids follows all held packets.
         for quarter in 0..4 {
             self.accept(VERDICTS_UP_TO, quarter * QUARTER_OF_ALL_IDS)?;
         }

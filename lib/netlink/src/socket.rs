@@ -217,7 +217,8 @@ impl Socket {
         Err(Error::DumpInterrupted(what))
     }
 
-    /// Calls `each` with all objects, without storing them and regardless of `NLM_F_DUMP_INTR`.
+    /// Calls `each` with the type and the payload of each message of a dump, without storing them. Unlike `dump`, it
+    /// does not start again if the objects change meanwhile (`NLM_F_DUMP_INTR`), so some may be missing or repeated.
     pub(crate) fn scan(
         &mut self,
         kind: u16,
@@ -334,6 +335,7 @@ impl Socket {
 
     /// Joins a multicast group; [`Socket::receive`] returns its events.
     pub(crate) fn subscribe(&mut self, group: u32) -> Result<()> {
+        // A truncated event cannot be requested again, so even the first read gets the full buffer.
         self.read_size = RECEIVE_BUFFER;
         self.socket
             .add_membership(group)
@@ -348,7 +350,7 @@ impl Socket {
             .map_err(Error::io("configure a netlink socket"))
     }
 
-    /// Prepares for messages that contain an IP packet of the maximum length.
+    /// Prepares for messages that contain an IP packet of the maximum length, which exceed 64 KiB with their headers.
     pub(crate) fn expect_whole_packets(&mut self) {
         self.read_size = 2 * RECEIVE_BUFFER;
     }
@@ -393,6 +395,7 @@ impl Socket {
 
     /// Sends messages that [`push_message`] encoded. Enlarges the send buffer if a transaction does not fit.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> Result<()> {
+        // After an overrun, the kernel would drop the replies to these messages until the queue is empty.
         if self.overrun {
             self.overrun = false;
             self.discard_unread();

@@ -80,6 +80,8 @@ impl Tap<'_> {
             })
     }
 
+    /// Creates the device, which stays down, and sets its owners. It is made persistent last, so that the kernel
+    /// deletes it with its file descriptor after an error.
     fn open_and_persist(&self) -> io::Result<()> {
         // Fails if the device file is missing, which `tun-rs` would create.
         fs::metadata(TUN_FILE)?;

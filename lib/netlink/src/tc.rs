@@ -65,6 +65,7 @@ impl TokenBucket {
     /// `tc qdisc replace dev NAME root handle 1: tbf rate R burst B limit L`.
     pub fn request(self, index: u32) -> Request {
         let mut options = encode_attribute(TCA_TBF_PARMS, self.parameters());
+        // The rate in the parameters has only 32 bits.
         if self.rate > u64::from(u32::MAX) {
             options.extend(encode_attribute(
                 TCA_TBF_RATE64,
@@ -233,6 +234,7 @@ fn redirect_action(to: u32) -> Vec<u8> {
 /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist.
 pub(crate) fn delete_qdiscs(socket: &mut Socket, index: u32) -> Result<()> {
     for (parent, name) in [(ROOT, TBF), (INGRESS, "ingress")] {
+        // With the name of the kind, the kernel refuses to delete a queueing discipline of another kind.
         let mut message = TcHeader::selecting(index, parent).encode();
         message.extend(encode_kind(name));
         let object = format!("the {name} queue of link {index}");

@@ -156,6 +156,8 @@ impl Handle {
     /// # Errors
     /// The kernel's error for the first request that failed.
     pub fn change(&mut self, index: u32, changes: &[DeviceChange]) -> Result<()> {
+        // An address has only one peer, so `RemoveAllowedIps` gives its addresses to `DISCARDED`, which is removed
+        // last.
         let remove_temporary_peer = DeviceChange::RemovePeer(DISCARDED);
         let mut all_changes: Vec<&DeviceChange> = changes.iter().collect();
         if changes
@@ -204,6 +206,7 @@ fn device_attributes(index: u32, changes: &[&DeviceChange]) -> Vec<WireguardAttr
             DeviceChange::AddAllowedIps(key, networks) => {
                 peers.push(peer_update(*key, allowed_ips_attribute(networks)));
             }
+            // This takes the addresses from their peers. `Handle::change` then removes `DISCARDED`.
             DeviceChange::RemoveAllowedIps(networks) => peers.push(WireguardPeer(vec![
                 WireguardPeerAttribute::PublicKey(DISCARDED),
                 allowed_ips_attribute(networks),

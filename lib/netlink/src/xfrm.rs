@@ -1,4 +1,7 @@
 //! Finds out whether the host has IPsec policies.
+//!
+//! The fast path must not be used on such a host: it would take packets past the check that they have arrived
+//! encrypted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

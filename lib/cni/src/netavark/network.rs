@@ -31,6 +31,7 @@ pub fn network_file(conflist: Option<&Path>) -> Vec<u8> {
     let conflist = conflist.unwrap_or(Path::new(DEFAULT_CONFLIST));
     format_json(&without_services_of_podman(json!({
         "name": DRIVER,
+        // An id in podman has 64 hex digits. This one is the same at each call.
         "id": identity::digest(DRIVER, 64),
         "driver": DRIVER,
         "ipv6_enabled": false,
@@ -53,7 +54,8 @@ pub fn create(mut network: Value) -> Result<Value> {
         }
     }
     let path = conflist(&network)?;
-    // The name in podman is the default for the name in the cluster.
+    // The name in podman is the default for the name in the cluster. Without the option, a container is in the default
+    // network: that is right for the installer's network, and for a conflist without the daemon.
     if let Some(name) = network["name"].as_str()
         && name != DRIVER
         && !is_foreign(&path)
@@ -81,7 +83,8 @@ fn is_foreign(conflist: &Path) -> bool {
     list["plugins"][0]["statusFile"].is_null()
 }
 
-/// The network of the cluster for which a network of podman stands.
+/// The network of the cluster for which a network of podman stands. An internal network (`--internal`) gives no access
+/// to anything but its containers; the default network cannot be internal.
 pub fn networks(network: &Value) -> Result<Networks> {
     let access = Access::of_flag(network["internal"] == true);
     match options(network)?.get(NAME_OPTION) {

@@ -1,4 +1,7 @@
 //! The input of `setup` and `teardown` (netavark's `NetworkPluginExec`), and its translation to the parameters of CNI.
+//!
+//! A request has two kinds of network: the name of the conflist, which CNI calls the network, and `Networks`, the named
+//! groups of containers that may reach each other. An *internal* group has no access to anything else.
 
 use std::path::PathBuf;
 
@@ -81,8 +84,10 @@ impl Request {
     /// The parameters that podman 4 passes to CNI plugins, for the conflist with the name `network`.
     pub fn runtime_conf(&self, network: &str) -> Result<RuntimeConf> {
         let mut capability_args = Map::new();
+        // The aliases are further DNS names of the container, in a list for each conflist.
         let aliases = &self.raw.network_options.aliases;
         capability_args.insert("aliases".into(), json!({network: aliases}));
+        // An attachment that has only internal networks publishes no ports.
         if !self.raw.port_mappings.is_empty() && !self.networks.are_internal() {
             capability_args.insert(PORTS.into(), self.port_mappings()?.into());
         }
@@ -99,7 +104,8 @@ impl Request {
         let is_valid =
             |value: &str| value.len() <= MAX_ARG_LENGTH && !value.contains([';', '=', '\0']);
         let mut args = vec![("IgnoreUnknown".to_owned(), "1".to_owned())];
-        // A name that `CNI_ARGS` cannot carry is left out: the container works without it.
+        // As in podman 4, the container's name is passed as that of a pod. A name that `CNI_ARGS` cannot carry is left
+        // out: the container works without it.
         if is_valid(&self.raw.container_name) {
             args.push(("K8S_POD_NAME".into(), self.raw.container_name.clone()));
         }

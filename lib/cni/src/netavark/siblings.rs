@@ -1,14 +1,17 @@
 //! Coordinates the attachments of a container in several networks, its "siblings".
 //!
 //! netavark passes the container's published ports to each attachment, but only one can have them. Each attachment also
-//! needs a name server of its own: see [`NAME_SERVERS`].
+//! needs a name server of its own, because podman removes the servers of a disconnected network from resolv.conf. The
+//! first attachment has the gateway addresses as its servers, and a later one can get one of [`NAME_SERVERS`].
+//!
+//! The siblings are read from the runtime's cache, which has the arguments of each ADD.
 
 use super::request::PORTS;
 use crate::Result;
 use crate::networks::{self, NAME_SERVERS, Networks};
 use crate::runtime::{Conflist, Runtime, RuntimeConf, cache};
 
-/// The argument in which an attachment keeps its name server.
+/// The key of `CNI_ARGS` in which an attachment keeps its name server.
 const NAME_SERVER: &str = "HEDDLE_NAME_SERVER";
 
 /// Adapts a new attachment to the others of its container: drops the ports if a sibling publishes them, and assigns a
@@ -18,7 +21,9 @@ pub fn adapt(runtime: &Runtime, list: &Conflist, conf: &mut RuntimeConf) {
     if siblings.iter().any(has_ports) {
         conf.capability_args.remove(PORTS);
     }
-    let uses_networks = names_networks(conf) || siblings.iter().any(names_networks);
+    // Only the daemon's DNS server answers at `NAME_SERVERS`. Other networks than the default one require that server,
+    // whereas the default network also works without it.
+    let uses_networks = is_in_other_networks(conf) || siblings.iter().any(is_in_other_networks);
     let are_gateways_taken = siblings
         .iter()
         .any(|sibling| name_server(sibling).is_none());
@@ -48,7 +53,8 @@ pub fn name_server(conf: &RuntimeConf) -> Option<&String> {
     argument(conf, NAME_SERVER)
 }
 
-/// Publishes the ports of a deleted attachment through another one of the container.
+/// Publishes the ports of a deleted attachment through another one of the container, unless a sibling already has them
+/// or all siblings are internal.
 pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf) -> Result<()> {
     let Some(ports) = deleted.capability_args.get(PORTS) else {
         return Ok(());
@@ -60,9 +66,11 @@ pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf
     let Some(mut heir) = siblings.into_iter().find(|conf| !is_internal(conf)) else {
         return Ok(());
     };
+    // Without a cached result, the sibling has been deleted in the meantime.
     let Some(result) = runtime.cached_result(list, &heir)? else {
         return Ok(());
     };
+    // The cache gets the ports, too: that is where later calls see which attachment publishes them.
     heir.capability_args.insert(PORTS.to_owned(), ports.clone());
     runtime.update_cache(list, &heir, &result)?;
     runtime.apply_capability(list, &heir, PORTS)
@@ -85,7 +93,7 @@ fn has_ports(conf: &RuntimeConf) -> bool {
 }
 
 /// Whether an attachment is in other networks than the default one.
-fn names_networks(conf: &RuntimeConf) -> bool {
+fn is_in_other_networks(conf: &RuntimeConf) -> bool {
     argument(conf, networks::ARGUMENT).is_some()
 }
 

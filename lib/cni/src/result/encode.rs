@@ -16,6 +16,7 @@ impl AddResult {
         let mut doc = Map::new();
         doc.insert("cniVersion".into(), version.as_str().into());
         let dns = self.dns.to_json();
+        // Before 1.0.0, the reference plugins print `dns` even if it is empty.
         if version < Version::V1_0_0 || !dns.is_empty() {
             doc.insert("dns".into(), dns.into());
         }
@@ -106,6 +107,7 @@ impl Interface {
         doc.insert("name".into(), self.name.as_str().into());
         insert_if_present(&mut doc, "mac", self.mac.as_deref());
         insert_if_present(&mut doc, "sandbox", self.sandbox.as_deref());
+        // These keys were added in 1.1.0, but the reference plugins have one format for 1.0.0 and 1.1.0.
         if version >= Version::V1_0_0 {
             insert_if_present(&mut doc, "mtu", self.mtu);
             insert_if_present(&mut doc, "socketPath", self.socket_path.as_deref());

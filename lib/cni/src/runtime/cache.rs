@@ -187,6 +187,7 @@ pub(crate) fn parse_result(bytes: &[u8]) -> Result<AddResult> {
         // Anything else is read as a bare result, which reports what is wrong with it.
         _ => doc,
     };
+    // A result without `cniVersion` has the format of 0.1.0.
     AddResult::from_json(&result, Version::V0_1_0)
 }
 
@@ -197,7 +198,8 @@ pub(super) fn remove(cache_dir: &Path, network: &str, attachment: &Attachment) {
 
 /// All cached attachments to `network`, sorted by file name. Unreadable files are ignored.
 pub(super) fn attachments(cache_dir: &Path, network: &str) -> Vec<RuntimeConf> {
-    attachments_in(cache_dir, network, "")
+    let any_file_prefix = "";
+    attachments_in(cache_dir, network, any_file_prefix)
 }
 
 /// The cached attachments of one container to `network`. The files of other containers are not read.

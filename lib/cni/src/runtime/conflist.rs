@@ -199,6 +199,7 @@ impl PluginConf {
         if let Some(result) = prev_result {
             conf["prevResult"] = result.to_json(list.version)?;
         }
+        // A plugin gets the runtime's arguments only for the capabilities that it declares, such as `portMappings`.
         let runtime_config: Map<_, _> = self
             .capabilities
             .iter()

@@ -30,12 +30,13 @@ pub struct LeasedAddress {
 }
 
 impl LeasedAddress {
-    /// Adds or renews the address. Equals
-    /// `ip address replace IP dev NAME metric MARK valid_lft SECONDS preferred_lft 0 noprefixroute [nodad]`.
+    /// Adds or renews the address. `mark` becomes its metric, by which `list` finds it again. Equals `ip address
+    /// replace IP dev NAME metric MARK valid_lft SECONDS preferred_lft 0 noprefixroute [nodad]`.
     pub fn replace(&self, mark: u32, lifetime: Duration) -> Request {
         let mut message = message(self.link, self.ip.into());
         let mut flags = AddressFlags::Noprefixroute;
         flags.set(AddressFlags::Nodad, self.ip.is_ipv6());
+        // The preferred lifetime stays 0, which makes the address deprecated.
         let mut lifetimes = CacheInfo::default();
         lifetimes.ifa_valid = lifetime.as_secs().try_into().unwrap_or(MAX_LIFETIME);
         message.attributes.extend([

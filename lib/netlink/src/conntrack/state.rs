@@ -1,4 +1,7 @@
 //! Reads and corrects the state of single conntrack entries.
+//!
+//! *TCP flags* are conntrack's own flags for each direction of a connection, such as `BE_LIBERAL`, not those of the TCP
+//! header.
 
 use base::Protocol;
 
@@ -100,6 +103,7 @@ impl Handle {
     /// The kernel's error.
     pub fn tracked_with(&mut self, tcp_flags: u8) -> Result<Vec<Tracked>> {
         self.0.dump(GET, &ALL_ENTRIES, "connections", |_, payload| {
+            // The flags are read first, so that only the wanted entries of a large table are parsed completely.
             let flags = TcpInfo::of(skip(payload, HEADER_LENGTH)).flags();
             if flags & tcp_flags == 0 {
                 Ok(None)

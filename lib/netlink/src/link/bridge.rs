@@ -123,5 +123,6 @@ fn set(index: u32, settings: Vec<InfoBridge>, verb: &'static str) -> Request {
     let mut message = by_index(index);
     let data = InfoData::Bridge(settings);
     message.attributes.push(info(InfoKind::Bridge, Some(data)));
+    // `RTM_SETLINK` ignores the settings of a kind. Without `NLM_F_CREATE`, `RTM_NEWLINK` changes an existing link.
     Request::new(RTM_NEWLINK, 0, &message, verb, format!("bridge {index}"))
 }

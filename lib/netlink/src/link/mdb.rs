@@ -98,7 +98,8 @@ impl MdbEntry {
 
 /// The entries of all links. The kernel cannot list those of a single link.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<MdbEntry>> {
-    let messages = socket.dump(RTM_GETMDB, &header(0), "the MDB", |_, payload| {
+    let all_links = 0;
+    let messages = socket.dump(RTM_GETMDB, &header(all_links), "the MDB", |_, payload| {
         parse(payload).map(Some)
     });
     match messages {

@@ -26,7 +26,8 @@ pub struct NewLink<'a> {
 }
 
 impl NewLink<'_> {
-    /// The request that creates the link. `noun` names its kind in errors.
+    /// The request that creates the link. `noun` names its kind in errors. The request contains the file descriptor of
+    /// `netns`, which must stay open until the request is executed.
     pub(super) fn request(&self, noun: &str, kind: InfoKind, data: Option<InfoData>) -> Request {
         let mut message = LinkMessage::default();
         let attributes = &mut message.attributes;

@@ -1,4 +1,6 @@
 //! VLANs of a bridge port. The kernel requires `CONFIG_BRIDGE_VLAN_FILTERING`.
+//!
+//! In the family `AF_BRIDGE`, `RTM_SETLINK` adds VLANs to a port, and `RTM_DELLINK` removes them, not the link.
 
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::{

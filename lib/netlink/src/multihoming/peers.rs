@@ -8,6 +8,9 @@
 //! 32001: from SUBNET lookup main      the first interface
 //! 32002: from all lookup 1999         these routes
 //! ```
+//!
+//! This applies to a container with several interfaces in one subnet, and a *peer* is a destination that it reaches.
+//! The parent module adds the first of these rules, at `PRIORITY`, with tables whose numbers are above `BASE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -51,6 +54,7 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
         ..RouteFilter::default()
     };
     let existing = handle.routes(filter)?.into_iter();
+    // Each wanted route is taken out of `stale`, and those that remain are deleted.
     let mut stale: BTreeMap<IpNetwork, Route> = existing.map(|route| (route.dst, route)).collect();
     let mut batch = Vec::new();
     let mut sources = BTreeSet::new();
@@ -77,6 +81,7 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     for rule in sources.into_iter().flat_map(rules) {
         if !existing_rules.contains(&rule) {
             batch.push(rule.create());
+            // Several sources can need the same rule, which the kernel accepts only once.
             existing_rules.push(rule);
         }
     }

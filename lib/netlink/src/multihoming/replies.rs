@@ -77,7 +77,8 @@ fn add_family(transaction: &mut Transaction, family: IpFamily) {
     let request = [KeyPart::Source, KeyPart::SourcePort, KeyPart::Port];
     let request = Concatenation::new(family, &request);
     let flow = request.and(KeyPart::Destination);
-    // `asked` gets no entry while `flows` is full, so that a correct reply is never changed.
+    // `record` adds the key to a set if it gets no parts for a value, as for `flows`. A full set ends the rule, so
+    // `asked` gets no entry while `flows` is full, and a correct reply is never changed.
     let record = Expr::udp()
         .then(Expr::of_family(family))
         .then(Expr::input_interface("lo", Op::NotEqual))
@@ -86,6 +87,7 @@ fn add_family(transaction: &mut Transaction, family: IpFamily) {
         .then(request.record(asked, &[KeyPart::Destination], TIMEOUT));
     transaction.add_rule(REQUESTS, record, None);
 
+    // A reply has the key of its request in the opposite fields. Its source is changed unless a request has gone to it.
     let reply = [KeyPart::Destination, KeyPart::Port, KeyPart::SourcePort];
     let reply = Concatenation::new(family, &reply);
     let correct = Expr::udp()

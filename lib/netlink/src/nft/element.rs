@@ -1,4 +1,7 @@
 //! Elements of sets and maps: their encoding for transactions, and the queries and parsers for existing ones.
+//!
+//! An element's *user data* is bytes that the kernel stores without reading them. It contains the comment, and
+//! optionally a *note*: bytes that a plugin keeps with the element for a later call.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -226,7 +229,8 @@ fn get_with<T>(
     socket.get(GET_ELEMENT, &query, object, parse)
 }
 
-/// The elements in the first message of a listing. The socket can start no other dump afterwards.
+/// The elements in the first message of a listing, at a cost that does not grow with the set. The socket can start no
+/// other dump afterwards.
 pub(super) fn first(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
     let found = socket.start_of_dump(GET_ELEMENT, &list_query(table, set), parse)?;
     // `None`: the kernel does not list the set.

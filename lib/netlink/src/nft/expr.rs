@@ -120,7 +120,8 @@ impl Step {
         text.split(|byte| *byte == 0).next().unwrap_or_default()
     }
 
-    /// The module that registers the expression (`MODULE_ALIAS_NFT_EXPR` in net/netfilter); `None` for `nf_tables`.
+    /// The modules to suggest if the kernel does not know the expression (`MODULE_ALIAS_NFT_EXPR` in net/netfilter);
+    /// `None` if there is no suggestion, as for the expressions of `nf_tables` itself.
     fn module(&self) -> Option<&'static str> {
         match self.name() {
             b"ct" | b"notrack" => Some("nft_ct"),
@@ -287,8 +288,8 @@ impl Expr {
         Self::address_type(NFTA_FIB_F_DADDR, RTN_LOCAL, Op::Equal)
     }
 
-    /// `fib daddr type unicast`, or `!= unicast`: matches packets to one other host, or those that this host may
-    /// receive, including broadcasts and multicasts.
+    /// `fib daddr type unicast`: matches packets to one other host. With `Op::NotEqual`, it matches the packets that
+    /// this host may receive itself, including broadcasts and multicasts.
     pub fn destination_is_remote(op: Op) -> Self {
         Self::address_type(NFTA_FIB_F_DADDR, RTN_UNICAST, op)
     }

@@ -4,6 +4,8 @@
 //! Requests and dumps have the same message types, so one parser reads both. Elements are hashed in any order and can
 //! be subtracted again: a change costs time in proportion to its own size, and a set without values costs constant
 //! memory.
+//!
+//! A *dynamic* set is one to which rules add elements. These change with the traffic, so they are no part of a digest.
 
 mod digest;
 
@@ -123,6 +125,7 @@ impl Fingerprint {
                     set.record(kind, attributes);
                 }
             }
+            // Only the dumps of stateful objects and flowtables have other message types.
             _ => self.has_other_objects = true,
         }
     }

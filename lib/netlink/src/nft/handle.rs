@@ -86,7 +86,8 @@ impl Handle {
     /// left empty is not sent.
     ///
     /// Three errors of the commit count as such a change: [`Error::RulesetChanged`], `ENOENT` (an object that the
-    /// transaction refers to was deleted) and `EBUSY` (an object that it deletes is in use again).
+    /// transaction refers to was deleted) and `EBUSY` (an object that it deletes is in use again). The commit is also
+    /// repeated after `ENOBUFS`.
     ///
     /// # Errors
     /// Any error of `fill` and any other error of the commit, without a retry. After 20 attempts the error of the last
@@ -116,6 +117,7 @@ impl Handle {
     /// # Errors
     /// If the kernel has no nftables (`CONFIG_NF_TABLES`).
     pub fn generation(&mut self) -> Result<u32> {
+        // All families share one generation, so the family of the query does not matter.
         let query = message(Family::Inet, &Attributes::<DefaultNla>(&[]));
         let object = || "the ruleset's generation".to_owned();
         let found = self
@@ -226,8 +228,8 @@ impl Handle {
         element::value_bytes(&mut self.socket, table, map, key)
     }
 
-    /// The comment and the [note](Transaction::add_element_with_note) of an element; `None` unless it exists and has
-    /// both.
+    /// The comment of an element, and the bytes that `Transaction::add_element_with_note` has stored with it; `None`
+    /// unless the element exists and has both.
     ///
     /// # Errors
     /// The kernel's error.
@@ -240,8 +242,8 @@ impl Handle {
         element::comment_and_note(&mut self.socket, table, set, key)
     }
 
-    /// The elements of a set that fit into one message; empty if the kernel does not list it. Only closing the socket
-    /// ends a dump early.
+    /// The elements of a set that fit into one message; empty if the kernel does not list it. This consumes the handle,
+    /// because only closing the socket ends a dump early.
     ///
     /// # Errors
     /// If the socket fails.
@@ -270,6 +272,7 @@ fn parse_generation(payload: &[u8]) -> Result<Option<u32>> {
 
 impl Drop for Handle {
     fn drop(&mut self) {
+        // Closing a netfilter socket can block for about 10 ms. This leaves the closing to the kernel.
         self.deferred_close = deferred_close::defer(&self.socket);
     }
 }

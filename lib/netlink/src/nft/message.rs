@@ -169,7 +169,9 @@ pub fn read_comment(user_data: &[u8]) -> Option<String> {
     Some(text.trim_end_matches('\0').to_owned())
 }
 
-/// The value of this type in user data, whose entries consist of a type, a length of one byte, and the value.
+/// The value of this type in user data: bytes that the kernel stores with a rule or an element without reading them.
+/// Each entry consists of a type, a length of one byte, and the value. Any program can write such data, so an entry
+/// that is cut short is no error, and ends the search with `None`.
 pub(super) fn find_user_data(mut user_data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = user_data {
         let (value, behind) = rest.split_at_checked(usize::from(*length))?;

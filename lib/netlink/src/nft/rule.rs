@@ -38,11 +38,13 @@ pub struct RuleHandle {
     pub comment: Option<String>,
     /// The chain to which the rule jumps.
     pub jump: Option<String>,
-    /// The constants that the rule compares packets with or writes to them, such as an address in network byte order.
+    /// The constants that the rule compares packets with or writes to them, such as an address in network byte order. A
+    /// verdict adds an empty one.
     pub values: Vec<Vec<u8>>,
     /// The number of packets that its `counter` has counted; 0 if it has none.
     pub packets: u64,
-    /// Whether the rule has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`.
+    /// Whether the rule has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`, by which the plugin `firewall`
+    /// recognises the rules of an older release.
     pub matches_replies_and_dnat: bool,
 }
 

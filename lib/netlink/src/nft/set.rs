@@ -1,4 +1,7 @@
 //! Sets and verdict maps, and the keys of their elements.
+//!
+//! A `Key` is plain bytes and does not know its `Type`: the caller must append the parts in the order of the set's
+//! type, and split them off in reverse.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -148,7 +151,7 @@ impl Type {
         family.choose(Self::Ipv4Address, Self::Ipv6Address)
     }
 
-    /// The number by which the `nft` program knows the type.
+    /// The number by which the `nft` program knows the type. The kernel only stores it, so that `nft` can list the set.
     fn number(self) -> u32 {
         const INTEGER: u32 = 4;
         const IPV4: u32 = 7;
@@ -360,7 +363,7 @@ impl Key {
         ip(&self.0)
     }
 
-    /// The key of two equal addresses.
+    /// The key of two equal addresses, which matches the packets from an address to itself.
     pub fn pair(address: IpAddr) -> Self {
         Self(Self::from(address).0.repeat(2))
     }
@@ -379,7 +382,7 @@ impl Key {
         key
     }
 
-    /// Appends a number to the key.
+    /// Appends a number to the key, as a part of the type `mark`, which is in host byte order.
     #[must_use]
     pub fn numbered(mut self, number: u32) -> Self {
         self.0.extend(number.to_ne_bytes());

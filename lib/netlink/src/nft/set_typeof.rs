@@ -3,6 +3,9 @@
 //! The types of `nft` have no name for the result of `numgen` or for raw bytes, so only such a declaration lets it load
 //! its own listing again. The user data is a tree of fields, each with a type, a length and a value. The numbers are
 //! those of nftables (`expression.h`, `proto.h`) and of libnftnl (`udata.h`).
+//!
+//! Three kinds of key need such a declaration: the *target* address of a neighbour advertisement; a *slot*, the random
+//! number that selects an endpoint of a Service; and an *excerpt*, 16 raw bytes that identify a packet.
 
 use base::IpFamily;
 

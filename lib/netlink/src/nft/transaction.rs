@@ -2,6 +2,9 @@
 //!
 //! Each method of [`Transaction`] encodes its change at once and appends it to a list of messages. The commit frames
 //! that list as a batch, sends it in one system call, and traces an error back to the message that has caused it.
+//!
+//! Nothing reaches the kernel before `Handle::commit`. The *generation* is a number that each commit of any program
+//! changes, and a *fingerprint* is a digest of a table's content.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -303,17 +306,19 @@ impl Transaction {
             if message.kind == NEW_SET && existing.set_names().any(|set| set == name) {
                 continue;
             }
+            // The kernel cannot change the hook of an existing chain, so such a chain is created anew.
             if message.kind == NEW_CHAIN && existing.has_other_hook(&wanted, name) {
                 self.delete_chain(name);
             }
             self.messages.push(message.clone());
+            // The chain may exist with old rules. Its new rules follow later in `definitions`.
             if message.kind == NEW_CHAIN {
                 self.flush_chain(name);
             }
         }
     }
 
-    /// The fingerprint of a missing table after this transaction.
+    /// The fingerprint that the table would have after this transaction, if it did not exist before.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut fingerprint = Fingerprint::default();
         fingerprint.apply(self);
@@ -439,6 +444,7 @@ impl Transaction {
         let Some((position, refusal)) = first_failure else {
             return Ok(());
         };
+        // `ERESTART` is the kernel's reply to a batch that requires another generation.
         if position == BEGINNING && refusal.errno == Errno::ERESTART && self.generation.is_some() {
             return Err(Error::RulesetChanged);
         }

@@ -155,6 +155,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<RejectRoute>> {
     Ok(Some(RejectRoute {
         dst,
         kind,
+        // 0 is `RT_TABLE_UNSPEC`, which stands for the main table.
         table: if table == 0 { MAIN_TABLE } else { table },
         protocol,
         priority,

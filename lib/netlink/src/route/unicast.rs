@@ -169,6 +169,7 @@ impl Route {
             table: RouteHeader::RT_TABLE_UNSPEC,
             ..RouteHeader::default()
         };
+        // With a nexthop object, the flag belongs to that object, although the kernel also reports it for the route.
         if self.onlink && self.nexthop_id.is_none() {
             message.header.flags = RouteFlags::Onlink;
         }

@@ -128,7 +128,9 @@ fn parse(payload: &[u8]) -> Result<Option<DestinationRule>> {
         is_restricted |= !UNRESTRICTING.contains(&kind);
         Ok(())
     })?;
-    // VPNs exempt their own packets by `not fwmark MARK`.
+    // An inverted rule applies to the packets that fail one of its conditions. VPNs exempt their own packets by `not
+    // fwmark MARK`, which all packets without a mark meet. With a destination, such a rule would not select the packets
+    // to that destination alone, so it is left out.
     let is_inverted = u32::from_ne_bytes(flags) & FIB_RULE_INVERT != 0;
     let applies = if is_inverted {
         needs_mark && destination_length == 0

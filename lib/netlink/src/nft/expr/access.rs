@@ -1,4 +1,11 @@
 //! Expressions that decide which pods may connect: lookups of addresses and ports, and rejections.
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. Masks, comparisons and lookups read that
+//! register, and a failed one ends the rule.
+//!
+//! A key of several parts fills consecutive registers of four bytes, from `Reg32_00` on. `Reg1` and `Reg2` are the
+//! registers of 16 bytes that begin at `Reg32_00` and `Reg32_04`.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -50,7 +57,7 @@ impl Expr {
             .but_not_in_set(set)
     }
 
-    /// `!= @SET` for the value that the previous expression has compared.
+    /// `!= @SET` for the value that `self` has left in the first register.
     #[must_use]
     pub fn but_not_in_set(self, set: &str) -> Self {
         /// `NFT_LOOKUP_F_INV`.

@@ -1,4 +1,7 @@
 //! Lookups with keys that consist of several parts, as load balancing needs them.
+//!
+//! A rule loads the parts of a key into consecutive registers of four bytes, and a lookup then reads them from the
+//! first register on. The comments show the syntax of `nft`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -35,7 +38,8 @@ pub enum KeyPart {
     Port,
     /// `th sport`.
     SourcePort,
-    /// `@nh,96,128`, or `@nh,256,128` for IPv6: the `excerpt` of a logged packet.
+    /// `@nh,96,128`, or `@nh,256,128` for IPv6: the last eight bytes of the addresses and the eight bytes behind them,
+    /// by which the reader of a logged packet finds that packet's element in a map.
     Excerpt,
     /// `ct original ip saddr`.
     OriginalSource,
@@ -55,7 +59,7 @@ pub enum KeyPart {
 }
 
 impl KeyPart {
-    /// The position of [`Self::Excerpt`] in the network header, in bytes.
+    /// The position of [`Self::Excerpt`] in the network header, in bytes: eight before the end of the addresses.
     pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
         family.choose(12, 32)
     }
@@ -137,8 +141,9 @@ impl Concatenation {
     /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing element keeps its
     /// value.
     ///
-    /// With `th dport` as the value, `nft` would omit the match of the protocol from its listing, which it needs to
-    /// load the key.
+    /// The source of the reply direction is the destination after NAT. The value is not read from the packet: with `th
+    /// dport` as the value, `nft` would omit the match of the protocol from its listing, but it needs that match to
+    /// load the listing again.
     pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
         self.record(
             map,
@@ -228,6 +233,7 @@ impl Concatenation {
             KeyPart::ReplySource => load_reply(ct_source, at.register()),
             KeyPart::ReplySourcePort => load_reply(NFT_CT_PROTO_SRC, at.register()),
             KeyPart::Random(modulus) => at.load_random(modulus),
+            // The mark is only a placeholder, which `push_loads` masks away and replaces with the number.
             KeyPart::Number(_) => at.load_meta(MetaKey::Mark),
         }
     }

@@ -2,6 +2,14 @@
 //!
 //! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a packet, it passes
 //! through a forwarder.
+//!
+//! Docker's resolver forwards a container's queries without telling who has asked. With a second mark, the daemon
+//! answers SERVFAIL, and rules in the container *repeat* the query: they turn that response into a query from the
+//! container's own address, and its answer into a response of Docker's resolver.
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. Masks, comparisons and lookups read that
+//! register, and a failed one ends the rule.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
@@ -37,6 +45,7 @@ const RECURSION_DESIRED: u16 = 0x0100;
 impl Expr {
     /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject this statement in user namespaces.
     pub fn mark_dns_query(marks: u16) -> Self {
+        // `(flags & !marks) ^ marks` sets the bits: the expression `bitwise` has only a mask and an XOR.
         let set_bit = Expressions::Bitwise(vec![
             Bitwise::SourceRegister(Register::Reg1),
             Bitwise::DestinationRegister(Register::Reg1),
@@ -90,8 +99,8 @@ impl Expr {
             .then(IPV4_DESTINATION.set(&server.ip().octets()))
     }
 
-    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes an IPv4 response that of a resolver on a
-    /// loopback address.
+    /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes the IPv4 response to a repeated query
+    /// look like that of `resolver`, a loopback address, which the client has asked from 127.0.0.1.
     pub fn respond_as_dns_resolver(resolver: Ipv4Addr) -> Self {
         UDP_SOURCE
             .set(&PORT.to_be_bytes())

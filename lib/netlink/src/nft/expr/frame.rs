@@ -1,4 +1,14 @@
 //! Expressions for frames in a table of the family `bridge`.
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. Masks, comparisons and lookups read that
+//! register, and a failed one ends the rule.
+//!
+//! A key of several parts fills consecutive registers of four bytes, from `Reg32_00` on. `Reg1` and `Reg2` are the
+//! registers of 16 bytes that begin at `Reg32_00` and `Reg32_04`.
+//!
+//! The expressions with a `FrameSource` read fixed offsets, and do not check that the frame has that protocol: an
+//! earlier match or the chain must ensure that.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -117,6 +127,7 @@ impl Expr {
     /// `ether daddr & 01:00:00:00:00:00 == 0`: the group bit in the first byte of the frame is not set.
     pub fn frame_is_unicast() -> Self {
         Self(vec![
+            // The mask keeps one bit of the first byte, and clears the other three bytes.
             load_payload(LINK_HEADER, 0, 4),
             mask(vec![1, 0, 0, 0]),
             compare(vec![0; 4]),
@@ -177,6 +188,7 @@ impl Expr {
         Self::protocol(family.choose(ETH_P_IP, ETH_P_IPV6)).then(Self(vec![
             load_payload(LINK_HEADER, 0, 2),
             compare(mac_prefix.to_vec()),
+            // Only the first of these four bytes of the address is compared: the mask clears the others.
             load_payload(NETWORK_HEADER, AddressField::Destination.offset(family), 4),
             mask(vec![first_byte_mask, 0, 0, 0]),
             compare(vec![first_byte, 0, 0, 0]),

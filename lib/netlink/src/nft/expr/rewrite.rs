@@ -1,5 +1,9 @@
 //! Expressions that change packets. Recent kernels reject them in user namespaces
 //! (`nft_payload_set_init`, net/netfilter/nft_payload.c).
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. `HeaderField::store` writes that register to
+//! the packet.
 
 use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
@@ -62,7 +66,8 @@ impl Expr {
     }
 
     /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for IPv6: one expression
-    /// for each family. The expressions undo the destination NAT of a TCP packet in the original direction.
+    /// for each family. The expressions undo the destination NAT of a TCP packet in the original direction, so that the
+    /// reset of a following `reject` comes from the address that the client has connected to.
     pub fn restore_tcp_destination() -> [Self; 2] {
         let restore = |family: IpFamily| {
             let original_address = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);

@@ -1,5 +1,12 @@
 //! Lookups of the requested service in maps with keys made by `Key::service` (protocol and port) or `Key::service_at`
 //! (with the destination address).
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. Masks, comparisons and lookups read that
+//! register, and a failed one ends the rule.
+//!
+//! A key of several parts fills consecutive registers of four bytes, from `Reg32_00` on. `Reg1` and `Reg2` are the
+//! registers of 16 bytes that begin at `Reg32_00` and `Reg32_04`.
 
 use base::IpFamily;
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Payload, Register};
@@ -29,6 +36,7 @@ impl Expr {
 
     /// `meta l4proto . th dport . iifname @SET`.
     pub fn service_interface_in_set(service: ServiceKey, set: &str) -> Self {
+        // The protocol and the port take one register each, after one for an IPv4 address or four for an IPv6 address.
         let register_behind_port = if service.by_address {
             service
                 .family

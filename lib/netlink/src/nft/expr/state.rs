@@ -1,4 +1,8 @@
 //! Expressions for the mark, the interfaces and the connection of a packet, and jumps to other chains.
+//!
+//! An `Expr` is a list of steps for the kernel, and the comment of each function shows it in the syntax of `nft`. A
+//! step loads a value into the first register unless it names another one. Masks, comparisons and lookups read that
+//! register, and a failed one ends the rule.
 
 use ipnetwork::IpNetwork;
 use netlink_packet_netfilter::nftables::{
@@ -46,7 +50,8 @@ impl Expr {
         ])
     }
 
-    /// `iifname "PREFIX*"`, or `!= "PREFIX*"`.
+    /// `iifname "PREFIX*"`, or `!= "PREFIX*"`. The kernel compares only as many bytes as the value has, whereas
+    /// `Key::interface` pads a whole name with zeros.
     pub fn input_interface_prefix(prefix: &str, op: Op) -> Self {
         let prefix = prefix.as_bytes().to_vec();
         Self(vec![load_meta(MetaKey::Iifname), compare_with(prefix, op)])

@@ -1,4 +1,7 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
+//!
+//! iptables-nft keeps its rules in nftables, but cannot list a table that has expressions which it would not write
+//! itself. The comment of each function shows the options of `iptables`.
 
 use std::ffi::CStr;
 
@@ -48,6 +51,7 @@ impl Expr {
         /// `XT_CONNTRACK_STATE`.
         const BY_STATE: u16 = 1;
         const REVISION: u32 = 3;
+        // `STATE_MASK` is the offset of the field with the bits of the wanted states.
         let mut info = vec![0; LENGTH];
         info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&BY_STATE.to_ne_bytes());
         info[STATE_MASK..STATE_MASK + 2].copy_from_slice(&states.to_ne_bytes());

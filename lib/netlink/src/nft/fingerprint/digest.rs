@@ -31,6 +31,7 @@ pub(super) fn chain(attributes: &[u8]) -> u64 {
     const ACCEPT: u32 = 1;
     unordered(attributes, |kind, value| match kind {
         HOOK => Some(scalars(value)),
+        // A request omits the default policy, but a dump has it. `scalar` would skip the policy `drop`, which is 0.
         POLICY if number(value) != ACCEPT => Some(hash(value)),
         TYPE | USER_DATA => scalar(value),
         _ => None,
@@ -89,7 +90,7 @@ fn register(value: &[u8]) -> u64 {
     }
 }
 
-/// The digest of a constant or a verdict.
+/// The digest of a constant or a verdict. Unlike with `scalar`, all bytes of a constant count, also zeros.
 fn data(attributes: &[u8]) -> u64 {
     const VERDICT: u16 = 2;
     unordered(attributes, |kind, value| match kind {
