@@ -1,4 +1,7 @@
 //! What the issuer tells a new node.
+//!
+//! The *issuer* is the node that has created the token. A *site* consists of the nodes behind one NAT router.
+//! `connection` has the addresses of the TCP connection as the new node reports them; release 8ead46c2 reports none.
 
 use std::net::IpAddr;
 
@@ -54,6 +57,7 @@ impl Admission {
             settings = toml::Table::from_iter([("public_address".into(), "auto".into())]);
         }
         in_force.older_nodes.truncate(MAX_LISTED_NODES);
+        // The new node learns the number of running nodes: the peers that are up, and this one.
         let peers = state
             .watch::<Membership>()
             .borrow()

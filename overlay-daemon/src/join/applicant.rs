@@ -22,6 +22,7 @@ pub(super) async fn examine(
         tracing::warn!(node = name, %source, "cannot admit a node: {problem}");
         Refusal::IssuerFailed
     };
+    // Only a host that has the state of a node presents a key.
     if let Some(key) = request.node_key {
         let standing = newcomers::identify(state, name, key)
             .await
@@ -29,9 +30,11 @@ pub(super) async fn examine(
         match standing {
             KeyStanding::Member => return Ok(AdmittedAs::Member),
             KeyStanding::Unknown => return Err(Refusal::UnknownNode),
+            // A node that has left or was removed can return, and is examined like any new host.
             KeyStanding::Removed => {}
         }
     }
+    // The predecessor is the member that has the host's name.
     let predecessor = newcomers::examine(state, &newcomer(request, source)).await;
     match predecessor.map_err(failed)? {
         Predecessor::Gone => Ok(AdmittedAs::Successor),

@@ -1,4 +1,7 @@
 //! The side of the new node: presents a token to its issuer.
+//!
+//! The *issuer* is the node that has created the token. The token has its underlay addresses, one of each family at
+//! most, and possibly the public address or name of its NAT router.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -225,7 +228,8 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
     }
 }
 
-/// Explains to the operator why the exchange with the issuer has failed.
+/// Explains to the operator why the exchange with the issuer has failed. The expiry is tested first, because an issuer
+/// without tokens closes its port.
 fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     if let Some(expired) = expired(token) {
         expired

@@ -1,5 +1,10 @@
 //! Finds out whether a new node is behind NAT or a firewall, and whether others can dial it there: the issuer sends a
 //! datagram to each of its ports.
+//!
+//! The *issuer* is the node that has created the token, and a *site* consists of the nodes behind one NAT router. A
+//! *hidden* node cannot be dialed, so it needs *relays*: electors that forward its encrypted packets.
+//! `Config::relayed_ports` is `None` in a cluster without relays. `Admission::translated` is set if a router has
+//! translated the source of the first connection to the issuer.
 
 use std::io;
 use std::net::IpAddr;
@@ -44,6 +49,7 @@ pub async fn find_public_address(
         None => survey(token, admission, config).await?,
         given => given.clone(),
     };
+    // `older_nodes` are those whose version supports no NAT. An issuer with such a version sends no list.
     let older = match &admission.older_nodes {
         Some(nodes) => nodes.iter().map(|name| printable_name(name)).join(", "),
         None => "the issuer of the token".into(),
@@ -77,6 +83,7 @@ async fn survey(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
+    // `survey_firewall` can choose a `public_address` for a host without NAT, which older nodes would not support.
     let all_support_nat = admission.older_nodes.as_ref().is_some_and(Vec::is_empty);
     if let Some(connection) = admission.connection
         && connection.dialed.is_ipv6()
@@ -122,11 +129,14 @@ async fn survey_nat(
     } else {
         token.public_addresses().await
     };
+    // No router has translated the first connection, and the issuer has no public address at which one could.
     if addresses.is_empty() {
         return Ok(None);
     }
     let Some(found) = dial_back(token, &addresses, &ports).await else {
         return match admission.translated {
+            // The host is in the issuer's site, whose router may not return packets to its own public address. No
+            // forwarded port is proven, so the host counts as hidden if the cluster allows that.
             None => Ok(has_relays.then_some(PublicAddress::Hidden)),
             Some(_) => Err(problem(
                 "the issuer of the token has stopped answering",
@@ -146,8 +156,10 @@ async fn survey_nat(
             )),
         };
     }
+    // The router does not forward all ports.
     match admission.translated {
         _ if has_relays => Ok(Some(PublicAddress::Hidden)),
+        // The host has reached the issuer without NAT, so it can still work within the issuer's site.
         None => Ok(None),
         Some(public) => Err(problem(
             format!(
@@ -201,6 +213,7 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
         .ok()?;
     // The leading zero is no valid datagram for another node behind the same router.
     nonce[0] = 0;
+    // The issuer admits no node for this request, so it needs no node name.
     let answer = match session.ask(token, "", Some(nonce)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(refusal)) => {

@@ -58,7 +58,8 @@ impl Expiry {
         }
     }
 
-    /// The seconds until the end; 0 after it.
+    /// The seconds until the end; 0 after it. A token from the file is also limited by its whole lifetime, so a wall
+    /// clock that has gone back cannot grant more than that.
     pub fn remaining(&self, now: Clocks) -> u64 {
         let by_wall = self.expires.saturating_sub(now.wall);
         match self.deadline {

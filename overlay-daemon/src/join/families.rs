@@ -1,4 +1,7 @@
 //! The addresses by which a new node reaches the issuer and the electors, if it lacks an address family or a route.
+//!
+//! The *issuer* is the node that has created the token. The *electors* are the nodes whose majority grants pod CIDRs;
+//! the setting `electors` lists them by name or address. `Config::relayed_ports` is `None` if they do not relay.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -67,6 +70,7 @@ impl Admission {
 }
 
 /// Checks that this host has the address family of enough electors: of a majority, or of one that relays to the others.
+/// Electors that are listed by name count as reachable.
 ///
 /// # Errors
 /// If it would never get a pod CIDR.

@@ -49,6 +49,7 @@ pub(super) enum IssuerCommand {
     Revoke(String, oneshot::Sender<Result<(), Problem>>),
     /// Whether a token is valid.
     Check(SecretHash, oneshot::Sender<bool>),
+    /// Answers the request of the host with this source address.
     Admit(
         JoinRequest,
         IpAddr,
@@ -152,7 +153,8 @@ impl Issuer {
         }
     }
 
-    /// Removes the tokens that have expired, are used up, or are older than the gossip keys.
+    /// Removes the tokens that have expired, are used up, or are older than the gossip keys. Also completes the pending
+    /// uses of the hosts that have become members.
     async fn prune(&mut self) {
         let mut store = self.store.clone();
         if store.count() > 0 {
@@ -208,6 +210,7 @@ impl Issuer {
             public_address: public,
             ..
         } = self.in_force();
+        // In the values in force, `Auto` remains only while the public address has not been discovered.
         if matches!(public, Some(PublicAddress::Hidden | PublicAddress::Auto)) {
             return Err(Problem::new(
                 "this node",
@@ -274,6 +277,8 @@ impl Issuer {
             address,
             local: request.connection.map(|connection| connection.local),
         };
+        // A refusal of the token precedes that of the examination. The use is counted in a copy of the store, so it
+        // takes effect only with the commit below.
         store.admit(&hash, applicant)?;
         let admitted_as = examination?;
         if name == self.config.node_name && admitted_as != AdmittedAs::Member {
@@ -289,6 +294,7 @@ impl Issuer {
             self.commit(store).await.map_err(failed)?;
         }
         if admitted_as != AdmittedAs::Member {
+            // Gossip lets the host replace the members that have not answered during the examination.
             newcomers::admit(&self.state, newcomer)
                 .await
                 .map_err(failed)?;
@@ -356,6 +362,7 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
         let examination = if is_valid == Some(true) && request.dial_back.is_none() {
             applicant::examine(&state, &request, source).await
         } else {
+            // `Issuer::admit` does not use this result for a valid request that only asks for test datagrams.
             Err(Refusal::UnknownToken)
         };
         let answer = ask(&state, |result| {

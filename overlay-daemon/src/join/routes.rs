@@ -49,7 +49,8 @@ async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
         return respond(Some(Err(obstacle)));
     }
     let sent = state.queue().send(source::Command::Leave).await;
-    // Sending fails if the membership source is not gossip, which `respond` reports.
+    // Sending fails if no membership source receives commands, which `respond` reports. Only gossip acts on this
+    // command; `heddle leave` does not send it with another source.
     respond(sent.ok().map(Ok))
 }
 

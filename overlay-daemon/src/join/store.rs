@@ -60,6 +60,7 @@ impl TokenStore {
     }
 
     /// Ends all tokens if the keys in force have changed: an excluded host must not get the new key with its old token.
+    /// `keys` is empty until gossip has started, which is no change. A store without recorded keys keeps its tokens.
     pub fn follow_keys(&mut self, keys: &[gossip::Key]) {
         let keys: BTreeSet<u64> = keys.iter().map(gossip::Key::fingerprint).collect();
         if keys.is_empty() {
@@ -110,6 +111,7 @@ impl TokenStore {
         let Some(left) = &mut issued.uses_left else {
             return Ok(());
         };
+        // `local` is missing in a use by release 8ead46c2, so then the source address alone decides.
         let is_same_host = |earlier: &&mut Applicant| {
             earlier.address == node.address
                 && earlier.local.is_none_or(|local| Some(local) == node.local)

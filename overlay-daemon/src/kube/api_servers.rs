@@ -36,7 +36,9 @@ impl ApiServers {
     }
 }
 
-/// Starts the tasks that publish the [`ApiServers`], and that let the client use the endpoints.
+/// Starts the tasks that publish the [`ApiServers`], and that let the client use the endpoints. `endpoints` stands for
+/// those of the Service `default/kubernetes`, which are stored for the next start. With `None`, only the configured
+/// servers are published.
 pub(super) fn follow(
     state: &State,
     config: &Config,

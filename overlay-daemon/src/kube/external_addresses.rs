@@ -1,4 +1,7 @@
 //! The external addresses of Services, and where they are served: what BGP, ARP and NDP announce.
+//!
+//! The *store* is the shared copy of the Services and their EndpointSlices. Its *progress* tells whether these come
+//! from the API server or from disk, and why changes do not arrive.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

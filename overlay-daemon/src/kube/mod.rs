@@ -1,4 +1,7 @@
 //! What the features share of Kubernetes: the daemon's only client, the store of Services, and Events on them.
+//!
+//! A *journal* is the copy on disk of all objects of one kind. It stands in for them if the API server does not answer
+//! after a start.
 
 mod api_servers;
 pub mod external_addresses;

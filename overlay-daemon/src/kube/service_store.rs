@@ -2,6 +2,9 @@
 //!
 //! A reader has the set of keys that have changed since it last looked. So a slow reader delays nothing and needs no more than those keys,
 //! and a late one begins with all keys instead of a list. The watches end with the last reader.
+//!
+//! A *journal* is the copy on disk of all objects of one kind. A kind is *overdue* if its first list is late and it has
+//! no journal. The store then takes its objects from `proxy.json`, the copy that release 8ead46c2 has written.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -154,9 +157,11 @@ impl StoreContent {
 
     /// Applies an event. Returns the keys of the Services that it has caused to be restored from `proxy.json`.
     fn handle_service_event(&mut self, event: Event<ApiService>, config: &Config) -> Vec<Key> {
+        // `apply` returns `None` for an event about the watch itself, which it records in the progress.
         let Some((key, object)) = self.services.apply(event) else {
             return self.restore_services(config);
         };
+        // A headless or ExternalName Service has no model, and counts as deleted.
         self.set_service(key, object.and_then(ApiService::into_model).map(Arc::new));
         Vec::new()
     }
@@ -178,6 +183,7 @@ impl StoreContent {
     }
 
     fn set_slice(&mut self, key: Key, slice: Option<Arc<Slice>>) {
+        // The result names the Services whose endpoints have changed.
         let services = self.store.set_slice(key.clone(), slice);
         if !services.is_empty() {
             self.note_change(&services, Some(&key));

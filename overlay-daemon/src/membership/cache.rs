@@ -24,7 +24,8 @@ pub(super) struct Cached {
     pub nodes: Vec<Arc<Node>>,
 }
 
-/// Returns the content of the file, and the task that stores every complete set of nodes.
+/// Returns the content of the file, and the task that stores every complete set of nodes. The caller has to poll that
+/// task.
 pub(super) fn open(
     state: &State,
     path: PathBuf,

@@ -11,6 +11,11 @@
 //! ```
 //! A watch is never resumed: after a restore from a backup, its revision can name another state, and no answer of etcd
 //! shows this. `docs/develop/internals.md` describes the guarantees.
+//!
+//! An *instance* is one installation of a node, identified by a random number in its state file. A *claim* is the key
+//! that assigns a node CIDR to an instance. A node holds two leases: its *presence* keeps its record `nodes/NAME`, and
+//! its *ownership* keeps `owners/INSTANCE`, without which other nodes may take over its claims. The ownership lasts for
+//! the *quarantine*. The key `beat` has no content, and is written only to test the watch.
 
 mod client;
 mod error;
@@ -101,6 +106,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     let record = NodeRecord {
         endpoints: wait_for_endpoint(&mut endpoints).await,
         session: random_id()?,
+        // The instance is filled in below, when the ownership has been read.
         instance: String::new(),
         key,
     };
@@ -228,6 +234,7 @@ impl EtcdDriver {
     /// The main loop. Each round publishes the membership, waits for a message, an input or a timer, and makes the
     /// requests that are due.
     async fn serve(&mut self, mut events: EtcdEvents) {
+        // The first attempt is cut short, so that the cached nodes are published soon if etcd does not answer.
         let first = timeout(CACHE_FALLBACK_DELAY, self.advance()).await;
         let first = first.unwrap_or_else(|_elapsed| {
             let endpoint = self.client.session.endpoint().to_owned();
@@ -257,6 +264,7 @@ impl EtcdDriver {
                     self.forgotten.insert(name);
                 }
             }
+            // Changes that arrive during this pause are published together.
             if let Some(delay) = (published + PUBLISH_INTERVAL).checked_sub(boot_time()) {
                 sleep(delay).await;
             }
@@ -336,9 +344,10 @@ impl EtcdDriver {
         }
     }
 
-    /// Brings the registration of this node up to date.
+    /// Makes the requests that are due: for the watch, the leases, forgotten nodes and the registration of this node.
     async fn advance(&mut self) -> Result<(), Error> {
         if self.failure.is_some() || self.watch.is_none() {
+            // Renewed certificates may end the failure.
             self.client.session.reload(&self.config);
         }
         self.connect().await?;
@@ -353,7 +362,8 @@ impl EtcdDriver {
         self.test_watch(&endpoint).await
     }
 
-    /// Lists the keys and watches them, unless there is a watch.
+    /// Lists the keys and watches them, unless there is a watch. A watch that has lasted long enough ends the streak of
+    /// failed ones.
     async fn connect(&mut self) -> Result<(), Error> {
         if self.watch.is_some() {
             if boot_time() >= self.watch_start + MIN_WATCH_DURATION {
@@ -383,7 +393,8 @@ impl EtcdDriver {
         Ok((presence, ownership))
     }
 
-    /// Writes the record and the claims of this node.
+    /// Writes the record and the claims of this node, one update at a time. When none is left, it notes any obstacle,
+    /// and stores the CIDRs that etcd has confirmed.
     async fn register(&mut self, presence: HeldLease, ownership: HeldLease) -> Result<(), Error> {
         for _ in 0..MAX_UPDATES {
             let own = OwnRegistration {
@@ -399,6 +410,7 @@ impl EtcdDriver {
                 continue;
             }
             self.obstacle = next.err();
+            // While a running node has this name, this one may be its clone, and the claims prove nothing.
             if !matches!(self.obstacle, Some(RegistrationObstacle::DuplicateName(_))) {
                 let cidrs = own_cidrs(&self.records, &own, &self.config);
                 self.may_be_clone = false;
@@ -484,6 +496,8 @@ impl EtcdDriver {
             }
             return;
         };
+        // The refusal does not name the lease, so both are replaced. A restore can be the cause, so the keys are listed
+        // again too.
         if error.refusal() == Some(EtcdRefusal::MissingLease) {
             self.presence = None;
             self.owner_lease = None;

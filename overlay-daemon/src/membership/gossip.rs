@@ -3,6 +3,10 @@
 //! Each datagram, timer, command and change of this node becomes an [`Input`] of the state machine. Its [`Output`]s are
 //! states to store and datagrams to send; `state_file` holds back a datagram until the state on which it depends is on
 //! disk. After each step, `report` translates the machine's state into the [`Membership`].
+//!
+//! `Input::Tick` also stands in for an event that has no input of its own, so that the loop still publishes its effect.
+//! A *slot* is the index of a node CIDR within the cluster CIDR, and the *claim* names the slot of this node. A *lane*
+//! selects the relay through which a peer is reached.
 
 pub(super) mod api;
 mod dns_names;
@@ -67,8 +71,8 @@ pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
     Ok(keyring.keys().to_vec())
 }
 
-/// Whether CIDRs stay with their nodes. The files of earlier releases all contain the default, so only another value
-/// chooses expiry.
+/// Whether a node keeps its CIDRs however long it is silent. Otherwise they expire after `quarantine_seconds`. The
+/// configuration files of earlier releases all contain the default quarantine, so only another value chooses expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -154,6 +158,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     driver.carry_out(outputs).await;
     // The first state contains the number of this session.
     driver.finish_writes().await;
+    // With the gossip state on disk, the key that another membership source has left is obsolete.
     if driver.state_file.problem().is_none() {
         installation::forget_other_source(&driver.config);
     }
@@ -273,7 +278,8 @@ impl GossipDriver {
     /// Returns at the daemon's exit, when the state is on disk. `published_cidrs` are those in this node's record.
     async fn serve(&mut self, mut events: GossipEvents, mut published_cidrs: Vec<IpNetwork>) {
         let mut buffer = vec![0; BUFFER_SIZE];
-        // Also a node without peers may rest.
+        // Gossip becomes rare while probes confirm all running peers. A node without peers gets no change of that set,
+        // so the empty set is passed on once.
         events.confirmed.mark_changed();
         loop {
             let due = self.gossip.next_tick().saturating_sub(self.now().monotonic);
@@ -325,6 +331,7 @@ impl GossipDriver {
             let mut outputs = self.gossip.handle(input, self.now());
             // Process the datagrams that are already queued, so that a single write to disk covers all of them.
             self.handle_queued_datagrams(&mut buffer, &mut outputs);
+            // The state machine knows only the slot, so it is told the CIDRs for this node's record.
             let cidrs = report::own_cidrs(&self.gossip, &self.config);
             if cidrs != published_cidrs {
                 published_cidrs.clone_from(&cidrs);
@@ -387,6 +394,7 @@ impl GossipDriver {
         while self.state_file.is_writing() {
             let datagrams = self.state_file.written().await;
             self.send(datagrams).await;
+            // A newer state may have been set during the write. After a failure, the loop ends instead.
             if self.state_file.problem().is_none() {
                 self.state_file.begin_write();
             }
@@ -420,6 +428,7 @@ impl GossipDriver {
         }
     }
 
+    /// Publishes the membership, and the electors and keys in force, which the issuer of tokens passes to new nodes.
     fn publish(&self) {
         let membership = report::membership(
             &self.gossip,

@@ -35,7 +35,8 @@ pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &S
     }
 }
 
-/// Stores the name and the addresses of this node after each change, while it may assign addresses.
+/// Stores the name and the addresses of this node after each change, while it may assign addresses. A host that starts
+/// with a copy of this file recognizes by its other addresses that it may be a clone.
 pub(super) async fn record(config: Config, state: State) -> Infallible {
     // In Kubernetes, kubelet determines the name.
     if config.membership == MembershipKind::Kubernetes {
@@ -59,6 +60,8 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
             if let Err(error) = state_files::write(path.clone(), bytes).await {
                 tracing::warn!(file = %path.display(), %error, "cannot store the node's name");
             }
+            // This also follows a failed write, which is thus repeated only after the next change of the identity, or
+            // by the next daemon.
             stored = Some(current);
         }
         tokio::select! {

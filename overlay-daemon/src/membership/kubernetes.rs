@@ -3,6 +3,10 @@
 //! The [`NodeWatcher`] applies each event to the `node_set`, the `labels` and the `facts`, and publishes the resulting
 //! membership at most once in [`PUBLISH_INTERVAL`]. It also tells the task in `publish` what this node's own Node
 //! contains, so that this task writes only what differs.
+//!
+//! The *origin* tells where the Nodes come from, in this order: nowhere yet (`Pending`), nowhere although the first
+//! list is late (`Overdue`), the client's journal (`Disk`), or the API server. Only Nodes of the API server are
+//! evaluated as peers. While the list is late, the peers are the *cached* ones that an earlier daemon has published.
 
 mod api;
 mod cluster_cidrs;
@@ -174,6 +178,7 @@ impl NodeWatcher<'_> {
         if self.is_listing {
             return false;
         }
+        // There is no evaluation after a list, when any Node may have changed.
         let changed = self.evaluation.is_some().then_some(&self.changed[..]);
         let result = self.discovery.update(&self.nodes, changed).await;
         self.discovery_problem = result.clone().err();
@@ -212,6 +217,7 @@ impl NodeWatcher<'_> {
                 core::publish(&self.published, self.own.clone());
                 self.evaluation = None;
                 if let Some(cached) = &mut self.cached {
+                    // The cached peers are obsolete. This node's cached CIDRs and addresses remain as a fallback.
                     cached.nodes = Vec::new();
                 }
             }
@@ -340,7 +346,8 @@ impl NodeWatcher<'_> {
         membership.is_settled = evaluation.own_cidrs.is_some();
     }
 
-    /// Adds a rejection by the API server as a problem, and any other error as a warning.
+    /// Adds a rejection by the API server as a problem, and any other error as a warning. `since` is the start of the
+    /// failure, which is known only for the watch.
     fn add_api_error(
         &self,
         error: &ApiError,
@@ -420,6 +427,7 @@ impl NodeWatcher<'_> {
                 _ => published,
             };
         }
+        // A problem at this point is about the pod CIDRs, which a rejection would only repeat.
         if membership.problems.is_empty()
             && let Some(reason) = self.nodes.rejection_of(name, &self.config.cluster_cidrs)
         {

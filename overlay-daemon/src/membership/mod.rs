@@ -116,7 +116,8 @@ pub async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     }
 }
 
-/// Passes `heddle forget` to the source. Sending fails if the source takes no commands, as with a file or Kubernetes.
+/// Queues `heddle forget` for the source; 501 if the queue is closed. Only gossip and etcd act on the command, and
+/// `heddle forget` does not send it with another source.
 async fn forget(
     extract::State(state): extract::State<State>,
     extract::Path(node): extract::Path<String>,

@@ -18,10 +18,11 @@ pub(super) fn rejection(subject: impl ToString, reason: &InvalidNode) -> Problem
     }
 }
 
-/// Removes pod CIDRs of a family without a cluster CIDR, whose packets to other nodes would be masqueraded and bypass
-/// policies and encryption. If there is no cluster CIDR at all, they stay unless something relies on the addresses of
-/// pods.
+/// Removes pod CIDRs of a family without a cluster CIDR, whose packets to other nodes would be masqueraded or bypass
+/// policies and encryption. If there is no cluster CIDR at all, a pod CIDR is removed only if both apply. Warns about
+/// each CIDR that is removed or masqueraded.
 pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membership) {
+    // Policies and required encryption rely on the addresses of pods.
     let is_protected = config.network_policy || config.encryption == Encryption::Required;
     for cidr in std::mem::take(&mut membership.own_cidrs) {
         let has_range = same_family(&config.cluster_cidrs, cidr).is_some();

@@ -1,4 +1,8 @@
 //! What the other features need to know about nodes behind NAT.
+//!
+//! A *site* consists of the nodes behind one NAT router. A *hidden* node cannot be dialed from other sites. A *relay*
+//! is an elector that forwards the encrypted packets of two other nodes, which address each other by their *transit
+//! addresses*. These follow from a node's id, and exist only inside WireGuard tunnels.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +18,7 @@ pub struct Transit {
     pub own: TransitNode,
     /// The peers by name. Nodes of an older version are missing.
     pub peers: BTreeMap<String, TransitNode>,
-    /// The electors, with their names.
+    /// The electors that can relay, with their names. Hidden ones and those of an older version are missing.
     pub relays: BTreeMap<NodeId, String>,
     /// The nodes whose underlay has only one address family.
     pub only_family: BTreeMap<NodeId, IpFamily>,
@@ -39,6 +43,7 @@ impl Transit {
             .filter(|relay| {
                 self.share_family(*relay, self.own.id) && self.share_family(*relay, peer)
             });
+        // The product is a cheap hash of the relay and the pair. XOR gives both nodes the same factor.
         others
             .sorted_by_key(|relay| relay.0.wrapping_mul(self.own.id.0 ^ peer.0))
             .collect()

@@ -58,7 +58,8 @@ fn reload(config: &Config, out: &watch::Sender<Membership>) {
             return;
         }
     };
-    // A file is empty while it is written in place, and remains so on a full disk.
+    // A file is empty while it is written in place, and remains so on a full disk. `nodes` has only the peers;
+    // `may_assign_addresses` shows the entry of this node.
     let is_empty = membership.nodes.is_empty() && !membership.may_assign_addresses;
     if is_empty && out.borrow().is_known {
         let problem = invalid(path, "it contains no node");
@@ -115,7 +116,8 @@ fn start_inotify(directory: &Path, changes: Arc<Notify>) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces unchanged nodes by the previous allocation, which later comparisons recognise by its address.
+/// Replaces unchanged nodes by the previous allocation, which later comparisons recognise by its address. Both lists
+/// must be sorted by name.
 fn reuse_unchanged(nodes: &mut [Arc<Node>], previous: &[Arc<Node>]) {
     let pairs = nodes
         .iter_mut()

@@ -18,6 +18,7 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         Ok(removed) => cleanup.removed.extend(removed),
         Err(error) => cleanup.problems.push(error.into()),
     }
+    // Each writer deletes what its argument does not ask for, so an empty argument removes all of its objects.
     let rejecting = Handle::new()
         .and_then(|mut handle| reject_routes::replace(&mut handle, &[], OWN_CIDR_METRIC));
     cleanup.record(

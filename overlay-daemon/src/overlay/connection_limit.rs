@@ -135,6 +135,7 @@ impl Limiter {
             } else {
                 thread::park();
             }
+            // This node's pod CIDRs are unknown until the overlay's first successful pass.
             let Some(cidrs) = report.borrow().programmed_cidrs.clone() else {
                 continue;
             };
@@ -163,6 +164,8 @@ impl Limiter {
             Some(sockets) => sockets,
             none => none.insert((nft::Handle::new()?, conntrack::Handle::new()?)),
         };
+        // The last rule of this chain counts the new connections of all pods. Without rules, the table has not been
+        // written yet.
         let rules = nft.rule_handles(TABLE, POD_CONNECTIONS)?;
         let Some(opened) = rules.last().map(|rule| rule.packets) else {
             return Ok(());
@@ -179,7 +182,8 @@ impl Limiter {
         let is_same_pod = |ip: &IpAddr| owners_before.get(ip) == owners(&self.network).get(ip);
         let mut blocked = limits::blocked_addresses(nft)?;
         let mut counts = count(conntrack, cidrs, |ip, count| {
-            // A flood prolongs the count, so a pod is blocked as soon as it reaches the limit.
+            // A flood prolongs the count, so a pod is blocked as soon as it reaches the limit. Each count passes the
+            // limit once, so the leases are not read again for each further connection.
             if count != self.limit || !is_same_pod(&ip) {
                 return;
             }

@@ -1,4 +1,7 @@
 //! Combines the outputs of other features into the reconciler's input, and tells the membership source this node's addresses.
+//!
+//! The *reconciler* is the thread that writes the overlay's kernel objects, in *passes*. The *view* is the validated
+//! set of nodes. *Findings* are the results of probes, and *detours* the choices of relays.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -43,6 +46,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
                 publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &endpoints);
+                // A report follows a pass, so there is time to copy the view for the next change.
                 views.prepare();
                 continue;
             }
@@ -64,6 +68,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             revision,
             own: Node {
                 name: config.node_name.clone(),
+                // The reconciler reads the endpoints from the kernel, and gets the keys below.
                 endpoints: Vec::new(),
                 vtep_mac,
                 pod_cidrs: membership.own_cidrs.clone(),
@@ -73,6 +78,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Reconciler) ->
             view,
             is_complete: membership.is_settled,
             findings: Arc::new(ProbeFindings {
+                // The addresses of NAT routers are known to the membership source, not to the probes.
                 translated: membership.translated.clone(),
                 ..ProbeFindings::clone(&findings.borrow_and_update())
             }),
@@ -92,6 +98,7 @@ fn publish_endpoints(
     membership: &Membership,
     endpoints: &watch::Sender<Vec<IpAddr>>,
 ) {
+    // In Kubernetes, the addresses of the Node select the uplink, so an earlier choice may be wrong.
     let awaits_node = config.membership == MembershipKind::Kubernetes && !membership.is_known;
     if let Some(underlay) = &report.underlay
         && !awaits_node

@@ -1,4 +1,7 @@
 //! The differences between the observed state and the desired state, as changes of kernel objects.
+//!
+//! A device's *number* is its position in `DEVICES`, or in `TUNNELS` for WireGuard; its *index* is the kernel's
+//! interface index. Routes, nexthops and neighbours are *ours* if they have the protocol number `PROTOCOL`.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +80,8 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
                 name,
                 index: link.index,
             };
-            // The VXLAN attributes of a device cannot be changed.
+            // The VXLAN attributes of a device cannot be changed. A device for which this node has no underlay address
+            // is deleted too.
             let is_reusable = link.vxlan == wanted.map(|device| device.info);
             if !is_reusable {
                 changes.push(Change::DeleteDevice(id));
@@ -178,6 +182,7 @@ fn missing_routes(
     affected: Option<&AffectedKeys>,
     changes: &mut Vec<Change>,
 ) {
+    // While all devices exist, these two flags save a lookup of the nexthop for each route.
     let lacks_vxlan = (0..DEVICES.len())
         .any(|number| desired.needs_device(number) && observed.index(number).is_none());
     let lacks_tunnel = !desired.tunnel_peers.is_empty() && observed.tunnels.contains(&None);
@@ -200,7 +205,8 @@ fn missing_routes(
             None | Some([]) => changes.push(Change::AddRoute(route())),
             Some([found])
                 if found.nexthop_id == Some(wanted.nexthop) && found.mtu == wanted.mtu => {}
-            // The kernel would replace the first route to this destination, which is not ours.
+            // Our routes follow those of a previous overlay. The kernel would replace the first route to this
+            // destination, which is not ours.
             Some(found) if desired.appends_routes => {
                 changes.extend(found.iter().cloned().map(Change::DeleteRoute));
                 changes.push(Change::AddRoute(route()));

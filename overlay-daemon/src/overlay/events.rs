@@ -131,8 +131,10 @@ fn node_event(
 /// An event for each kind of kernel object that was written. If no change of this node or of its peers explains
 /// the writes, they are a repair.
 fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
+    // The first pass of a daemon writes whatever differs, which is no repair either.
     let has_cause = old.passes == 0 || !has_same_node(old, new) || !has_same_paths(old, new);
     let mut events = Vec::new();
+    // `changes` counts the writes since the start, by kind of object.
     for (kind, count) in &new.changes {
         let before = old.changes.get(kind).copied().unwrap_or_default();
         let increase = count.saturating_sub(before);

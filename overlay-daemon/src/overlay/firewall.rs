@@ -6,6 +6,10 @@
 //! - `masquerade`: source NAT
 //!
 //! `writer` writes the table, and [`forward`] the rules in that of iptables.
+//!
+//! A *guard* is a group of rules that protects the node or other pods, and can be disabled by name. *Transit addresses*
+//! are those by which nodes reach each other through a relay, inside WireGuard tunnels. The lists of chains pair each
+//! name with its hook, which is `None` for a regular chain.
 
 mod detoured;
 mod drops;
@@ -97,7 +101,7 @@ pub struct Firewall {
     /// Equal for tables that differ only in `peers` and `detoured`.
     rules_id: String,
     peers: BTreeSet<IpAddr>,
-    /// See [`detoured`].
+    /// The pod CIDRs of peers in this node's segment that use VXLAN until their direct path works again.
     pub(super) detoured: BTreeSet<IpNetwork>,
 }
 
@@ -135,6 +139,7 @@ impl Firewall {
             peers: BTreeSet::new(),
             detoured: BTreeSet::new(),
         };
+        // The id covers all optional rules, so it does not depend on the modules that the kernel has.
         firewall.rules_id = rule_comment(&firewall.rules(Extras::Log));
         firewall
     }
@@ -223,7 +228,7 @@ impl Firewall {
         ranges
     }
 
-    /// The ranges that are known to contain pods.
+    /// The ranges that are known to contain pods. Without cluster CIDRs, only this node's pod CIDRs are known.
     fn pod_ranges(&self) -> &[IpNetwork] {
         if self.cluster_cidrs.is_empty() {
             &self.pod_cidrs
@@ -232,8 +237,8 @@ impl Firewall {
         }
     }
 
-    /// Packets to a transit address, for which the barriers of WireGuard admit no other sender than a node. `None`
-    /// without relays.
+    /// Packets to a transit address; `None` without relays. The table of `wireguard::fail_closed` admits such packets
+    /// only from nodes.
     fn transit(&self) -> Option<Expr> {
         self.has_relays
             .then(|| Expr::destination(transit::PREFIX, Op::Equal))

@@ -124,6 +124,7 @@ impl HostAccess<'_> {
         if is_global(self.config) || self.sysctl_is(global_key(IpFamily::Ipv4), "1") {
             return Ok(Vec::new());
         }
+        // These are the sysctls that a daemon has changed since the boot.
         let changed = sysctls::changed(self.config);
         let names = self
             .interfaces(IpFamily::Ipv4)?
@@ -142,6 +143,8 @@ impl HostAccess<'_> {
     fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<String>> {
         let all = global_key(IpFamily::Ipv6);
         let is_off = self.sysctl_is(all, "0");
+        // Forwarding is Heddle's if it is about to enable it, or if it has done so and no other program has written the
+        // switch since.
         let is_ours = if is_off {
             is_needed
         } else {
@@ -151,7 +154,8 @@ impl HostAccess<'_> {
             return Ok(Vec::new());
         }
         let links = self.interfaces(IpFamily::Ipv6)?;
-        // A runtime that has created its network later has found forwarding enabled, and has written nothing.
+        // A runtime that has created its network later has found forwarding enabled, and has written nothing. Its links
+        // have inherited the 0 of `default/forwarding`, and are not restricted.
         let is_of_later_runtime = |link: &Link| {
             let is_virtual = matches!(link.kind.as_deref(), Some("bridge" | "veth"));
             is_virtual

@@ -1,4 +1,9 @@
 //! The desired state: which kernel objects follow from the set of nodes, this node's uplink, and the configuration.
+//!
+//! The *view* is the validated set of nodes. A *VTEP* is a peer's VXLAN device, and a *tunnel* a WireGuard device. A
+//! device's *number* is its position in `DEVICES` or `TUNNELS`; the tunnels from `RELAYED` on carry the packets that
+//! pass a *relay*, which is a third node. Nodes reach each other through relays at their *transit addresses*.
+//! *Findings* are the results of probes.
 
 mod affected;
 mod incremental;
@@ -206,6 +211,8 @@ impl Desired {
             paths.tunnel = usable_tunnel(state, tunnel_peer, config);
             paths.relay = tunnel_peer.relay_in_use();
         }
+        // A direct path is filtered if the underlay drops packets with pod addresses on it. Only `Auto` can fall back
+        // to VXLAN.
         paths.is_filtered = config.routing == Routing::Auto
             && peer
                 .endpoints
@@ -221,6 +228,7 @@ impl Desired {
             tunnel_endpoint: tunnel_peer.as_ref().and_then(TunnelPeer::dialed),
             is_filtered: paths.is_filtered,
         };
+        // WireGuard gets these CIDRs even while the routes do not use it yet, so that it accepts the peer's packets.
         let mut allowed_ips = BTreeSet::new();
         for &cidr in &peer.pod_cidrs {
             if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
@@ -252,6 +260,8 @@ impl Desired {
     /// there is none.
     fn add_route(&mut self, cidr: IpNetwork, ways: &PossiblePaths, paths: &mut PeerPaths) {
         let PossiblePaths { peer, underlay, .. } = *ways;
+        // The peer may return to the direct path before this node, so the firewall keeps accepting its pods on the
+        // uplink.
         if ways.is_detoured(cidr) {
             self.firewall.detoured.insert(cidr);
         }
@@ -260,6 +270,8 @@ impl Desired {
             Err(NoPath(reason)) => return paths.fail(reason),
         };
         let id = self.add_nexthop(&peer.name, nexthop.path(), nexthop);
+        // The route gets the measured MTU if that is below the planned one. `paths` keeps the planned one, up to which
+        // the probes measure.
         let route_mtu = ways.route_mtu(cidr, nexthop.interface);
         let planned_mtu = route_mtu.unwrap_or_else(|| ways.interface_mtu(nexthop.interface));
         let measured_mtu = underlay.findings.route_mtu(&peer.name, &cidr);

@@ -5,7 +5,8 @@ use netlink::route::MAIN_TABLE;
 use netlink::{Handle, RejectRoute, RejectType};
 use node_api::names::PROTOCOL;
 
-/// Makes `cidrs` the destinations of our routes with this metric. Returns the number of changed routes.
+/// Makes `cidrs` the destinations of our routes with this metric; an empty list deletes them all. Returns the number of
+/// changed routes.
 pub(super) fn replace(
     handle: &mut Handle,
     cidrs: &[IpNetwork],

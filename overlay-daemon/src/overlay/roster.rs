@@ -47,6 +47,7 @@ impl RoutedNodes {
 impl Roster for RoutedNodes {
     fn overlay_address(&self, to: IpAddr) -> Option<IpAddr> {
         let report = self.report.borrow();
+        // The VXLAN device has the network address of each pod CIDR. Peers expect the lowest one of a family.
         let addresses = report
             .programmed_cidrs
             .iter()

@@ -1,4 +1,7 @@
 //! The sysctls of the overlay's own devices, and the restoration of all sysctls that the daemon has changed.
+//!
+//! For each sysctl of the host that it changes, the daemon saves the value `before` and the one that it has written,
+//! `now`.
 
 use std::sync::Once;
 
@@ -99,6 +102,7 @@ pub fn restore(config: &Config, cleanup: &mut Cleanup) {
 fn is_relied_on(config: &Config, key: &str, value: &SavedValue) -> bool {
     let ipv4 = global_key(IpFamily::Ipv4);
     let ipv6 = global_key(IpFamily::Ipv6);
+    // No other sysctl shows who needs `ip_forward`; `restore` judges that by the links of other programs.
     if key == ipv4 {
         false
     } else if key == ipv6 {
@@ -107,6 +111,8 @@ fn is_relied_on(config: &Config, key: &str, value: &SavedValue) -> bool {
             && has_value(config, IPV6_DEFAULT, "1")
             && !super::forwarding::is_global(config)
     } else if key.starts_with("net/ipv4/conf/") && key.ends_with("/forwarding") {
+        // The global switch is still on after its own restoration, so the host keeps forwarding. The same holds for
+        // IPv6 below.
         has_value(config, ipv4, "1")
     } else if key.starts_with("net/ipv6/conf/") {
         has_value(config, ipv6, "1")

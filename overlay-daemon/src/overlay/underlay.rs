@@ -1,4 +1,8 @@
 //! This node's connection to the underlay: the uplink, its addresses, and the destinations behind it.
+//!
+//! A VXLAN device is identified by its *number*: device 0 sends from the first address in `Underlay::endpoints`, and
+//! device 1 from the second. A *tunnel* is a WireGuard device. *Transit addresses* are the IPv6 addresses by which two
+//! nodes reach each other through a relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -116,7 +120,8 @@ impl Underlay {
         Self::select(handle, config, &current)
     }
 
-    /// Chooses the uplink as [`uplink`] describes, and reads its properties.
+    /// Chooses the uplink as [`uplink`] describes, and reads its properties. The VXLAN port, the findings and the state
+    /// of the tunnels get defaults, which the reconciler replaces before it plans.
     pub(super) fn select(
         handle: &mut Handle,
         config: &Config,
@@ -130,9 +135,12 @@ impl Underlay {
         let routes = handle
             .routes(through_uplink)?
             .into_iter()
+            // The overlay's own direct routes use the uplink too, but say nothing about the underlay.
             .filter(|route| route.nexthop_id.is_none() && route.protocol != Some(PROTOCOL))
             .map(|route| UplinkRoute {
                 dst: route.dst,
+                // A default route without a gateway does not describe a segment, and a link without a MAC address has
+                // none.
                 is_on_link: route.gw.is_none() && route.dst.prefix() > 0 && link.mac.is_some(),
                 gateway: route.gw,
                 mtu: route.mtu,

@@ -90,7 +90,7 @@ fn automatic_link(
     })
 }
 
-/// The local addresses of the VXLAN devices.
+/// The local addresses of the VXLAN devices. These are the underlay addresses in use, also by an earlier daemon.
 pub(super) fn current_endpoints(handle: &mut Handle) -> netlink::Result<Vec<IpAddr>> {
     let mut current = Vec::new();
     for name in DEVICES {
@@ -106,7 +106,8 @@ pub(super) fn main_table() -> RouteFilter {
     }
 }
 
-/// The addresses of this host that rule 2 selects.
+/// The addresses of this host that rule 2 selects. The first group with a match decides: the preferred known addresses,
+/// the other known ones, the addresses of electors, and finally any address in the subnet of an elector.
 fn local_candidates(
     handle: &mut Handle,
     config: &Config,

@@ -7,6 +7,9 @@
 //! ```
 //!
 //! [`Kind`] is the list of all messages. A feature [registers](Channel::register) its kinds, and defines their content.
+//!
+//! The *roster* tells which addresses belong to peers. *Transit addresses* are those by which nodes reach each other
+//! through relays, inside WireGuard tunnels.
 
 mod roster;
 mod signed;
@@ -198,12 +201,13 @@ impl Channel {
         }
     }
 
-    /// Checks the length and the source of a datagram, and counts it if it is rejected. Returns its kind and its
-    /// queue if it may be delivered.
+    /// Checks the length and the source of a datagram, and counts it if it is rejected. Returns its kind and its queue
+    /// if it may be delivered. A datagram of an unknown or unregistered kind is dropped without being counted.
     fn admit(&self, bytes: &[u8], from: IpAddr) -> Option<(Kind, mpsc::Sender<Datagram>)> {
         let kind = Kind::of(bytes)?;
         let mut registrations = self.0.registrations.lock();
         let registration = registrations.get_mut(&kind)?;
+        // The limit does not apply to probes, which test paths with large packets.
         let fits = bytes.len() <= MAX_MESSAGE;
         let is_admitted = match Proof::required_for(kind) {
             Proof::None => true,

@@ -100,6 +100,7 @@ impl<M: SignedMessage> SignedInbox<M> {
             .get(&signer.name)
             .copied()
             .unwrap_or_default();
+        // A repeated message is rejected before the expensive verification. Its number is recorded only after that.
         if message.sequence() <= last {
             return None;
         }

@@ -53,6 +53,7 @@ impl Sockets {
     /// # Errors
     /// If the process cannot open another socket.
     pub fn for_bursts() -> io::Result<Self> {
+        // With port 0, the kernel selects a free one.
         Self::bind(0)
     }
 
@@ -81,6 +82,7 @@ impl Sockets {
     pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(socket) = self.socket(to) {
             let send = || {
+                // The mode applies to the whole socket, so the default is restored after this datagram.
                 set_mtu_discovery(socket, to, libc::IP_PMTUDISC_PROBE)?;
                 let sent = send_from(socket, source, to, bytes);
                 set_mtu_discovery(socket, to, libc::IP_PMTUDISC_WANT)?;

@@ -54,6 +54,7 @@ pub(super) fn add_results(state: &State, status: &mut Status) {
             .get(name.as_str())
             .and_then(|paths| paths.other_endpoint)
             .filter(|ip| probes.unreachable_endpoints().contains(ip));
+        // The peer's VXLAN device has the network address of each of its pod CIDRs.
         let addresses = || peer.pod_cidrs.iter().map(IpNetwork::network);
         let received = |address: Option<IpAddr>| probes.received_from(name, address?);
         peer.received_ipv4 = received(addresses().find(IpAddr::is_ipv4));

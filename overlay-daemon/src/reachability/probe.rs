@@ -5,6 +5,9 @@
 //! ones only [measure the MTU](path_mtu).
 //!
 //! This file has the loop and the socket. The [`ProbeTable`] decides what is sent, and keeps the results.
+//!
+//! A *direct path* leads to a peer in the same segment without encapsulation. The *opinion* is a byte in a request that
+//! tells what its sender thinks of the path. *Tests* are short series of datagrams with timers of their own.
 
 mod bridge;
 mod direct_paths;
@@ -222,6 +225,7 @@ impl Prober {
             self.update(|table| table.record_direct_reply(id, now));
             return;
         }
+        // Such a request has no byte in which the reply could be marked.
         if bytes.len() <= HEADER_LENGTH {
             return;
         }
@@ -275,7 +279,8 @@ impl Prober {
         self.table.borrow().next_test()
     }
 
-    /// Sends the datagrams of the tests of underlay addresses, path MTUs and direct paths.
+    /// Marks the probes whose reply is overdue, and sends the due datagrams of the tests of path MTUs, underlay
+    /// addresses and direct paths.
     async fn send_tests(&self) {
         let now = Instant::now();
         if self.next_test().is_none_or(|next| next > now) {

@@ -1,4 +1,8 @@
 //! Connects [`Paths`] to the channel, the other features and the state file.
+//!
+//! A *relay* is an elector that forwards the encrypted packets of two other nodes. A *lane* is the way of a probe:
+//! through the direct tunnel, or through one relay. A node has a *transit address* on each lane, which contains its id.
+//! A *hidden* node is behind NAT and cannot be dialed. A *detour* is the chosen path to one peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -123,6 +127,7 @@ impl EventLoop {
             }
             None => return,
         };
+        // A large probe has the minimum MTU of IPv6, or fills the tunnel if that is smaller.
         let large = mtu.min(MIN_IPV6_MTU);
         self.large_length = large.saturating_sub(headers(transit::PREFIX.ip())) as usize;
         let probes = self.paths.tick();
@@ -160,6 +165,7 @@ impl EventLoop {
         let Some(message) = LaneMessage::decode(&bytes) else {
             return;
         };
+        // A reply has the length of its probe, so the length tells which probe it answers.
         let size = if bytes.len() > LENGTH {
             ProbeSize::Large
         } else {

@@ -1,4 +1,7 @@
 //! The probe of a lane. Each probe and each reply carries all that the sender has to tell, so a lost one needs no repetition.
+//!
+//! A *relay* is an elector that forwards the encrypted packets of two other nodes. A *lane* is the way of a probe:
+//! through the direct tunnel, or through one relay. A *hidden* node is behind NAT and cannot be dialed.
 
 use std::net::SocketAddr;
 
@@ -32,7 +35,7 @@ pub(super) struct LaneMessage {
 impl LaneMessage {
     /// The datagram of this message, padded with zeros to `length` bytes, but at least to [`LENGTH`].
     pub fn encode(&self, kind: Kind, length: usize) -> Vec<u8> {
-        // Serialization into a vector cannot fail.
+        // Serialization into a vector cannot fail. The id in the header is 0: lane and length identify a probe.
         let mut bytes = postcard::to_extend(self, kind.header(0)).unwrap_or_default();
         bytes.resize(length.max(LENGTH), 0);
         bytes

@@ -9,6 +9,12 @@
 //! ```
 //!
 //! A pair gets a round each second only after a change or a doubt. Otherwise the overlay's probes watch its path.
+//!
+//! A *pair* consists of this node and one peer. A *relay* is an elector that forwards the encrypted packets of two
+//! other nodes. A *lane* is the way of a probe: through the direct tunnel, or through one relay. A *round* consists of
+//! the probes of one second. A *hidden* node is behind NAT and cannot be dialed. Two hidden nodes try the addresses at
+//! which they may reach each other, their *candidates*, in *stages*. The *detour* is the part of the choice that the
+//! overlay applies.
 
 use std::collections::BTreeSet;
 
@@ -119,6 +125,7 @@ impl Pair {
         self.is_leader = transit.own.id < peer.id;
         let PathChoice { detour, stage } = &mut self.choice;
         if self.are_both_hidden {
+            // Without an endpoint from a stage, two hidden nodes have no direct path.
             if detour.endpoint.is_none() {
                 detour.is_relayed = true;
             }
@@ -171,6 +178,7 @@ impl Pair {
     /// relays, unless the running one already tests all, and returns its probes.
     pub fn raise_doubt(&mut self, now: u64) -> Vec<(Lane, ProbeSize)> {
         self.changed_until = now + CHANGE_SECONDS;
+        // Without a working relay, `begin_round` has already chosen all of them.
         if self.round.is_some() && !self.has_working_relay {
             return Vec::new();
         }
@@ -247,6 +255,7 @@ impl Pair {
     /// Records the message of a probe or a reply that has arrived on `lane`. A follower adopts the leader's relay and
     /// stage. `port` is that of WireGuard.
     pub fn record_message(&mut self, lane: Lane, message: LaneMessage, port: u16, now: u64) {
+        // `seen` occurs only in some replies, and must not count as a change of the peer's message.
         let message = LaneMessage {
             seen: None,
             ..message
@@ -282,6 +291,7 @@ impl Pair {
         };
         let direct_works = round.has_direct_reply();
         self.choose_relay(&round);
+        // The stage does not advance while its direct path works or is in use.
         if direct_works || !self.choice.detour.is_relayed {
             self.attempts.hold(now);
         }
@@ -371,6 +381,7 @@ impl Pair {
             detour.is_relayed = true;
             self.streak = 0;
         } else if detour.is_relayed && endpoint.is_some() {
+            // During an attempt, the endpoint follows the peer's candidates. That of a path in use stays.
             detour.endpoint = endpoint;
         }
     }

@@ -1,4 +1,10 @@
 //! The paths to all peers, without sockets or a clock. The number of probes in a second does not depend on the number of peers.
+//!
+//! A *pair* is the state for one peer, and a *round* consists of its probes of one second. A pair is *urgent* while a
+//! change of its path may be near, and otherwise *calm*. A *relay* is an elector that forwards the encrypted packets of
+//! two other nodes. A *lane* is the way of a probe: through the direct tunnel, or through one relay. A *hidden* node is
+//! behind NAT and cannot be dialed. Its *mapping* is the address and port that its router has given it, and its
+//! *candidates* are the addresses at which another hidden node may reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -113,6 +119,7 @@ impl Paths {
             pair.choice.detour.is_troubled = troubled.contains(name);
             self.pairs.insert(node.id, pair);
         }
+        // Only the lanes of the current relays matter.
         self.unanswered.retain(|lane, _| {
             transit
                 .relays
@@ -136,6 +143,7 @@ impl Paths {
             .values()
             .any(|pair| pair.is_watched(self.now) && pair.is_urgent(self.now));
         let mut probes = self.begin_rounds(own);
+        // No direct path can be tried without a mapping, so a missing one is requested each second.
         let mapping_interval = if own.mapped.is_none() {
             1
         } else if has_urgent {
@@ -308,6 +316,7 @@ impl Paths {
         let seen = || self.mappings.values().map(|mapping| mapping.address);
         // A relay in this node's site sees its private address, so a public one is preferred, and then IPv4.
         let mapped = seen().min_by_key(|address| (is_private(address.ip()), address.is_ipv6()));
+        // Two relays see different ports at one address, so the router would choose yet another one for a peer.
         let is_random = mapped
             .is_some_and(|mapped| seen().any(|other| other.ip() == mapped.ip() && other != mapped));
         let ipv4 = self.local.iter().copied().find(IpAddr::is_ipv4);
@@ -327,7 +336,8 @@ impl Paths {
             .collect()
     }
 
-    /// The lanes for gossip. While no relay answers, gossip tries the direct way: only there can a node learn a relay's new key.
+    /// The lanes of the relayed peers, for gossip. While no relay answers, gossip tries the direct way: only there can
+    /// a node learn a relay's new key. Two hidden nodes have no such way, and keep their lane.
     pub fn lanes(&self) -> BTreeMap<NodeId, Lane> {
         let working = self
             .relayed()

@@ -1,4 +1,7 @@
 //! Which peers are relayed, and why.
+//!
+//! A *relay* is an elector that forwards the encrypted packets of two other nodes. A *hidden* node is behind NAT and
+//! cannot be dialed.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +45,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         } else if let Some(cause) = causes.by_peer.get(&node.id) {
             *cause
         } else if is_rotating {
+            // The probes have chosen no relay, but the overlay gives two hidden nodes one during a key rotation.
             RelayCause::KeyRotation
         } else {
             RelayCause::default()

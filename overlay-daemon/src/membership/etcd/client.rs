@@ -65,6 +65,7 @@ impl Client {
             key: prefix.into(),
             range_end: end_of_prefix(prefix),
             limit: Int64(PAGE_SIZE),
+            // Revision 0 asks for the latest state.
             revision: Int64(0),
         };
         for _ in 0..MAX_PAGES {

@@ -131,6 +131,7 @@ fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
         // The gateway itself rejects the request, for example because of the name in the client certificate.
         _ if status.is_client_error() => {
             let message = String::from_utf8_lossy(body).into_owned();
+            // There is no gRPC code, so the text alone classifies the refusal.
             Error::rejected(endpoint, &GrpcStatus { code: 0, message })
         }
         _ => Error::unreachable(endpoint, status),

@@ -4,6 +4,8 @@
 //! Other nodes can take over a claim after `quarantine_seconds` without contact between its owner and etcd. The owner
 //! therefore assigns no new addresses after half of this time. After a restart only the wall clock shows how much time
 //! has passed, so the limit is a quarter.
+//!
+//! A *claim* is the key in etcd that assigns a node CIDR to one installation of a node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -108,6 +110,8 @@ impl Ownership {
     }
 
     /// Stores that etcd has confirmed the ownership of these CIDRs, by the answer to a request that was sent at `sent`.
+    /// `sent` is the time since boot of the last renewal of the ownership's lease. Calls between two renewals write
+    /// nothing unless the CIDRs or the name differ, or the last write has failed.
     pub async fn confirm(&mut self, cidrs: Vec<IpNetwork>, name: &str, sent: Duration) {
         let valid_until = sent + self.quarantine / 2;
         let is_stored = self.stored.cidrs == cidrs && self.last_name() == Some(name);

@@ -68,7 +68,9 @@ impl Peers {
         }
     }
 
-    /// Removes the missing peers that have been replaced, forgotten, or silent for the grace period.
+    /// Removes the missing peers that have been replaced, forgotten, or silent for the grace period. A peer counts as
+    /// replaced when one with a record has its address, and as forgotten when its claims are gone. A peer that still
+    /// answers probes stays, unless the answers come from this node or from the peer under a new name.
     pub fn expire(
         &mut self,
         records: &EtcdRecords,

@@ -76,6 +76,8 @@ impl EtcdRefusal {
         {
             Some((_, refusal)) => *refusal,
             None if status.code != UNAVAILABLE => Self::Other,
+            // The code is `UNAVAILABLE`. A text without the name of one of etcd's packages comes from the gateway's
+            // gRPC client.
             None if of_etcd.is_some() => Self::NoQuorum,
             None => Self::GatewayDisconnected,
         }
@@ -89,7 +91,7 @@ impl EtcdRefusal {
         )
     }
 
-    /// Whether another member may execute the request.
+    /// Whether the refusal may be limited to one member, so that another one may execute the request.
     pub fn is_local(self) -> bool {
         matches!(
             self,

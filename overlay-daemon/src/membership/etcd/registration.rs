@@ -9,6 +9,10 @@
 //! ```
 //! Each write names all keys on which the decision depends, with the revisions of their last changes. etcd executes it
 //! only if none of them has changed, so two nodes never obtain the same CIDR.
+//!
+//! An *instance* is one installation of a node. `owners/INSTANCE` expires after the *quarantine* without contact to
+//! etcd, and then the claims of that instance are *abandoned*. A *reservation* is a claim without an instance, for the
+//! node with a certain address. A *range* is a cluster CIDR, and a *slot* the index of a node CIDR in it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -301,7 +305,8 @@ fn missing_ranges(
         .collect()
 }
 
-/// Claims a node CIDR in each of the ranges.
+/// The update that claims a node CIDR in each of the ranges. Abandoned CIDRs are searched only if the free ones do not
+/// suffice, because their owners may return.
 fn claim(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,

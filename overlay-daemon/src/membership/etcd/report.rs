@@ -1,4 +1,7 @@
 //! Translates the known keys into the membership.
+//!
+//! A *clone* is a host with a copy of another node's state directory, and thus with its *instance*: the random number
+//! that identifies an installation. The driver is *settled* once it has listed all keys.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use crate::membership::source::Membership;
 use crate::system::clocks::boot_time;
 use crate::system::name_conflict;
 
-/// Single watches end whenever a member is restarted.
+/// Fewer consecutive failures of the watch are not reported, because a watch ends whenever its member is restarted.
 const MIN_REPORTED_WATCH_FAILURES: u32 = 4;
 
 impl EtcdDriver {

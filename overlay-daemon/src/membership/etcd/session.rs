@@ -84,6 +84,7 @@ impl Session {
         let mut errors = Vec::new();
         for _ in 0..self.endpoints.len() {
             match self.send_logged_in(method, &body, &read).await {
+                // A local error may be limited to this endpoint.
                 Err(error) if error.is_local() => errors.push((self.current, error)),
                 result => return result,
             }

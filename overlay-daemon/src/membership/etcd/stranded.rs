@@ -2,6 +2,9 @@
 //!
 //! A claim is lost after the quarantine, by `heddle forget`, or in a restore of etcd. If another node claims the CIDR
 //! first, this one gets another, but its pods keep their addresses, which the new owner assigns too.
+//!
+//! The *leases* in this file are those of the plugin `host-local`, one for each address of a pod, and not those of
+//! etcd.
 
 use std::net::IpAddr;
 use std::time::Duration;

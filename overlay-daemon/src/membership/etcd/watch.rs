@@ -128,6 +128,7 @@ fn interpret(endpoint: &str, line: &[u8]) -> Result<WatchResponse, Error> {
             Err(Error::watch_ended(endpoint, "its revision was compacted"))
         }
         Element::Result(response) if response.canceled => {
+            // A cancelled watch has no gRPC code, so the text alone classifies the refusal.
             let message = response.cancel_reason;
             Err(Error::rejected(endpoint, &GrpcStatus { code: 0, message }))
         }

@@ -1,5 +1,7 @@
 //! The requests of `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`, which only the daemon's Unix
 //! socket accepts.
+//!
+//! The issuer of join tokens submits *orders* too, about the *newcomers* that present a token.
 
 use std::net::SocketAddr;
 
@@ -25,13 +27,19 @@ pub(super) type Responder<T> = oneshot::Sender<Result<T, Problem>>;
 pub(super) enum Order {
     ShowElectors(Responder<ElectorsStatus>),
     ChangeElectors(Verb, Vec<String>, Responder<Vec<SocketAddr>>),
+    /// Proposes a list without this node, which is about to leave, if the nodes choose their electors themselves.
     Resign(Responder<()>),
     ShowRotation(Responder<RotationProgress>),
     RotateKey(AbsentNodes, Responder<()>),
+    /// Removes the node with this name, even while it runs.
     Expel(String, Responder<()>),
+    /// Tells whether a key is that of the member with this name.
     Identify(String, PublicKey, Responder<KeyStanding>),
+    /// Starts to test whether the members that the newcomer would replace still answer.
     Examine(Newcomer, Responder<()>),
+    /// The result of `Examine`; `None` while the test runs.
     ShowPredecessor(Newcomer, Responder<Option<Predecessor>>),
+    /// Lets an examined newcomer replace the members that have not answered.
     Admit(Newcomer, Responder<()>),
 }
 

@@ -1,4 +1,7 @@
 //! Resolves the names in `electors` and `public_address`.
+//!
+//! The *reach* of a node tells how hosts beyond its NAT router dial it: at its own addresses (`Local`), at a public
+//! address, or not at all (`Hidden`).
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -45,6 +48,7 @@ pub(super) async fn electors_at_start(
     state: Option<&PersistentState>,
 ) -> Result<Vec<SocketAddr>, Problem> {
     let stored = state
+        // The stored addresses are void if the setting has been edited since.
         .filter(|state| state.election.written == config.electors)
         .map(|state| state.election.list.addresses.clone())
         .unwrap_or_default();
@@ -57,7 +61,8 @@ pub(super) async fn electors_at_start(
     }
 }
 
-/// The meaning of `public_address`. A host without a name server starts with the stored address.
+/// The reach that `public_address` configures. If its name does not resolve, as on a host without a name server, the
+/// stored address is used.
 pub(super) async fn reach_at_start(
     config: &Config,
     state: Option<&PersistentState>,
@@ -72,13 +77,14 @@ pub(super) async fn reach_at_start(
     }
 }
 
-/// The meaning of `public_address` at a start. Of several addresses of a name, `current` is preferred, then IPv4.
+/// The reach that `public_address` configures. Of several addresses of a name, `current` is preferred, then IPv4.
 ///
 /// # Errors
 /// If its name does not resolve.
 pub async fn resolve_reach(config: &Config, current: Option<IpAddr>) -> Result<Reach, Problem> {
     match &config.public_address {
         None | Some(PublicAddress::ExternalIp) => Ok(Reach::Local),
+        // With `Auto`, the node is hidden until a peer reports its public address.
         Some(PublicAddress::Auto | PublicAddress::Hidden) => Ok(Reach::Hidden),
         Some(PublicAddress::Address(ip)) => Ok(Reach::Public(*ip)),
         Some(PublicAddress::Name(name)) => {

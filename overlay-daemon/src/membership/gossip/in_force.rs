@@ -1,4 +1,9 @@
 //! What a new node has to know about the electors and the keys.
+//!
+//! Commands change both without the configuration file, so the values *in force* can differ from it. The lists of
+//! electors are numbered, and 0 is the configured one. A *seat* is an address in such a list; its holder keeps it after
+//! a move to another address. During a *handover*, new electors copy the grants of the previous list. A *site* consists
+//! of the nodes behind one NAT router.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,6 +20,7 @@ use crate::membership::source::GossipInForce;
 pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     let state = gossip.electors(now);
     let list = &state.list;
+    // A forced list has no previous one.
     let seats = if state.is_handing_over && !list.is_forced() {
         &list.previous
     } else {
@@ -29,11 +35,13 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
         electors.push(remote);
         site_electors.push(local);
     }
+    // `supports_roaming` means that the member's version supports public addresses and relays.
     let older = gossip.nodes().filter(|member| !member.supports_roaming);
     GossipInForce {
         electors,
         site_electors,
         other_addresses: super::nat::other_addresses(gossip, &state),
+        // `Auto` is replaced by what gossip has discovered, and remains while that is unknown.
         public_address: match (&config.public_address, gossip.record().reach()) {
             (Some(PublicAddress::Auto), Reach::Public(address)) => {
                 Some(PublicAddress::Address(address))
@@ -66,6 +74,7 @@ fn entries(
             SocketAddr::new(ip, current.port()).to_string()
         }
     };
+    // The configured entry is valid only while the elector can still be dialed at its seat.
     let is_at_seat = current == seat
         || member.is_some_and(|member| {
             member.reach == Reach::Local && member.node.endpoints.contains(&seat.ip())

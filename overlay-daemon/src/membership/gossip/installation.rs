@@ -1,6 +1,10 @@
 //! What `state_dir` says about this host's part in its cluster, and the first state of a new installation.
 //!
 //! A missing state file means a first start only if nothing else shows that the host was a node.
+//!
+//! A *slot* is the index of a node CIDR within the cluster CIDR, and the *claim* in the state names the slot of this
+//! node. The *arrival* records how an installation has come to its cluster: by its configuration, by a token, or after
+//! the loss of its state.
 
 use std::io;
 use std::path::Path;
@@ -42,6 +46,7 @@ pub fn standing(config: &Config) -> Standing {
     match state.private_key.as_ref().map(PrivateKey::public) {
         Some(key) if state.removals.iter().any(|removal| removal.key == key) => Standing::Ended,
         _ if state.claim.is_none() && state.arrival == Arrival::Lost => Standing::Lost,
+        // A host that has a claim or knows another node has met the cluster.
         Some(key) if state.claim.is_some() || !state.known.is_empty() => Standing::Member(key),
         _ => Standing::New,
     }
@@ -106,7 +111,8 @@ pub(super) fn forget_other_source(config: &Config) {
     }
 }
 
-/// Whether this host has had a CIDR by gossip. The conflist outlasts the loss of all of `state_dir`.
+/// Whether this host has had a CIDR by gossip. The conflist outlasts the loss of all of `state_dir`. Only the other
+/// membership sources create `NODE_KEY`, so with that file the traces are theirs.
 fn was_node(config: &Config) -> bool {
     // A path that cannot be examined counts as missing.
     let is_file = |path: &Path| {

@@ -1,4 +1,9 @@
 //! Nodes behind NAT: the addresses at which this node reaches them, and what the operator learns about them.
+//!
+//! A *site* consists of the nodes behind one NAT router. The *reach* of a node tells how other sites dial it: at its
+//! own addresses (`Local`), at a public address, or not at all (`Hidden`). *Transit addresses* exist only inside
+//! WireGuard tunnels. Each consists of a node's id and a *lane*, which selects the direct tunnel or a *relay*: an
+//! elector that forwards packets. `supports_roaming` means that a member's version supports all this.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +22,8 @@ use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
 use crate::peers::send_from;
 
-/// Where a datagram of the protocol is sent to. `None` if it needs a tunnel, and the cluster has none.
+/// Where a datagram of the protocol is sent to. `None` if it needs a tunnel, and the cluster has none. `lanes` has the
+/// peers that answer through a relay.
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
@@ -25,6 +31,7 @@ pub(super) fn destination(
     lanes: &BTreeMap<NodeId, Lane>,
 ) -> Option<SocketAddr> {
     let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
+    // The state machine leaves the lane of a transit address open. `relayed_ports` is `None` without relays.
     if let Some((_, id)) = transit::split(to.ip()) {
         return config
             .relayed_ports()
@@ -49,6 +56,8 @@ pub(super) async fn send(socket: &UdpSocket, gossip: &Gossip, to: SocketAddr, by
     let own = gossip.record();
     let destination = to.ip().to_canonical();
     let is_direct_ipv6 = destination.is_ipv6() && !transit::PREFIX.contains(destination);
+    // The source is an address of the record that is private exactly if the destination is. With `None`, the kernel
+    // chooses.
     let source = if is_direct_ipv6 && own.reach() != Reach::Hidden {
         let mut endpoints = own.node.endpoints.iter().copied();
         endpoints.find(|ip| ip.is_ipv6() && is_private(*ip) == is_private(destination))
@@ -84,7 +93,7 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     }
 }
 
-/// For each address of an elector, that of the other family.
+/// For each address of an elector that can be dialed in both families, its address in the other family.
 pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<IpAddr, IpAddr> {
     let mut others = BTreeMap::new();
     for member in gossip

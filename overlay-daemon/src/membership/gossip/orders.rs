@@ -1,4 +1,8 @@
 //! Checks the operator's orders against the state of the protocol, and translates them into its inputs.
+//!
+//! An *order* is a request with a channel for its response. The lists of electors are numbered, and 0 is the configured
+//! one. A list is *automatic* if the nodes choose its electors themselves. During a *handover*, new electors copy the
+//! grants of the previous list. A *forced* list replaces the electors without their consent.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -99,6 +103,7 @@ fn change_electors(
     let refused = |refusal| Problem::new("cannot change the electors", refusal);
     let current = gossip.electors(now);
     let wanted = wanted_electors(gossip, &current, verb, nodes)?;
+    // While an ordinary change is possible, `Force` acts like `Set`.
     let is_stuck = !current.have_majority() || current.is_handing_over;
     if verb == Verb::Force && is_stuck {
         gossip.check_forced_electors(&wanted).map_err(refused)?;
@@ -158,6 +163,7 @@ fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<Socket
     let address = elector
         .map(|(address, _)| *address)
         .or(member.map(|member| member.address));
+    // A port that the operator has written must be the node's.
     let address =
         address.filter(|address| with_port.is_none_or(|written| written.port() == address.port()));
     address.ok_or_else(|| {

@@ -1,4 +1,8 @@
 //! Translates the state of the gossip protocol into the membership.
+//!
+//! A *slot* is the index of a node CIDR within the cluster CIDR, and a node *claims* one from the electors. A *clone*
+//! is a host with a copy of another node's state. The *reach* of a member tells whether it is behind NAT: it is `Local`
+//! if not, and `Hidden` if no other site can dial it.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -40,6 +44,7 @@ pub(super) fn membership(
         _ if gossip.is_removed(gossip.record().key) => return excluded(removed()),
         Some(NameConflict::CloneOf(at)) => return excluded(name_conflict::clone_of(name, at.ip())),
         Some(NameConflict::LostTo(at)) => return excluded(name_conflict::duplicate(name, at)),
+        // The default counts as not known yet, so the kernel state stays as it is while the original may still run.
         _ if gossip.may_be_clone() => return Membership::default(),
         _ => {}
     }
@@ -79,6 +84,7 @@ pub(super) fn membership(
         now,
         &mut membership,
     );
+    // Only a cluster with relays has `relayed_ports`. This step needs the peers, so it is last.
     membership.transit = config
         .relayed_ports()
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
@@ -135,6 +141,8 @@ fn add_peers(
     let live = gossip
         .nodes()
         .filter(|member| member.state == Liveness::Alive);
+    // The addresses that live nodes occupy. Those of this node are left out if it is behind NAT, where they are not
+    // unique.
     let live_endpoints: HashSet<IpAddr> = live
         .filter(|member| member.reach == Reach::Local || member.node.name != config.node_name)
         .flat_map(|member| nat::dialed_endpoints(member, gossip))
@@ -169,6 +177,7 @@ fn add_peers(
                 .saturating_sub(member.since.max(last_answer.unwrap_or_default()));
             // The kernel of a relay forwards without its daemon.
             let may_relay = has_hidden_nodes && electors.includes(name);
+            // At a replaced address, it is the other node that answers the probes.
             if !reachability.is_answering(name) || is_replaced() {
                 let endpoint = endpoints.first().copied().filter(|_| !is_replaced());
                 let outage = outage(member, endpoint, now);

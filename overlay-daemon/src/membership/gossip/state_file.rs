@@ -1,4 +1,7 @@
 //! The file with the persistent state of the gossip protocol.
+//!
+//! The *claim* is the part of the state that names this node's CIDR. The caller drives the writes: `set` stores a
+//! state, `begin_write` starts to write it, and `written` must be awaited before the next write can start.
 
 use std::io;
 use std::net::SocketAddr;
@@ -64,6 +67,7 @@ impl GossipFile {
         if self.writer.may_send(requires_store) {
             return Some(datagram);
         }
+        // The running write suffices only if it has the newest state.
         let waiting = match &mut self.writing {
             Some((_, waiting)) if !self.writer.is_pending() => waiting,
             _ => &mut self.waiting,

@@ -1,5 +1,8 @@
 //! A host that boots without any network, such as a laptop on a train. Gossip cannot start without an address, but a
 //! kept CIDR needs none.
+//!
+//! A CIDR is *kept* if a majority of the electors has promised that the node's claim of it never expires. The claim
+//! names the CIDR by its *slot*, which is its index within the cluster CIDR.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,7 +17,8 @@ use crate::membership::source::Membership;
 /// its address, and must not use the CIDR of its original until it has one.
 const UPLINK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Lets pods start in the stored CIDRs if the wait for an uplink lasts.
+/// Lets pods start in the stored CIDRs if the wait for an uplink lasts. The claim must be kept, belong to this node's
+/// name, and still fit the configuration. Never returns: the caller drops the future when an address appears.
 pub(super) async fn use_kept_cidrs(
     config: &Config,
     state: Option<&PersistentState>,

@@ -5,6 +5,9 @@
 //!    than the real one
 //!
 //! All features depend on the ranges, so new ones are stored, and the daemon reloads itself with them.
+//!
+//! A *range* is a cluster CIDR. `Config::cluster_cidrs` has all ranges in use, and `Config::discovered_cidrs` those of
+//! them that this module has found for an earlier daemon.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -81,6 +84,7 @@ impl<'a> Discovery<'a> {
             };
             *name != config.node_name && nodes.pod_cidrs_of(name).iter().all(is_in_range)
         };
+        // This saves the search through all Nodes after most changes.
         if self.is_covered && changed.is_some_and(|names| names.iter().all(stays_covered)) {
             return Ok(false);
         }
@@ -158,6 +162,7 @@ impl Evidence<'_> {
         if declared.is_some() || !may_grow {
             return declared.or(current);
         }
+        // Without a current range, the search starts with the network of the pod CIDR itself.
         let start = current.or_else(|| widened(own, own.prefix()).filter(fits))?;
         let mut range = start;
         for cidr in self.of_family(own) {

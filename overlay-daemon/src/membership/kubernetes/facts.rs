@@ -1,4 +1,6 @@
 //! Derives the [`NodeFacts`] from the Nodes, including those that are no peers.
+//!
+//! The *reporters* are the few nodes that create the Kubernetes Events which all nodes would otherwise create.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -65,6 +67,7 @@ impl FactCollector {
             .any(|condition| condition.kind == "Ready" && condition.status != "True");
         let summary = NodeSummary {
             addresses: node.addresses().map(|(_, address)| address).collect(),
+            // The annotation shows that a daemon has run on the Node.
             can_report: !is_unready && node.metadata.annotations.contains_key(ENDPOINTS),
         };
         let previous = self.nodes.insert(key.clone(), summary.clone());
@@ -73,6 +76,7 @@ impl FactCollector {
 
     /// The current facts. The reporters are the first nodes by name that can report.
     pub fn facts(&self, origin: Origin) -> NodeFacts {
+        // The Nodes whose names sort before that of this node.
         let earlier = self
             .nodes
             .iter()

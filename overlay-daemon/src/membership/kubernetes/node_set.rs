@@ -121,7 +121,8 @@ impl NodeData {
         }
     }
 
-    /// The node without its CIDRs until its daemon has published an underlay address.
+    /// The node as its peers see it: it has no pod CIDRs until its daemon has published an underlay address, to which
+    /// their routes could lead.
     fn published(&self) -> Arc<Node> {
         let mut node = Arc::clone(&self.node);
         if node.endpoints.is_empty() && !node.pod_cidrs.is_empty() {
@@ -226,7 +227,11 @@ impl NodeSet {
         known
     }
 
-    /// The ExternalIPs that this node may dial.
+    /// The ExternalIPs that a NAT router translates to another address of their Node. Such a router passes no packets
+    /// with pod addresses, so the overlay uses no direct route to these addresses. The set is empty without
+    /// `public_address`, because `as_dialed` then makes no ExternalIP an underlay address. With Kubernetes, the only
+    /// valid value of that setting is `ExternalIp`. The set also has the ExternalIPs of this node's site, which are
+    /// never dialed and so have no effect.
     pub fn translated(&self, config: &Config) -> BTreeSet<IpAddr> {
         if config.public_address.is_none() {
             return BTreeSet::new();
@@ -234,7 +239,8 @@ impl NodeSet {
         self.0.values().filter_map(|entry| entry.public).collect()
     }
 
-    /// A Node with the underlay addresses that this node dials.
+    /// A Node with the underlay addresses that this node dials. With `public_address`, a Node of another site is dialed
+    /// at its ExternalIP. Two Nodes are in one site if they have the same ExternalIP or the same region.
     fn as_dialed(&self, entry: &NodeData, config: &Config) -> Arc<Node> {
         let is_in_site = |own: &NodeData| {
             own.public == entry.public || (own.region.is_some() && own.region == entry.region)
@@ -274,6 +280,7 @@ impl NodeSet {
             if entry.is_gone {
                 evaluation.gone.insert(node.name.clone());
             }
+            // `owners` has only Nodes that are not gone, so a match for one that is gone is its successor.
             let successor = unique_values(node)
                 .find_map(|value| Some((*owners.get(&value)?, value)))
                 .filter(|_| entry.is_gone);

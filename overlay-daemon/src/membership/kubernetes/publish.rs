@@ -1,4 +1,6 @@
 //! Publishes this node's addresses and health on its Node object, with one write per change.
+//!
+//! The health is the condition `NetworkUnavailable`, so its status `True` means that the pod network does not work.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -58,7 +60,7 @@ impl Published {
 /// Inputs of the publisher.
 #[derive(Debug)]
 pub(super) struct PublisherInputs {
-    /// See [`Inputs::key`](crate::membership::Inputs::key).
+    /// The key with which this node signs the addresses of its new pods; `None` if it cannot be stored.
     pub key: Option<PublicKey>,
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
@@ -185,6 +187,7 @@ impl Publisher<'_> {
         let mut wanted = annotations(self.config, key, &self.inputs.endpoints.borrow_and_update());
         let keys = *self.inputs.tunnel_keys.borrow_and_update();
         let has_keys = published.annotations.contains_key(WIREGUARD_KEYS);
+        // `wanted` is empty while this node has no address, and then nothing is written.
         if !wanted.is_empty() && (keys.is_some() || has_keys) {
             // An empty value replaces the keys of a node that no longer encrypts.
             let value = keys.as_ref().map(encode_keys).unwrap_or_default();
@@ -199,8 +202,8 @@ impl Publisher<'_> {
         {
             return Ok(());
         }
-        // The subresource also accepts metadata. The permission for it does not include the Node's specification, for
-        // example taints.
+        // The subresource `status` also accepts metadata. The permission for it does not include the Node's
+        // specification, for example taints.
         let version = self
             .patch(&json!({"metadata": {"annotations": wanted}}))
             .await?;
@@ -219,7 +222,8 @@ impl Publisher<'_> {
         let failing = match verdict {
             Verdict::Unknown => return None,
             Verdict::Ok => None,
-            // A write that succeeds ends this problem, so it must not publish it.
+            // The problem is the rejection of this publisher's last write. A write that succeeds ends that problem, so
+            // it reports another one, if there is any.
             Verdict::Failing(condition)
                 if Some(&condition.problem) == self.own_problem.as_ref() =>
             {

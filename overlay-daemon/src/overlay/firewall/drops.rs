@@ -1,4 +1,7 @@
 //! The chains in which the guards count, log and drop their packets.
+//!
+//! A *guard* is a group of rules that protects the node or other pods. These rules send the packets that they reject to
+//! the guard's chain.
 
 use netlink::nft::{Expr, Op};
 use node_api::Guard;
@@ -17,6 +20,8 @@ impl Firewall {
             .collect();
         let has_log = extras >= Extras::Log && !guards.is_empty();
         if has_log {
+            // The chain `log_limit::CHAIN` drops the packets above the rate limits, so only the others return to be
+            // logged.
             let is_outside = |_| Expr::input_interface(&self.bridge, Op::NotEqual);
             for rule in log_limit::rules(is_outside, &Expr::drop_packet()) {
                 rules.add(log_limit::CHAIN, Expr::default(), rule);

@@ -60,6 +60,7 @@ impl ForwardRules {
                 has_relays: desired.has_relays,
             }
         } else {
+            // Accepting nothing deletes the rules of an earlier configuration.
             Accepted::default()
         };
         let written = apply(&mut self.nft, accepted);
@@ -84,6 +85,7 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
         .iter()
         .partition(|range| range.is_ipv4());
     let mut count = 0;
+    // `IPTABLES` has the table of IPv4 first, then that of IPv6.
     for (table, ranges) in IPTABLES.into_iter().zip([v4, v6]) {
         let mut rules: Vec<_> = ranges.into_iter().flat_map(rules_for_range).collect();
         if accepted.has_services {
@@ -92,6 +94,7 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
                 Expr::iptables_connmark(TRANSLATED_MARK),
             ));
         }
+        // Relayed packets have transit addresses, which are IPv6.
         if accepted.has_relays && table.family == Family::Ipv6 {
             rules.push((
                 format!("{COMMENT_PREFIX}behind relays"),

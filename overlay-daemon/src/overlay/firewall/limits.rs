@@ -79,7 +79,8 @@ impl Firewall {
         }
     }
 
-    /// Adds the rules that drop the new connections of blocked or flooding pods, and count all others.
+    /// Adds the rules that drop the new connections of blocked or flooding pods, and count all others. There is a limit
+    /// only with masquerading, so `masqueraded_cidrs` has all pod CIDRs of this node.
     pub(super) fn add_connection_limit(&self, rules: &mut FirewallRules, extras: Extras) {
         let Some(limit) = self.connection_limit else {
             return;
@@ -105,6 +106,7 @@ impl Firewall {
                 rules.drop(POD_CONNECTIONS, flood, guard);
             }
         }
+        // This rule must be the last of its chain, where `connection_limit` reads its counter.
         let all = Expr::default().counted();
         rules.add(POD_CONNECTIONS, all, Expr::return_from_chain());
     }

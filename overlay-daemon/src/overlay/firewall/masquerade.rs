@@ -16,6 +16,8 @@ impl Firewall {
         if self.masqueraded_cidrs.is_empty() {
             return;
         }
+        // Packets to transit addresses, by which nodes reach each other through relays, keep their source: it
+        // identifies the node.
         if let Some(transit) = self.transit() {
             rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
         }
@@ -29,6 +31,8 @@ impl Firewall {
                 rules.add(SOURCE_NAT, hosts, Expr::masquerade());
             }
         }
+        // The test of a direct path must keep its source in the pod CIDR, because it checks whether the underlay passes
+        // such packets.
         rules.add(SOURCE_NAT, self.direct_test(), Expr::return_from_chain());
         self.skip_excluded(rules, SOURCE_NAT);
         for cidr in &self.masqueraded_cidrs {

@@ -4,6 +4,10 @@
 //! The receiving node decides, after destination NAT, because only it knows all of its addresses. It recognises a pod by the interface or the
 //! source address. Masquerading would give the datagram the address of a peer, so the sending node selects a source port from
 //! [`POD_SOURCE_PORTS`], which no node uses for its own datagrams. It drops datagrams to known peers itself.
+//!
+//! A *VTEP* is a node's VXLAN device, which has the first address of each of its pod CIDRs. *Transit addresses* are
+//! those by which nodes reach each other through relays. A *direct test* is a probe from a VTEP's address to a peer's
+//! underlay address.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -100,6 +104,7 @@ impl Firewall {
                 Expr::udp_destination_port(self.probe_port).then(vtep),
             );
         }
+        // All other datagrams with an address of the pod ranges, or out of the overlay, count as those of pods.
         for cidr in self.pod_ranges() {
             rules.drop(OWN_PORTS, Expr::source(*cidr, Op::Equal), GUARD);
             rules.drop(OWN_PORTS, Expr::destination(*cidr, Op::Equal), GUARD);
@@ -149,6 +154,7 @@ impl Firewall {
                 rules.drop(REMOTE_PORTS, translated.then(vtep.clone()), GUARD);
             }
         }
+        // A pod's port is an ordinary port, and a node protects its own addresses in these ranges itself.
         for cidr in self.pod_ranges() {
             skip(rules, Expr::destination(*cidr, Op::Equal));
         }
@@ -188,6 +194,8 @@ impl Firewall {
         // Broadcasts and multicasts may be for pods too. The chain `input` drops the node's copy.
         let local = Expr::destination_is_remote(Op::NotEqual);
         rules.add(POD_VXLAN, local, Expr::return_from_chain());
+        // The VNI of this overlay may be sent only to pods: neither out of their ranges, nor to the addresses that
+        // nodes have in them.
         let outside = self
             .pod_ranges()
             .iter()

@@ -2,6 +2,10 @@
 //!
 //! VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets with the address of a pod are accepted on
 //! the uplink only if the route to that pod uses it. The number of rules depends on neither peers nor pods.
+//!
+//! `destination_is_remote(Op::NotEqual)` matches the packets that this host may receive, including broadcasts and
+//! multicasts. The VXLAN port is *replaced* while another process holds it: the devices then open another one, to which
+//! these rules redirect the packets of peers.
 
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
@@ -84,6 +88,8 @@ impl Firewall {
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
         }
         rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
+        // The tests of a direct path arrive on the uplink while the routes still use VXLAN. The chain `detoured`
+        // accepts the pods of a peer that has returned to the direct path first.
         let test = self.direct_test().then(Expr::destination_is_local());
         rules.add(FORGED, test, Expr::accept());
         rules.add(FORGED, Expr::default(), Expr::jump(detoured::CHAIN));

@@ -1,4 +1,8 @@
 //! Writes the table `inet heddle`. It is replaced only if more than its peers differ, so that counters and blocked addresses survive.
+//!
+//! The *peers* are the underlay addresses from which the table accepts VXLAN packets. `stale` tells whether those that
+//! are no longer desired are deleted, or kept because not all nodes are known yet. The *detoured* CIDRs belong to peers
+//! that use VXLAN while their direct path fails. *Drift* is a change by another program.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -89,7 +93,8 @@ impl<T: ManagedTable> TableWriter<T> {
         };
         let mut wanted = desired.peers.clone();
         if stale == StaleObjects::Keep {
-            // The kernel's peers count only if an earlier daemon has written them.
+            // Before this daemon's first write, the kernel's peers are those of an earlier daemon. After it, any
+            // difference from the written ones is drift, which is not kept.
             let kept = self
                 .written
                 .as_ref()

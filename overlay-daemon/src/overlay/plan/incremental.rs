@@ -1,6 +1,9 @@
 //! Incremental planning: a membership change updates only the objects of the changed peers.
 //!
 //! `overlay/convergence_tests.rs` compares the result with a plan from scratch.
+//!
+//! The *view* is the validated set of nodes. A node has a *conflict* if it is invalid or shares a unique value, such as
+//! an address, with another one.
 
 use std::sync::Arc;
 
@@ -73,6 +76,7 @@ impl Plan {
         {
             return None;
         }
+        // A changed node is in both lists: with its old data, and with its new data.
         let (removed, added) = self.view.differences(view);
         let mut changed = removed.iter().chain(&added);
         if changed.any(|node| view.conflict(&node.name).is_some()) {
@@ -93,6 +97,7 @@ impl Plan {
         }
         self.affected = Some(affected);
         self.view = Arc::clone(view);
+        // After a new collision, the ids would depend on the order in which the peers were added.
         if self.desired.has_id_collision {
             return None;
         }

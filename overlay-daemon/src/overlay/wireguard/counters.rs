@@ -1,4 +1,7 @@
 //! The last handshakes and the traffic of the WireGuard peers, from the counters of the kernel.
+//!
+//! A device is identified by its position in `TUNNELS`: the pair from `DIRECT` on carries direct packets, and the pair
+//! from `RELAYED` on those that pass a relay.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

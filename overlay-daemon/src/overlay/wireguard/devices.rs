@@ -1,6 +1,11 @@
 //! The WireGuard devices. They come in pairs: one carries the traffic, and the key of the other one can be replaced.
 //!
 //! Packets to a peer use a device after its first handshake with that peer, so that both nodes know each other's keys.
+//!
+//! A device's *number* is its position in `TUNNELS`. The first pair carries direct packets; the pair from `RELAYED` on
+//! carries those that pass a *relay*, inside the first pair's tunnel to that node. Within a pair, the even number has
+//! the first key, and the odd one the second. A *hidden* node is behind NAT and cannot be dialed. *Transit addresses*
+//! are the endpoints of the relayed pair, and are assigned to the devices of the first pair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -259,7 +264,10 @@ impl Tunnels {
         let index = observed.link.index;
         let requests = link_changes(&observed, number, desired);
         let mut changes = changes(&observed.device, number, desired);
+        // The removal of a stale peer is held back for a while, because packets may still use it.
         self.removals[number].postpone(&mut changes, Instant::now(), self.removal_delay);
+        // A first handshake fails if both nodes start it at once. It is repeated by adding the peer again, in a pass
+        // without other changes.
         let handshakes = &mut self.first_handshakes[number];
         if changes.is_empty() {
             changes = handshakes.take_repetitions(&observed.device, Instant::now());
@@ -378,6 +386,7 @@ fn changes(observed: &DeviceConfig, number: usize, desired: &DesiredTunnels) -> 
     }
     let mut wanted = BTreeSet::new();
     for peer in peers.values() {
+        // A peer without an endpoint on this device does not belong to it.
         let Some(endpoint) = peer.endpoint(number) else {
             continue;
         };
@@ -394,10 +403,13 @@ fn changes(observed: &DeviceConfig, number: usize, desired: &DesiredTunnels) -> 
             Endpoint::Host(ip) => current
                 .filter(|current| current.ip() == ip)
                 .or(Some(SocketAddr::new(ip, desired.port(number)))),
+            // A hidden peer is reached at the source of its last packet. An attempt to pass its router overrides that
+            // source; after the attempt has succeeded, its address is only the start.
             Endpoint::Learned => current,
             Endpoint::Attempt(address) => Some(address),
             Endpoint::Punched(address) => current.or(Some(address)),
         };
+        // The second device of a pair gets a peer only for a key rotation, but keeps it up to date afterwards.
         if found.is_some() || state.needs(number, &peer.keys) {
             let settings = Peer {
                 endpoint,

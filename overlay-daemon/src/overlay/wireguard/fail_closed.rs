@@ -5,6 +5,10 @@
 //! packets on all interfaces except the bridge of the pods and the WireGuard devices. Both stay when the daemon ends.
 //!
 //! The table also confines the transit addresses to the tunnels, and to the ports of the nodes that need them.
+//!
+//! *Transit addresses* are the IPv6 addresses by which two nodes reach each other through a *relay*, a third node that
+//! forwards their packets. Each relay has a range of them, its *lane*. `Config::relayed_ports` is `None` in a cluster
+//! without relays.
 
 use gossip::transit;
 use netlink::Handle;
@@ -153,6 +157,7 @@ fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let Some(ports) = config.relayed_ports() else {
         return Vec::new();
     };
+    // These rules have no counters, so `unencrypted_drops` does not include their packets.
     let drop = |rule: Expr| rule.then(Expr::drop_packet());
     let mut rules = vec![
         (
@@ -175,6 +180,7 @@ fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
             Expr::destination_is_remote(Op::Equal).then(Expr::notrack()),
         ),
     ];
+    // Only the WireGuard devices for relayed packets, gossip and probes use transit addresses.
     let ports = ports
         .into_iter()
         .chain([config.gossip_port, config.probe_port]);

@@ -74,10 +74,12 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     } else {
         text.lines().map(decode_key).collect()
     };
+    // The file has one line, or one for each device during a replacement.
     let private = match stored.as_deref() {
         Some([key]) => [*key, *key],
         Some([first, second]) => [*first, *second],
         _ => {
+            // `set_aside` does nothing for a missing or empty file, as at the first start.
             if !is_copied {
                 state_file::set_aside(&path, "it contains no key");
             }

@@ -1,4 +1,7 @@
 //! Encryption of the overlay by WireGuard: its devices and keys, and the barriers for unencrypted packets.
+//!
+//! The *barriers* are the routes and the nftables table that drop unencrypted packets if encryption is required.
+//! Without that setting, applying them removes those of an earlier configuration.
 
 pub(super) mod counters;
 pub mod devices;
@@ -44,6 +47,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     keys::publish(&state, &own);
     state.output().send_replace(Some(config.encryption));
     context.spawn_endless(counters::run(state.output()));
+    // Only a cluster with relays has hidden nodes, which that task observes.
     if config.relayed_ports().is_some() {
         context.spawn_endless(silent_peers::run(state.clone()));
     }

@@ -3,6 +3,9 @@
 //! The kernel drops an initiation whose timestamp is not later than the last one of that peer (`latest_timestamp`,
 //! drivers/net/wireguard/noise.c). Other nodes recover when this node initiates, but a hidden one cannot be dialed. Adding the peer again
 //! makes the kernel forget the timestamp. That is done when the peer has missed a keepalive, so no packet is lost.
+//!
+//! A *hidden* node is behind NAT, and sends keepalives to keep its router open. A *suspect* is a hidden peer that
+//! answers no probes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -100,6 +103,8 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
     let mut handle = wireguard::Handle::new()?;
     let mut indices = Vec::new();
     let mut devices = Vec::new();
+    // These are the two devices for direct packets. A missing one ends the list, so that each position is the number of
+    // its device.
     for name in &TUNNELS[..RELAYED] {
         let Some(link) = route.link(name)? else {
             break;

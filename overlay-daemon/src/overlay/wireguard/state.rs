@@ -1,4 +1,9 @@
 //! What the paths through WireGuard devices depend on, and which device carries the packets to a peer.
+//!
+//! A *hidden* node is behind NAT and cannot be dialed. Two hidden nodes can *punch* a direct path, by sending to each
+//! other's routers at the same time. Otherwise they use a *relay*, an elector that forwards their packets. Relayed
+//! packets are sent to the peer's *transit address* on that relay's *lane*, a range of IPv6 addresses inside the direct
+//! tunnels. A *detour* is the choice of path that the probes of the feature `relay` have made.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -132,6 +137,7 @@ impl TunnelState {
             pod_cidrs: BTreeSet::new(),
             transit_ips: BTreeSet::new(),
         };
+        // Transit addresses are IPv6, and peers of an older version have none.
         if self.has_ipv6
             && let Some(transit) = self.transit.as_deref()
             && let Some(node) = transit.peers.get(name)
@@ -147,6 +153,7 @@ impl TunnelState {
     fn add_transit(&self, peer: &mut TunnelPeer, transit: &Transit, node: TransitNode) {
         let detour = self.detours.get(&node.id).copied().unwrap_or_default();
         let are_both_hidden = transit.are_both_hidden(node);
+        // While two hidden nodes use a relay, the detour's endpoint is being tried; otherwise it has worked.
         if are_both_hidden && detour.is_relayed {
             peer.direct = detour.endpoint.map(Endpoint::Attempt);
         } else if are_both_hidden {

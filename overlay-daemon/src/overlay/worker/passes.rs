@@ -2,6 +2,10 @@
 //!
 //! *Apply input* compares the new desired state with the cached kernel state, which consists of the last resync and all writes since.
 //! *Resync* first reads all of our links, addresses and routes again.
+//!
+//! A *plan* is the desired state with its input, and the *view* is the validated set of nodes. *Stale* objects are ours
+//! but not desired; they are deleted only when all nodes are known. `affected` names the objects in which the plan
+//! differs from the previous one; with `None`, all objects are compared.
 
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
@@ -48,6 +52,7 @@ pub(in crate::overlay) struct KernelHost {
     inbox: Inbox,
     events: KernelEvents,
     route: Handle,
+    /// Makes the fast path forget the routes that it has cached.
     cache: RouteCache,
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
@@ -229,6 +234,7 @@ impl KernelHost {
         let Some(view) = &input.view else {
             return ControlFlow::Continue(());
         };
+        // New input can be applied only against a cached state, so without one an interruption gains nothing.
         let is_preemptible = resync.is_preemptible && self.cached.is_some();
         let observed = self
             .cached
@@ -289,9 +295,12 @@ impl KernelHost {
         let written = self.write(input, plan.desired(), &mut state, affected);
         self.note_error(written);
 
+        // The problems of the following steps do not invalidate the cached kernel state, which has none of their
+        // objects.
         let is_in_sync = self.reporter.problems.is_empty();
         let sysctl_problems = sysctls::configure(&self.config);
         self.reporter.problems.extend(sysctl_problems);
+        // A change of peers alone does not affect these writes.
         if affected.is_none() {
             let written = self.write_for_host(&plan.desired().firewall);
             self.reporter.problems.extend(written.err());
@@ -313,6 +322,7 @@ impl KernelHost {
         input: &ReconcilerInput,
         KernelState { underlay, observed }: &mut KernelState,
     ) -> netlink::Result<()> {
+        // The first pass keeps a replacement port that an earlier daemon has selected.
         if self.plan.is_none() {
             self.vxlan_port.adopt(observed);
         }
@@ -354,6 +364,7 @@ impl KernelHost {
             devices: self.vxlan_indices,
         };
         self.offloads.configure(&mut self.route, links);
+        // The first VXLAN device always has to exist. If it is missing, the paths wait for a later pass.
         if self.vxlan_indices[0].is_some() {
             self.write_paths(desired, underlay.index, observed, affected);
         }
@@ -417,9 +428,12 @@ impl KernelHost {
             changes.extend(diff::stale(desired, observed, affected));
         }
         let is_executed = self.execute(&changes, desired);
+        // The events of an incremental write are expected, so that they cause no resync. Those of other writes count as
+        // drift.
         if is_executed && affected.is_some() {
             self.events.expect(changes.iter().filter_map(Change::event));
         }
+        // Failed changes are recorded too: after a harmful error, `reconcile` discards the whole state.
         for change in changes {
             change.record(observed);
         }
@@ -433,6 +447,7 @@ impl KernelHost {
             .any(|change| matches!(change, Change::DeleteFdb(_)));
         let result = if deletes_fdb_entry {
             // Cached routes are forgotten after the new routes exist, and before what the old ones lead to is deleted.
+            // `diff::stale` puts these deletions at the end of the list.
             let deletions = changes
                 .iter()
                 .rev()

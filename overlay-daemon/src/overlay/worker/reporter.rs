@@ -49,6 +49,7 @@ impl Reporter {
 
     /// Publishes the report of the pass that began at `start`.
     pub fn finish_pass(&mut self, input: &ReconcilerInput, start: Instant) {
+        // Without a view the nodes are unknown, and the pass has written nothing.
         if self.problems.is_empty() && input.view.is_some() {
             self.draft.programmed_cidrs = Some(input.own.pod_cidrs.clone());
         }

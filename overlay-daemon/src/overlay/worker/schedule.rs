@@ -14,6 +14,9 @@
 //! ```
 //!
 //! Input preempts a resync at most once, so that a flood of input cannot prevent repairs.
+//!
+//! A *pass* writes the differences between the desired state and the kernel's. A *resync* is a pass that first reads
+//! the kernel state again. *Drift* is a change of that state by another program.
 
 use std::fmt;
 use std::ops::Range;

@@ -54,7 +54,8 @@ impl DirectPaths {
         closed.map(|(address, _)| *address).collect()
     }
 
-    /// Closes the direct path to a peer, because packets with pod addresses are lost on it, and plans its next test.
+    /// Closes the direct path to a peer, because packets with pod addresses are lost on it, and plans its next test. A
+    /// path that was closed before keeps its longer interval.
     pub(super) fn close(&mut self, peer: PeerAddresses, now: Instant) {
         let Some(destination) = peer.direct() else {
             return;

@@ -154,7 +154,8 @@ impl EndpointTests {
         (datagrams, self.unreachable.len() != unreachable_before)
     }
 
-    /// Records a reply. Returns `None` if it does not belong to a test, otherwise whether an address has become reachable.
+    /// Records a reply. Returns `None` if it does not belong to a test, otherwise whether an address has become
+    /// reachable. The test ends when no other reply could change its result.
     pub(super) fn record_reply(&mut self, id: u64) -> Option<bool> {
         if id & ID_BIT == 0 {
             return None;

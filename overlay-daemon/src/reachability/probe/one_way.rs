@@ -5,6 +5,10 @@
 //!
 //! While a path works, the probes themselves stand for the first family. Nodes before 0.3.0 get what they expect: datagrams of both
 //! families with each probe, alternately large and small ones.
+//!
+//! The *opinion* is a byte in each datagram that tells what its sender thinks of the path. The *pace* tells how often
+//! peers probe, and thus when their datagrams are missing. The *second family* is the address family that the probes do
+//! not use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -178,6 +182,7 @@ impl OneWayProbes {
         paths
             .flat_map(|paths| common_addresses(paths, &self.own))
             .filter(|to| includes_probed || *to != probed)
+            // The id is 0, because no reply refers to it.
             .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, size)))
             .collect()
     }

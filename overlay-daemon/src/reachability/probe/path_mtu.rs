@@ -176,6 +176,7 @@ impl MtuTest {
         let range = lost.min().unwrap_or(self.subject.full) - self.passed;
         let search_rounds = self.rounds - 1;
         let is_found = match search_rounds {
+            // The check has confirmed the last result: its size has passed, and no larger one.
             0 => self.subject.limit == Some(self.passed),
             1..MIN_SEARCH_ROUNDS => false,
             MIN_SEARCH_ROUNDS..MAX_SEARCH_ROUNDS => range == 1,

@@ -1,4 +1,9 @@
 //! The probes of one peer: what is sent next, and what follows from the replies.
+//!
+//! The *opinion* is a byte in each probe that tells what its sender thinks of the path; it is `Missing` in the probes
+//! of nodes before 0.3.0. A *direct path* leads to a peer in the same segment without encapsulation. It is *filtered*
+//! if the underlay drops packets with pod addresses on it. *One-way probes* get no reply, and are recorded by their
+//! receiver.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -49,6 +54,7 @@ impl ProbeTarget {
             address: cidr.network(),
             direct: paths.endpoint.filter(|_| *path == Path::Direct),
             mtu,
+            // IPv6 requires more than IPv4, and one measurement applies to the routes of both.
             min_mtu: paths.cidrs().map(min_route_mtu).max()?.min(mtu),
         })
     }
@@ -166,7 +172,8 @@ impl PeerProbe {
         (is_too_small && self.is_reachable()).then_some(self.target.min_mtu)
     }
 
-    /// Whether the underlay drops packets with pod addresses.
+    /// Whether the underlay drops packets with pod addresses. Probes between the underlay addresses must have arrived
+    /// in both directions. Otherwise the peer may be down, or may not know this node yet.
     pub(super) fn is_filtered(&self) -> bool {
         let threshold = if self.rtt.is_some() {
             FILTERED_THRESHOLD
@@ -188,7 +195,8 @@ impl PeerProbe {
         )
     }
 
-    /// Whether the next probe may be late. One more probe follows the doubtful ones, to tell the peer that the path works.
+    /// Whether neither node has doubts, so that the next probe may follow after a longer interval. One more probe
+    /// follows the doubtful ones, to tell the peer that the path works. A peer without an opinion is never settled.
     pub(super) fn is_settled(&self) -> bool {
         self.has_replies(DOUBTFUL_PROBES)
             && !matches!(self.opinion, Opinion::Doubtful | Opinion::Missing)
@@ -270,6 +278,7 @@ impl PeerProbe {
             }
             return None;
         }
+        // `direct_lost` counts only the losses since a reply at the underlay address, and any other reply resets both.
         if has_reply {
             self.has_underlay_reply = false;
         }
@@ -283,7 +292,7 @@ impl PeerProbe {
             self.window = 0;
         }
         if !self.is_reachable() {
-            // The path may return by other links.
+            // The path may return by other links, so its MTU has to be measured again.
             self.measured = None;
         }
         self.add_to_window(has_reply)

@@ -1,5 +1,10 @@
 //! The probe table: which peer is probed next, which replies are pending, and the results. It uses neither sockets nor the
 //! system clock.
+//!
+//! A *direct path* leads to a peer in the same segment without encapsulation. It is *filtered* if the underlay drops
+//! packets with pod addresses on it, and is then *closed* until a test succeeds. An *endpoint* is an underlay address
+//! of a peer. The *opinion* is a byte in a probe that tells what its sender thinks of the path. Each increment of
+//! `state_changes` makes the prober notify the readers of the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -209,12 +214,15 @@ impl ProbeTable {
             let underlay = |addresses: PeerAddresses| (addresses.endpoint, addresses.other);
             let known = probe.addresses.map(underlay);
             probe.addresses = addresses(probe.target.address, paths);
+            // This node uses other addresses for the peer, perhaps because its own have changed. The test tells the
+            // peer, which then tests the addresses of this node.
             if let Some(addresses) = probe.addresses
                 && known != Some(underlay(addresses))
             {
                 self.endpoint_tests
                     .start(name, addresses, TestReason::OwnChange, now);
             }
+            // The results stay valid, but the changed path is probed and measured again soon.
             if target == Some(probe.target) {
                 probe.measured = None;
                 self.hurry(name);
@@ -245,7 +253,8 @@ impl ProbeTable {
         }
     }
 
-    /// Probes a peer as soon as the minimum interval allows.
+    /// Probes a peer as soon as the minimum interval allows. A peer that has not been probed yet is already at the
+    /// front of the schedule.
     pub(super) fn hurry(&mut self, name: &str) {
         let Some((name, probe)) = self.peers.get_key_value(name) else {
             return;
@@ -338,6 +347,7 @@ impl ProbeTable {
         if let Some(addresses) = probe.addresses
             && addresses.other.is_some()
         {
+            // Only a peer that has replied has a round trip time.
             let reason = if probe.rtt.is_some() {
                 TestReason::PeerChange
             } else {
@@ -488,6 +498,7 @@ impl ProbeTable {
     pub(super) fn measure_mtus(&mut self, now: Instant) {
         for (name, probe) in &mut self.peers {
             probe.measured = None;
+            // Without a last measurement, the test is due whatever the traffic of the pods.
             if let Some(subject) = probe.due_mtu_test(None, now) {
                 self.mtu_tests.start(name, subject, now);
             }

@@ -1,4 +1,7 @@
 //! Incremental evaluation after few changes, see [the module `view`](node_api::view).
+//!
+//! A Node is *gone* if it is being deleted or its kubelet is not running. Another Node may then take over its address
+//! or CIDR, which excludes it and causes a *note* for the operator.
 
 use std::sync::Arc;
 
@@ -24,8 +27,9 @@ impl NodeSet {
             .unwrap_or_else(|| self.evaluate(config))
     }
 
-    /// Applies the changes one by one. `None` if a full evaluation is necessary, because Nodes conflict or there are
-    /// notes.
+    /// Applies the changes one by one. `None` if a full evaluation is necessary: for many changes, for conflicts, for
+    /// notes and rejections, which only it maintains, and for a change of this node, whose site determines the
+    /// addresses of all peers.
     fn updated(
         &self,
         mut evaluation: Evaluation,
