@@ -58,6 +58,7 @@ impl Plugin for Bandwidth {
             Err(error) => failures.record(Err(error)),
         }
         failures.record(shape::remove_ifb(&mut host, &shape::ifb_name(call)));
+        // The reference plugin may have attached the pod, and names its `ifb` differently.
         failures.record(reference::remove(&mut host, call));
         failures.into_result()
     }
@@ -77,6 +78,7 @@ impl Plugin for Bandwidth {
         let Some(valid) = &call.conf.valid_attachments else {
             return Ok(());
         };
+        // The alias of an `ifb` names its attachment. The filters of a host end disappear with the veth pair.
         let is_stale = stale::mark_filter(call, identity::ALIAS_MAX);
         let mut host = Handle::new().map_err(kernel)?;
         let mut failures = Failures::default();

@@ -127,6 +127,8 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         None => AddResult::default(),
     };
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
+    // This waits for the daemon's rules that isolate the pod's networks. The result is `Some` for an interface whose
+    // routes must yield to those of another one.
     let additional = networks::admit(conf, requested, &netns, &result)?;
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
@@ -139,12 +141,14 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         veth.host_entry(mtu),
         interface::result_entry(call, Some(container_mac), Some(mtu))?,
     ];
+    // These settings write nftables rules. The record lets a repair restore them, and must exist before they do.
     if conf.mac_spoof_check || conf.source_check.is_some() || conf.ip_masq {
         records::save(call, RulePlugin::Bridge, &result, undo);
     }
 
     let mut nft = LazyHandle::default();
     if let Some(ipam) = &ipam {
+        // The conntrack entries of an earlier pod with these addresses are deleted before the new pod can send.
         connections::delete_previous(call, ipam, &addresses, &mut nft);
     }
     let sources = PodSources {
@@ -185,6 +189,7 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
         });
         masquerade::add(nft.open()?, call, &addresses)?;
     }
+    // An announcement of the addresses would be lost until the port forwards and the interface can send.
     if let Some((pod, index)) = &mut pod {
         port::wait_until_forwarding(&mut host, &veth.host_name)?;
         links::wait_until_operational(pod, &netns, &call.attachment.ifname)?;

@@ -105,6 +105,8 @@ impl ChildLinkConf {
             Some(previous) => previous.clone(),
             None => builder.allocate(undo)?,
         };
+        // The new link will be the only entry of the result's `interfaces`; addresses from `previous` may refer to
+        // another index.
         for ip in &mut result.ips {
             ip.interface = Some(0);
         }
@@ -146,6 +148,7 @@ impl ChildLinkConf {
     /// Code 50 if not.
     pub fn status(&self, call: &Call, kind: &'static str) -> Result<()> {
         pod_link::status(kind)?;
+        // STATUS has no pod, so a parent link in the pod cannot be checked.
         if self.parent_netns == LinkNetns::Host {
             self.find_parent(&mut Handle::new().map_err(kernel)?)
                 .map_err(|error| Error::new(Code::NotAvailable, error.msg))?;

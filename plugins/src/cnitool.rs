@@ -116,6 +116,7 @@ fn existing_attachments(runtime: &Runtime, network: &str) -> Result<Vec<Attachme
     let links = Handle::new().and_then(|mut handle| handle.links());
     let linked = links.map_err(kernel)?.into_iter().filter_map(|link| {
         let (found, attachment) = identity::parse_label(link.alias.as_deref()?)?;
+        // An `ifb` device has the attachment's label as its alias too, but outlives the namespace.
         let is_host_link = identity::host_link_name(&attachment) == link.name;
         (found == network && is_host_link).then_some(attachment)
     });

@@ -3,6 +3,9 @@
 //! Each feature describes its attachments to a [`Contents`], with the functions that its ADD uses. The table can also
 //! have elements of attachments without a description, whose plugin was of an earlier release. Such elements stay while
 //! their attachment exists.
+//!
+//! An attachment's *label* is `heddle/<network>/<container id>/<ifname>`, and is the comment of its elements. An
+//! element without a comment belongs to no attachment.
 
 use std::collections::{HashMap, HashSet};
 
@@ -49,6 +52,7 @@ impl Contents {
         let existing = nft.definitions(table)?;
         let mut valid = HashMap::new();
         let mut stale = Vec::new();
+        // Rules fill the dynamic sets, whose elements belong to no attachment and need no repair.
         for set in existing
             .set_names()
             .filter(|set| !existing.is_dynamic_set(set))
@@ -146,7 +150,8 @@ impl Contents {
             return;
         }
         if !has_undescribed {
-            // A new table also has nothing that another program has added.
+            // A new table also has nothing that another program has added. The table is added first, because the
+            // deletion of a missing one would fail.
             transaction.add_table();
             transaction.delete_table();
             self.existing = Fingerprint::default();

@@ -31,6 +31,7 @@ pub fn require(needed: &[Feature]) -> Result<()> {
     if unknown.is_empty() {
         return Ok(());
     }
+    // Without a probe, for example for lack of privileges, ADD reports a missing feature itself.
     let Some(missing) = features::missing(&unknown) else {
         return Ok(());
     };

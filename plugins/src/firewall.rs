@@ -49,6 +49,7 @@ impl Plugin for Firewall {
         failures.record(legacy::remove(call));
         failures.record(ingress_policy::remove(&mut nft, call));
         failures.record(firewalld::remove(&mut nft, call));
+        // The reference plugin may have attached the pod.
         failures.record(reference::remove(&mut nft, call));
         failures.into_result()
     }
@@ -85,10 +86,13 @@ impl Plugin for Firewall {
 
     fn status(&self, call: &Call) -> Result<()> {
         firewalld::status(&FirewallConf::of(call)?)?;
+        // Despite its module, this only checks that the kernel has nftables.
         masquerade::status()
     }
 }
 
+/// The steps of ADD. The record for a repair precedes all rules, and the ingress policy precedes those that accept
+/// packets. Each undo is pushed before its step, which can fail halfway.
 fn add<'a>(
     call: &'a Call,
     conf: &FirewallConf,
@@ -119,7 +123,8 @@ fn add<'a>(
     firewalld::add(&mut nft, call, conf, &ips(&addresses))
 }
 
-/// Describes the ingress policy of a recorded ADD.
+/// Adds the ingress policy of a recorded ADD to the `contents` that the table should have, for a repair. The other
+/// rules are outside of that table: see `restore`.
 ///
 /// # Errors
 /// If the configuration is invalid.

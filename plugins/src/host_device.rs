@@ -53,6 +53,7 @@ impl Plugin for HostDevice {
             up: true,
         };
         let (_, eth) = compare(call, result, expected)?;
+        // DEL needs the alias to give the device its former name back.
         match eth.alias {
             Some(_) => Ok(()),
             None => Err(check_failed(format!(
@@ -83,6 +84,7 @@ fn add<'a>(call: &'a Call, conf: &HostDeviceConf, undo: &mut Undo<'a>) -> Result
     // vain.
     let mut result = builder.allocate(undo)?;
     if let Some(device) = device {
+        // The device's addresses, routes and routing rules on the host are read before the move deletes them.
         let rules = if conf.use_interface_network {
             host_network::add_to_result(&mut host, &device, &mut result)?
         } else {

@@ -72,6 +72,7 @@ impl ContainerInterface<'_> {
             let set_sysctls = || {
                 if self.ignore_router_advertisements {
                     let key = format!("net/ipv6/conf/{}/accept_ra", self.name);
+                    // A kernel without IPv6 lacks the sysctl.
                     ignore_missing(sysctl::set(&key, "0"))?;
                 }
                 if has_ipv6 {
@@ -80,6 +81,7 @@ impl ContainerInterface<'_> {
                     Ok(())
                 }
             };
+            // The sysctls below `net` are those of the calling thread's namespace.
             self.netns.run(set_sysctls).map_err(kernel)??;
         }
         let batch = self.requests(index, result)?;
@@ -99,6 +101,7 @@ impl ContainerInterface<'_> {
         let flags = address::Flags {
             nodad: !self.duplicate_address_detection,
             optimistic: self.duplicate_address_detection,
+            // The on-link route that the kernel adds with an address would bypass the gateway.
             noprefixroute: self.subnet_via_gateway,
         };
         // Nomad runs only the plugins of the network, and without lo a pod cannot even reach its own address.
@@ -161,6 +164,7 @@ fn configuration_error(error: netlink::Error) -> Error {
     )
 }
 
+/// Fails with code 7 if a route occurs twice, for which the kernel would only report that it exists.
 fn reject_duplicates(routes: &[route::Route]) -> Result<()> {
     let mut repeated = routes.iter().enumerate();
     match repeated.find(|(index, route)| routes[..*index].contains(route)) {
@@ -196,6 +200,7 @@ pub fn gateway_routes(index: u32, result: &AddResult) -> Vec<route::Route> {
             src: Some(address.ip()),
             ..route::Route::to(subnet::of(*address))
         });
+    // Addresses can share a gateway or a subnet; the first route to each destination is kept.
     let mut routes: Vec<route::Route> = Vec::new();
     for route in to_gateways.chain(to_subnets) {
         if !routes.iter().any(|other| other.dst == route.dst) {

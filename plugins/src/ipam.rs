@@ -77,6 +77,7 @@ impl Ipam {
 
     /// Whether it is the bundled `host-local`, whose leases can be read.
     pub fn has_leases(&self) -> bool {
+        // Trait objects cannot be compared, so the plugin is recognized by its description.
         matches!(self, Self::Bundled(plugin) if plugin.about() == ::ipam::HostLocal.about())
     }
 
@@ -175,6 +176,7 @@ pub fn del(call: &Call) -> Result<()> {
 /// The plugin's error.
 pub fn gc(call: &Call) -> Result<()> {
     if is_interface_plugin(&plugin_type(call)?) {
+        // ADD rejects this configuration, so there is nothing to release.
         return Ok(());
     }
     match Ipam::from_conf(call)? {
@@ -211,6 +213,7 @@ fn is_interface_plugin(name: &str) -> bool {
     INTERFACE_PLUGINS.contains(&without_prefix(name))
 }
 
+/// The standard name of a plugin: each of Heddle's is also installed as `heddle-<type>`.
 fn without_prefix(name: &str) -> &str {
     name.strip_prefix("heddle-").unwrap_or(name)
 }

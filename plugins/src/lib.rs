@@ -105,6 +105,7 @@ const EX_USAGE: u8 = 64;
 pub fn run() -> ExitCode {
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let mut name = plugin_name(&args.next().unwrap_or_default());
+    // If the file name selects nothing, as with `heddle-cni`, the first argument does.
     let is_named_by_file =
         ["cnitool", netavark::DRIVER].contains(&name.as_str()) || find_plugin(&name).is_some();
     if !is_named_by_file {
@@ -129,6 +130,7 @@ pub fn run() -> ExitCode {
 fn run_plugin(name: &str, plugin: &'static dyn Plugin) -> ExitCode {
     let timer = call_metrics::Timer::start();
     let code = cni::run(plugin);
+    // The first ADD with rules after a boot cleans up, once it has printed its result.
     if records::has_saved_first_of_boot() {
         remove_rules_of_earlier_boots();
     }

@@ -24,6 +24,7 @@ pub const COMMAND: &str = "delete-link";
 /// # Errors
 /// The kernel's error.
 pub fn delete(host: &mut Handle, index: u32) -> Result<()> {
+    // The second process outlives the plugin, so an ancestor must wait for it when it ends.
     if orphans::are_collected() {
         // If this fails, or if the second process was killed, the next request deletes the link.
         let _ = delete_in_second_process(index);
@@ -36,6 +37,8 @@ pub fn delete(host: &mut Handle, index: u32) -> Result<()> {
 /// Starts the second process, and returns when the kernel has removed the link or the process has ended. `None` after
 /// any failure, whose cause does not matter: the caller then deletes the link itself.
 fn delete_in_second_process(index: u32) -> Option<()> {
+    // A slot is a locked file. The slots limit the number of such processes; the index only selects the first one to
+    // try.
     let slot = lock::deletion_slot(index)?;
     let mut events = Monitor::links().ok()?;
     #[allow(clippy::disallowed_methods, reason = "it executes this program")]

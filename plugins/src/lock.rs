@@ -73,6 +73,7 @@ impl Lock {
     /// # Errors
     /// As for [`Lock::host_shared`].
     pub fn container(attachment: &Attachment) -> Result<Self> {
+        // One hexadecimal digit of the hash gives 16 files.
         let file = format!(
             "container-{}.lock",
             identity::digest(&attachment.container_id, 1)

@@ -35,6 +35,7 @@ impl Plugin for Loopback {
                 ),
             ));
         }
+        // In a chain, the previous result is passed on unchanged: `lo` is not the pod's interface.
         if let Some(previous) = &call.conf.prev_result {
             return Ok(previous.clone());
         }

@@ -2,6 +2,9 @@
 //!
 //! The rules are in the nftables table `bridge heddle_cni`. The base chain looks up the bridge port in the map `ports`,
 //! which jumps to the chain of this port. That chain accepts frames with the pod's source MAC and drops all others.
+//!
+//! `VerdictMaps` creates and removes the shared chains, and marks each element with its attachment. For a repair after
+//! a reload of the firewall, `describe` lists what ADD has written, without writing it.
 
 use cni::{Call, Result, identity};
 use netlink::Mac;
@@ -25,6 +28,7 @@ const MAPS: VerdictMaps = VerdictMaps {
         key: Type::InterfaceName,
         rule: Expr::input_interface_vmap,
     }],
+    // A port's chain has the name of the port, which begins like that.
     chain_prefix: "veth",
     rules_per_chain: Some(2),
 };

@@ -3,6 +3,9 @@
 //! The base chain of `inet heddle_cni` looks up the source address in `masq4` or `masq6`. The element of a pod jumps to the
 //! chain of its network and subnet, which excludes the subnet itself, multicast, broadcast and link-local destinations, and
 //! masquerades all other packets.
+//!
+//! `VerdictMaps` creates and removes the shared chains, and marks each element with its attachment. For a repair after
+//! a reload of the firewall, `describe` lists what ADD has written, without writing it.
 
 mod reference;
 
@@ -68,6 +71,7 @@ fn entries(call: &Call, addresses: &[IpNetwork]) -> Vec<JumpEntry> {
 /// # Errors
 /// Any error of the kernel.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
+    // Without `prevResult`, there are no keys, and all elements are searched for the attachment's.
     let previous = call.conf.prev_result.as_ref();
     let keys: Option<Vec<_>> =
         previous.map(|result| result.ips.iter().map(|ip| key(ip.address)).collect());

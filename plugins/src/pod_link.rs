@@ -1,5 +1,7 @@
 //! Container interfaces without a host end: created in the pod's network namespace, or moved to it. The kernel deletes
 //! them with the namespace, so GC only has to release addresses.
+//!
+//! A link's *mark* is its alias, `heddle/<network>/<container id>/<ifname>`, by which DEL recognizes it.
 
 use cni::{AddResult, Call, Code, Dns, Error, Result, identity};
 use netlink::link::{self, NewLink};
@@ -110,6 +112,7 @@ impl<'a> PodLinkBuilder<'a> {
             Err(error) if error.is_unknown_link_kind() => {
                 return Err(unsupported_kind(kind, Code::Internal));
             }
+            // `is_busy` also covers errors without an errno, which are not a refusal of the kernel.
             Err(error) if error.errno().is_some() && error.is_busy() => {
                 return Err(Error::new(
                     Code::InvalidConfig,
@@ -118,6 +121,7 @@ impl<'a> PodLinkBuilder<'a> {
                     ),
                 ));
             }
+            // The link may exist although a later request of the batch has failed.
             Err(error) => {
                 undo.push("the pod's link", move || delete(call, kind));
                 return Err(kernel(error));
@@ -151,6 +155,7 @@ impl<'a> PodLinkBuilder<'a> {
     /// As for [`Ipam::allocate`].
     pub fn allocate(&self, undo: &mut Undo<'a>) -> Result<AddResult> {
         match &self.ipam {
+            // The link is the only entry of the result's `interfaces`, and so has index 0.
             Some(ipam) => ipam.allocate(self.call, 0, undo),
             None => Ok(AddResult::default()),
         }
@@ -184,6 +189,7 @@ impl<'a> PodLinkBuilder<'a> {
                 announce: true,
                 mac: None,
             };
+            // There is no host end that the last argument would have to connect.
             interface.configure(&mut self.pod, &result, || Ok(()))?;
         }
         let link = links::require(&mut self.pod, name)?;
@@ -218,6 +224,7 @@ fn delete(call: &Call, kind: &str) -> Result<()> {
     };
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
     let mark = mark(call);
+    // After an interrupted ADD, the link can still have its temporary name.
     for name in [&temporary_name(call), &call.attachment.ifname] {
         let link = pod.link(name).map_err(kernel)?;
         let own = link.filter(|link| match &link.alias {
@@ -261,7 +268,8 @@ fn mark(call: &Call) -> String {
     identity::label(&call.conf.name, &call.attachment, identity::ALIAS_MAX)
 }
 
-/// The link's name until it is in the pod's namespace.
+/// The link's name until it is in the pod's namespace. It is `temp` with the hash of the attachment that a veth host
+/// end has after `veth`.
 fn temporary_name(call: &Call) -> String {
     identity::host_link_name(&call.attachment).replacen("veth", "temp", 1)
 }

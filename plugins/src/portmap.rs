@@ -38,6 +38,7 @@ impl Plugin for Portmap {
         let previous = call.require_prev_result()?;
         if let Some(plan) = Plan::of(call, previous)? {
             undo::on_failure(|undo| {
+                // The record lets a repair restore the rules, and must exist before they do.
                 records::save(call, RulePlugin::Portmap, previous, undo);
                 add(call, &plan, undo)
             })?;
@@ -52,6 +53,7 @@ impl Plugin for Portmap {
         let mut nft = rules::open()?;
         let removed = remove::remove(&mut nft, call);
         failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
+        // The reference plugin may have attached the pod.
         failures.record(reference::remove(&mut nft, call));
         failures.into_result()
     }
@@ -82,6 +84,7 @@ impl Plugin for Portmap {
     }
 }
 
+/// Adds the mappings, enables host ports on 127.0.0.1, and deletes the UDP flows that would bypass the new mappings.
 fn add<'a>(call: &'a Call, plan: &Plan, undo: &mut Undo<'a>) -> Result<()> {
     // Prevents a concurrent DEL from disabling `route_localnet` after the mappings were added.
     let lock = Lock::host_shared()?;

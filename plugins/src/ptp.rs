@@ -66,6 +66,7 @@ impl Plugin for Ptp {
                 "the host end of the pod's veth pair does not exist any more: recreate the pod",
             )
         })?;
+        // `prevResult` is that of the whole chain, and can have the addresses of other interfaces.
         let own = AddResult {
             ips: attachment_ips(call, result).cloned().collect(),
             ..AddResult::default()
@@ -154,10 +155,12 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         pair.host_entry(mtu),
         interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
     ];
+    // These settings write nftables rules. The record lets a repair restore them, and must exist before they do.
     if conf.source_check || conf.ip_masq {
         records::save(call, RulePlugin::Ptp, &result, undo);
     }
     let mut nft = LazyHandle::default();
+    // The conntrack entries of an earlier pod with these addresses are deleted before the new pod can send.
     connections::delete_previous(call, &ipam, &addresses, &mut nft);
     if conf.source_check {
         undo.push("the source check", || {
@@ -165,6 +168,7 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
         });
         source_check::add(nft.open()?, call)?;
     }
+    // The host end is up already, so the last argument has nothing to connect.
     interface.configure(&mut pod, &result, || Ok(()))?;
     if conf.ip_masq {
         undo.push("the masquerade rules", || {
@@ -179,7 +183,7 @@ fn add<'a>(call: &'a Call, conf: &PtpConf, undo: &mut Undo<'a>) -> Result<AddRes
     Ok(result)
 }
 
-/// Describes the rules of a recorded ADD.
+/// Adds the rules of a recorded ADD to the `contents` that the table should have, for a repair.
 ///
 /// # Errors
 /// If the configuration is invalid.

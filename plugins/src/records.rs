@@ -6,6 +6,9 @@
 //! The file name is the attachment's label with `:` for `/`, a dot, and the [`RulePlugin`]. The content is a JSON
 //! object with `containerId`, `ifname`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in
 //! version 1.1.0 of CNI).
+//!
+//! An attachment's *label* is `heddle/<network>/<container id>/<ifname>`, which is also the comment of its rules and
+//! the alias of its host link. The *owner* of a record is that label.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Write};
@@ -107,7 +110,8 @@ fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
     file.write_all(&serde_json::to_vec(&content)?)
 }
 
-/// Whether this process has saved the first record since the boot.
+/// Whether this process has saved the first record since the boot: it had to create the directory, which is below
+/// `/run`.
 pub fn has_saved_first_of_boot() -> bool {
     IS_FIRST_OF_BOOT.load(Ordering::Relaxed)
 }

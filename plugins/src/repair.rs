@@ -6,6 +6,9 @@
 //!  records of ADD ──────────────────────┬─► each plugin describes its rules ─► comparison ─► one transaction for each table
 //!  the runtime's cache, for older pods ─┘
 //! ```
+//!
+//! An attachment's *label* is `heddle/<network>/<container id>/<ifname>`, and marks its rules and its host link. A
+//! *record* is the file that ADD saves before it writes rules.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -68,6 +71,7 @@ impl Outcome {
 pub fn tables() -> Result<Outcome> {
     let mut nft = rules::open()?;
     let mut outcome = Outcome::default();
+    // The source check of an earlier release is converted first, which also fills in the sets that its pods lack.
     source_check::upgrade(&mut nft).map_err(kernel)?;
     for (table, family) in TABLES.into_iter().zip(["bridge", "inet"]) {
         let filled = repair_table(&mut nft, table, &mut outcome);
@@ -125,6 +129,7 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
     let links = records::host_links()?;
     let mut nft = rules::open()?;
     for record in records {
+        // A record is skipped while ADD writes it, after DEL, and if the pod's host links are gone.
         let restored = record.read().and_then(|call| match call {
             Some(call) if records::has_host_links(&call, &links) => {
                 firewall::restore(&mut nft, &call)
@@ -162,6 +167,7 @@ impl Attachments {
         let mut cached = Vec::new();
         for call in cached_calls(Path::new(CACHE_DIR)) {
             if !records::has_host_links(&call, &links) {
+                // The pod has ended without DEL.
                 continue;
             }
             let owner = owner_comment(&call);
@@ -199,6 +205,7 @@ impl Attachments {
     ) -> netlink::Result<()> {
         let mut contents = Contents::read(nft, table, |label| self.exists(label))?;
         for record in &self.records {
+            // A record is skipped while ADD writes it, after DEL, and if the pod's host links are gone.
             let described = record.read().and_then(|call| match call {
                 Some(call) if records::has_host_links(&call, &self.links) => {
                     self.describe(record.kind, &call, &mut contents)

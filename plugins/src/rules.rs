@@ -4,6 +4,10 @@
 //! all attachments with the same rules share, and has the attachment's label as its comment. The number of rules that a
 //! packet passes therefore does not depend on the number of pods. A chain is removed with the last element that jumps to
 //! it, and the table with its last chain.
+//!
+//! An attachment's *label* is `heddle/<network>/<container id>/<ifname>`; `owner` is always such a label. The
+//! *generation* is a number that each nftables transaction of any program changes: a transaction that requires the one
+//! that was read before a decision fails, and is filled again, if the ruleset has changed since.
 
 mod removal;
 
@@ -127,7 +131,7 @@ impl VerdictMaps {
             });
             match added {
                 Err(error) if error.is_already_exists() && replacements < MAX_REPLACEMENTS => {
-                    self.remove_unowned(nft, entries, &owner)?;
+                    self.remove_replaceable(nft, entries, &owner)?;
                     replacements += 1;
                 }
                 outcome => return outcome.map_err(kernel),
@@ -135,7 +139,8 @@ impl VerdictMaps {
         }
     }
 
-    /// Describes what [`Self::add`] adds.
+    /// Adds what `add` would write to the `contents` that a table should have, for a repair. Does nothing for the
+    /// contents of another table.
     pub fn describe(&self, contents: &mut Contents, call: &Call, entries: &[JumpEntry]) {
         if contents.table() != self.table {
             return;
@@ -242,8 +247,14 @@ impl VerdictMaps {
         }
     }
 
-    /// Removes elements with the keys of `entries` that belong to `owner` or to attachments that no longer exist.
-    fn remove_unowned(&self, nft: &mut Handle, entries: &[JumpEntry], owner: &str) -> Result<()> {
+    /// Removes elements with the keys of `entries` that belong to `owner` or to attachments that no longer exist. Fails
+    /// with code 4, without a change, if another existing attachment has one of the keys.
+    fn remove_replaceable(
+        &self,
+        nft: &mut Handle,
+        entries: &[JumpEntry],
+        owner: &str,
+    ) -> Result<()> {
         let keys: Vec<_> = entries
             .iter()
             .map(|entry| (entry.map, entry.key.clone()))
@@ -262,6 +273,7 @@ impl VerdictMaps {
         }
         self.remove_elements(nft, |nft| {
             let mut elements = self.find(nft, &keys)?;
+            // A concurrent call may have replaced an element since it was examined, and that one stays.
             elements.retain(|element| conflicts.contains(element));
             Ok(elements)
         })

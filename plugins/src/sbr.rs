@@ -4,6 +4,9 @@
 //! Each address gets a routing table, with the routes that its interface has in the main table, and a rule that selects the
 //! table. Added rules and routes have the protocol number [`PROTOCOL`]. Routes that were moved from the main table keep their
 //! protocol number, so that DEL can identify them and move them back.
+//!
+//! A *source hint* is a route to a subnet of the pod that stays in the main table, with the pod's address as its
+//! preferred source.
 
 mod conf;
 mod plan;
@@ -52,6 +55,7 @@ impl Plugin for Sbr {
         match pod_netns::open_if_exists(call)? {
             Some(netns) => {
                 let _lock = Lock::container(&call.attachment)?;
+                // After a complete ADD, the rules name all tables, so no further ones are passed.
                 remove(call, &netns, &[])
             }
             None => Ok(()),
@@ -121,6 +125,7 @@ fn add<'a>(
     for route in &moved {
         ignore_missing(pod.execute(vec![route.delete()]))?;
     }
+    // The source hints come last, because they replace routes of the main table that were just deleted.
     execute(&mut pod, source_hints.iter().map(Route::add_path))
 }
 
@@ -145,6 +150,8 @@ fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<()> {
         return Ok(());
     };
     let routes = pod.routes(through(&eth)).map_err(kernel)?;
+    // The attachment's tables are those of its rules and of the routes that sbr has added; an interrupted call may have
+    // left only one of the two.
     let from_rules = rules
         .iter()
         .filter(|rule| rule.protocol == Some(PROTOCOL))
@@ -173,7 +180,8 @@ fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result
         let mut addresses = addresses.iter();
         match addresses.find(|address| address.network.ip() == ip) {
             Some(address) => eth.is_some_and(|eth| eth.index == address.index),
-            // Rules of the reference have no protocol number.
+            // No interface has the address any more. Our rules are known by their protocol number; those of the
+            // reference have none, so `prevResult` must name the address.
             None => {
                 rule.protocol == Some(PROTOCOL)
                     || result.is_some_and(|result| {
@@ -183,6 +191,7 @@ fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result
         }
     };
     let mut rules = pod.rules().map_err(kernel)?;
+    // sbr and the reference only write rules for single addresses. Another protocol number is that of another program.
     rules.retain(|rule| {
         subnet::is_host(rule.source)
             && matches!(rule.protocol, Some(PROTOCOL | UNSPECIFIED_PROTOCOL) | None)

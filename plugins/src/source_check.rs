@@ -6,6 +6,13 @@
 //!
 //! A new interface sends about five IPv6 frames for duplicate address detection and MLD snooping, and the bridge copies each of them to
 //! all ports. These frames are dropped for quiet ports.
+//!
+//! The comment of each element is its *owner*: the attachment's label, `heddle/<network>/<container id>/<ifname>`. A
+//! *note* is stored with a port's element, and has what DEL needs to compute the keys of the others. For a repair after
+//! a reload of the firewall, `describe` lists what ADD has written, without writing it.
+//!
+//! The *generation* is a number that each nftables transaction of any program changes: a transaction that requires the
+//! one that was read before a decision fails, and is filled again, if the ruleset has changed since.
 
 mod exemption;
 mod note;
@@ -199,6 +206,7 @@ impl PodSources<'_> {
     /// The elements that ADD creates, except for that of the ranges: set and key.
     fn all_keys(&self, port: &str, options: PortOptions) -> Vec<(&'static str, Key)> {
         let mut keys = self.keys(port);
+        // The pod may advertise each of its IPv6 sources as the target of a neighbour advertisement.
         let targets = keys.iter().filter(|(set, _)| *set == IPV6);
         let targets: Vec<_> = targets.map(|(_, key)| (TARGETS, key.clone())).collect();
         keys.extend(targets);
@@ -263,6 +271,8 @@ fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<b
         return Ok(false);
     };
     let generation = nft.generation()?;
+    // The first message of a listing is enough to tell whether there is another port. Only closing its socket ends a
+    // listing early, so it gets one of its own.
     let some_ports = Handle::new()?.into_first_elements(TABLE, PORTS)?;
     let mut transaction = Transaction::new(TABLE);
     let is_last_port = matches!(&some_ports[..], [only] if only.key == port_key);
@@ -317,6 +327,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
         if !is_used {
             transaction.require_generation(generation);
             let mut chains = nft.chains(TABLE)?;
+            // The transaction deletes these chains already.
             chains.retain(|chain| !range_chains.contains(&chain.name));
             table::delete(transaction, &chains);
         }
@@ -335,6 +346,7 @@ pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Res
     }
     let mut nft = rules::open()?;
     let port = identity::host_link_name(&call.attachment);
+    // An earlier release may have attached the pod, so only the elements of all releases are required.
     let mut keys = sources.keys(&port);
     if !sources.exemption.ranges.is_empty() {
         keys.push((RANGES, Key::interface(&port)));
@@ -343,6 +355,7 @@ pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Res
         if nft.element(TABLE, set, &key).map_err(kernel)?.is_some() {
             continue;
         }
+        // ADD has skipped an optional check on such a kernel. The port's element is then the first one that is missing.
         if enforcement == Enforcement::Optional && set == PORTS && is_unavailable() {
             return Ok(());
         }

@@ -126,6 +126,7 @@ fn add<'a>(call: &'a Call, conf: &TapConf, undo: &mut Undo<'a>) -> Result<AddRes
     match created {
         Ok(()) => {}
         Err(error) if error.is_already_exists() => return Err(pod_link::name_in_use(call)),
+        // The kernel has no `/dev/net/tun`.
         Err(error) if error.is_not_found() => {
             return Err(unsupported_kind(KIND, Code::Internal));
         }

@@ -109,6 +109,7 @@ fn add<'a>(
         .unwrap_or_else(|| Backup::new(&call.conf.name, &call.attachment));
     sysctls::save(netns, &conf.sysctls, &mut backup)?;
     let host_end = link::save(netns, ifname, &conf.link, &mut backup)?;
+    // The backup is on disk before any change, so that DEL can also revert an interrupted ADD.
     backup.write(&dir, &call.attachment)?;
     undo.push("the pod's settings", move || {
         let mut failures = Failures::default();

@@ -87,6 +87,7 @@ pub fn create<'a>(
         Err(error) if error.is_already_exists() => {
             return Err(already_attached(call, &pair.host_name));
         }
+        // The pair may exist although the request for the alias has failed.
         Err(error) => {
             undo.push("the veth pair", || delete_by_host_end(call).map(drop));
             return Err(new_link("veth", error));
@@ -119,6 +120,7 @@ pub fn host_end(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
 pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<Link>> {
     let is_veth = |link: &Link| link.kind.as_deref() == Some("veth");
     let container_end = pod.link(ifname).map_err(kernel)?.filter(is_veth);
+    // Without the id of another namespace, both ends are in the pod.
     let Some(container_end) = container_end.filter(|link| link.peer_netns_id.is_some()) else {
         return Ok(None);
     };
@@ -126,6 +128,7 @@ pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<
         return Ok(None);
     };
     let host_end = host.link_by_index(index).map_err(kernel)?;
+    // Indexes are unique only within a namespace, so the link must also point back to the container end.
     Ok(host_end.filter(|link| is_veth(link) && link.peer_index == Some(container_end.index)))
 }
 

@@ -87,6 +87,8 @@ impl Plugin for Vrf {
             None => None,
         };
         if let (Some(eth), Some(vrf)) = (&eth, master.filter(is_vrf)) {
+            // The field `vrf` is the VRF's routing table. The interface leaves the VRF, and its routes return to the
+            // main table.
             Member::read(&mut pod, eth, vrf.vrf)?.set_vrf(&mut pod, None)?;
             return remove_if_unused(&mut pod, &vrf.name);
         }
@@ -157,6 +159,8 @@ fn add<'a>(call: &'a Call, conf: &'a Conf, netns: &'a Netns, undo: &mut Undo<'a>
         // The ADD is repeated.
         return Ok(());
     }
+    // The interface is in no VRF yet. The move deletes its addresses and routes, so they are read first, also for the
+    // undo.
     let member = Member::read(&mut pod, &eth, None)?;
     let before = member.clone();
     undo.push("the interface's routes", move || {
@@ -195,6 +199,7 @@ fn find_or_create<'a>(
     if matches!(&created, Err(error) if error.is_unknown_link_kind()) {
         return Err(unsupported_kind(KIND, Code::Internal));
     }
+    // The VRF may exist although the request for its alias has failed.
     undo.push("the VRF", move || {
         let mut pod = Handle::in_netns(netns).map_err(kernel)?;
         remove_if_unused(&mut pod, &conf.name)

@@ -51,7 +51,7 @@ impl ElectorList {
                 continue;
             };
             // If the new list gives this address to another node, the previous seat is renamed to its holder's transit
-            // address.
+            // address. That address follows from the key, so both holders have an entry in `by_seat`.
             if !holders.admits(*seat, holder) {
                 seat.set_ip(holder.address(Lane::ANY));
             }
@@ -239,6 +239,7 @@ impl Election {
         if !self.depends_on(written) {
             return;
         }
+        // List 0 is that of the configuration, and follows any edit.
         if self.list.number == 0 {
             self.list.set_addresses(addresses);
         } else {
@@ -261,6 +262,8 @@ impl Election {
     /// Continues with a list if it is newer and valid; returns whether it was. The votes for the next list start
     /// afresh. `written` is the current text of the configuration.
     pub fn adopt(&mut self, list: &ElectorList, written: &[String]) -> bool {
+        // The list comes from a peer, so its size is checked too. It has the holders of two lists: its own and the
+        // previous one.
         let is_newer = list.number > self.list.number
             && is_valid_list(&list.addresses)
             && list.previous.len() <= MAX_ELECTORS

@@ -13,6 +13,9 @@
 //! After a handover, a slot can be *contested*: the copies name several owners, of which at most one has a majority.
 //! None of them is answered, and all other nodes are denied, until the others have given the slot up or the quarantine
 //! is over.
+//!
+//! An owner is known by its name, its key and its *instance*, the random number of its installation. It numbers its
+//! processes by *sessions*, and its requests for a slot by *attempts*. A *handover* copies the grants to new electors.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -58,6 +61,7 @@ impl Elector {
     /// Starts with stored or copied grants, and keeps the newest one of each owner. Their quarantine starts again,
     /// because the time of the last claim is unknown.
     pub fn new(grants: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
+        // All grants begin as contested, and `settle` moves out those that are alone in their slot.
         let mut elector = Self {
             grants: BTreeMap::new(),
             contested: newest_of_each_owner(grants),
@@ -116,6 +120,7 @@ impl Elector {
         now: Duration,
     ) -> (Decision, &'static str) {
         let is_of_claimant = |grant: &Grant| is_owner(grant, &claim.owner, claim.instance, key);
+        // Contested grants expire together, because no claim confirms them.
         if now.saturating_sub(self.contested_since) > self.quarantine {
             self.contested.retain(|grant| grant.is_kept);
         }
@@ -149,6 +154,8 @@ impl Elector {
         let mut reason = "the slot was free";
         if let Some(UncontestedGrant { grant, last_claim }) = self.grants.get_mut(&claim.slot) {
             if is_of_claimant(grant) {
+                // Any other claim of the owner replaces the grant below, so that the new attempt, session or key is
+                // stored.
                 let is_repetition = grant.attempt == claim.attempt
                     && grant.session == claim.session
                     && grant.key == key;
@@ -232,7 +239,8 @@ impl Elector {
         self.grants().count() != before
     }
 
-    /// Moves each grant that is the only one of its slot from `contested` to `grants`.
+    /// Moves each grant that is the only one of its slot from `contested` to `grants`. Its quarantine continues from
+    /// `contested_since`, because no claim has confirmed it since.
     fn settle(&mut self) {
         let mut grants = std::mem::take(&mut self.contested);
         grants.sort_by_key(|grant| grant.slot);

@@ -24,7 +24,7 @@ pub enum RotationPhase {
     Complete,
 }
 
-/// A phase of a rotation.
+/// A phase of a rotation. Steps are ordered by their fields: generation, then fingerprint, then phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Step {
     /// Higher than that of the last rotation that the initiator knew.
@@ -74,6 +74,7 @@ impl Keyring {
     /// The keys in force after a start. A configured key that the stored rotation has replaced stands for the keys of
     /// that rotation. If the configuration has no such key, the rotation is forgotten.
     pub fn new(configured: &[Key], rotation: Option<Rotation>) -> Self {
+        // A rotation without keys, which only a damaged file has, replaces nothing.
         let replaces = |rotation: &Rotation, key: &Key| {
             rotation.replaced.contains(&key.fingerprint()) && !rotation.keys.is_empty()
         };
@@ -126,6 +127,7 @@ impl Keyring {
         if Some(step) <= self.step() || key.fingerprint() != step.fingerprint {
             return false;
         }
+        // Only the last phase drops keys, so `dropped` matters only there.
         let former = match (step.phase, dropped) {
             (RotationPhase::Added | RotationPhase::Used, _) => self.former().to_vec(),
             (RotationPhase::Complete, DroppedKeys::Discard) => Vec::new(),

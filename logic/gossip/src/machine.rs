@@ -14,6 +14,10 @@
 //! | seat | an address in the numbered list of electors; its *holder* is the node with a certain key |
 //! | session | the number of one process of a node |
 //! | round | the periodic work, about once a second |
+//! | rest | the pause between the rounds of an idle node |
+//! | removal | the permanent exclusion of a node's key from the cluster |
+//! | probation | the first seconds of a node that has started at another address, and so may be a clone |
+//! | hidden node | a node behind NAT that other sites cannot dial |
 
 mod automatic_electors;
 mod discovery;
@@ -215,8 +219,11 @@ impl Machine {
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
+        // The sender may use its name. It may have replaced an earlier installation, and its datagram shows that it
+        // runs.
         self.follow_reinstallation(&sender, now);
-        self.end_check(&sender, None, now);
+        let time_of_answered_ping = None;
+        self.end_check(&sender, time_of_answered_ping, now);
         self.refresh_verified_address(&sender, now);
         match Message::decode_with_summary(&datagram.payload) {
             Ok(_) if self.has_left => {}
@@ -296,8 +303,8 @@ impl Machine {
         self.malformed
     }
 
-    /// Applies new addresses of the configured electors. The list in force follows them only until a command has
-    /// replaced it.
+    /// Applies new addresses of the configured electors, and contacts them at once. The list in force follows them only
+    /// while it is list 0, the one of the configuration.
     fn set_configured_electors(&mut self, electors: Vec<SocketAddr>, now: Time) {
         if self.election.list.number == 0 {
             self.owner.set_electors(electors.clone());
@@ -394,6 +401,7 @@ impl Machine {
     /// Stores the records that are new to this node, and forwards them with the next updates.
     fn handle_updates(&mut self, sender: &Sender, records: Vec<Record>, now: Time) {
         for record in records {
+            // Any record may reveal that this host was a node before, and has lost its state.
             self.notice_predecessor(&record, now);
             let name = record.node.name.clone();
             let is_new = self.merge_record(record, Liveness::Alive, sender, now);
@@ -405,6 +413,8 @@ impl Machine {
 
     /// Stores the sender's own record, and answers with the records of the buckets whose hashes differ.
     fn handle_digest(&mut self, sender: &Sender, record: Record, buckets: &Buckets, now: Time) {
+        // The source is pinged even if the record is then rejected for it: the ping tells a sender behind NAT at which
+        // address it is seen.
         self.test_source(&record, sender, now);
         if sender.name != record.node.name || !is_accepted(&record, sender, now) {
             self.malformed += 1;
@@ -419,7 +429,7 @@ impl Machine {
     }
 
     /// Processes [`Message::Records`]: stores the records, sends the `wanted` buckets in return, and sends another
-    /// digest if the sender has more.
+    /// digest if the sender has more. `wanted` has bit n set for bucket n.
     fn handle_records(
         &mut self,
         sender: &Sender,
@@ -430,6 +440,7 @@ impl Machine {
     ) {
         let mut has_new = false;
         for (record, is_down) in records {
+            // Any record may reveal that this host was a node before, and has lost its state.
             self.notice_predecessor(&record, now);
             let liveness = if is_down {
                 Liveness::Down
@@ -444,6 +455,7 @@ impl Machine {
         };
         let address = record.address;
         self.send_buckets(address, wanted, AnswerKind::Final);
+        // Without a new record, another digest could repeat the same exchange for ever.
         if has_more && has_new {
             self.send(address, &self.records.digest());
         }
@@ -568,7 +580,9 @@ impl Machine {
         if !self.is_local(address) {
             return false;
         }
-        // The local address of a node behind NAT may also be that of a node in another site.
+        // The address is a local one, but not the one in this node's record. If the record has the first endpoint, no
+        // NAT is involved. Otherwise a node in another site may have the same address: it means this node only if no
+        // member publishes it, and never for a hidden node.
         match own.reach() {
             Reach::Local if own.address == own.local_address() => true,
             Reach::Local | Reach::Public(_) => self
@@ -680,6 +694,7 @@ impl Machine {
 
     /// When a majority last confirmed the claim, in ms since the epoch.
     fn last_majority_wall(&self, now: Time) -> Option<u64> {
+        // The monotonic clock and `confirmed_at` both count from the start of this process.
         let process_start_micros = now.wall.as_micros() as i64 - now.monotonic.as_micros() as i64;
         let confirmed_micros = process_start_micros + self.owner.confirmed_at()?;
         // A time before the epoch is stored as unknown. That is safe: an unknown age never counts as a confirmation.

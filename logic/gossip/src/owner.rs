@@ -20,6 +20,10 @@
 //! ```
 //! A held claim is *kept* once a majority has promised that its grant does not expire, and is then never fenced.
 //! `docs/develop/gossip.md` shows why two owners never assign addresses of the same slot.
+//!
+//! A *slot* is the index of a node CIDR. Each request for one is a numbered *attempt*. The *quarantine* is the time for
+//! which an elector reserves a slot after the owner's last claim. A *removal* excludes a node for good, and may take
+//! its slot away.
 
 mod answers;
 pub mod slot_order;
@@ -189,6 +193,7 @@ impl Owner {
             electors_since: Duration::ZERO,
             settings,
         };
+        // A slot that the cluster CIDR no longer has is dropped.
         if let Some(stored) = stored.filter(|stored| stored.claim.slot < owner.settings.slots) {
             owner.restore(stored, now);
         }
@@ -253,7 +258,8 @@ impl Owner {
             && (self.is_kept || self.usable_until().is_some_and(|until| now <= until))
     }
 
-    /// Whether no majority has answered the last three claims of the held slot.
+    /// Whether no majority has answered the last three claims of the held slot. The limit is four intervals, which
+    /// leaves room for the jitter of three.
     pub fn is_confirmation_overdue(&self, now: Duration) -> bool {
         let silence = now.saturating_sub(self.majority_at().unwrap_or(self.electors_since));
         self.claim().is_some() && silence > 4 * self.confirmation_interval()
@@ -332,7 +338,9 @@ impl Owner {
         }
     }
 
-    /// Processes an elector's answer. Ignores answers to anything but the current attempt.
+    /// Processes the answer of the elector with the node name `elector`. `of` is the claim as the elector has returned
+    /// it, with the elector's address, and with its promise in `terms.keep`. Ignores answers to anything but the
+    /// current attempt.
     pub fn handle_answer(
         &mut self,
         elector: &str,
@@ -366,7 +374,8 @@ impl Owner {
     }
 
     /// Continues with the next list. A confirmation stays valid, because the new electors copy the grants; other
-    /// answers are void.
+    /// answers are void. Returns the releases if a request is given up. The caller then repeats the claim of a held
+    /// slot, once the new electors have the grants.
     pub fn change_electors(&mut self, electors: Vec<SocketAddr>, now: Duration) -> ElectorMessages {
         if self.claim().is_some() {
             self.stored_at = self.confirmed_at();
@@ -443,6 +452,7 @@ impl Owner {
         let electors = self.settings.electors.len();
         let denials = self.answers.denials();
         let is_majority_impossible = denials > electors.saturating_sub(self.majority());
+        // Answers to a claim that was sent too long ago would give a slot that is fenced at once.
         let is_confirmed = self
             .majority_at()
             .is_some_and(|at| now <= at + self.settings.quarantine / 2);
@@ -487,7 +497,8 @@ impl Owner {
     }
 
     /// Updates whether the claim is kept. That begins with the promises of a majority, and ends with one grant without
-    /// a promise: that elector may have returned to a release that knows none.
+    /// a promise: that elector may have returned to a release that knows none. The claims before `held_since` have
+    /// requested no promise, so their answers do not count.
     fn update_promise(&mut self) {
         let is_promised = self.is_kept || self.answers.promises() >= self.majority();
         let is_kept = is_promised && !self.answers.lacks_promise(self.held_since);

@@ -1,4 +1,8 @@
 //! The record that a node publishes, and the hashes that compare records.
+//!
+//! A *session* is the number of one process of a node, and a *slot* the index of its node CIDR. A *digest* has one hash
+//! for each bucket of records. A *transit address* follows from a node's key, and is published by a node that other
+//! sites cannot dial.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -83,6 +87,7 @@ impl Record {
     /// address, or the public address of a router.
     pub fn reach(&self) -> Reach {
         match self.address.ip() {
+            // A release without roaming has neither public nor transit addresses.
             ip if self.node.endpoints.contains(&ip) || !self.supports_roaming() => Reach::Local,
             ip if transit::PREFIX.contains(ip) => Reach::Hidden,
             ip => Reach::Public(ip),

@@ -108,6 +108,8 @@ impl RecordStore {
         if new == self.own {
             return false;
         }
+        // A session is one process of the node. With a new one, the caller has set its first version, and the record is
+        // newer anyway.
         if new.session == self.own.session {
             new.version = new.version.saturating_add(1);
         }
@@ -127,7 +129,8 @@ impl RecordStore {
             && known.is_none_or(|known| known.stamp() < record.stamp())
     }
 
-    /// Stores another node's record in place of the known one, and updates the hash of its bucket.
+    /// Stores another node's record in place of the known one, and updates the hash of its bucket. The caller has
+    /// checked its signature, and that it should replace the known one.
     pub fn insert(&mut self, record: Record) {
         let old = self.others.get(&record.node.name);
         self.buckets[record.bucket()] ^= record.hash() ^ old.map_or(0, Record::hash);
@@ -194,7 +197,8 @@ impl RecordStore {
     }
 
     /// The records of the buckets in `mask`, in a bounded number of datagrams. Starts at a random bucket, so that
-    /// repeated answers eventually cover all buckets.
+    /// repeated answers eventually cover all buckets. In `mask`, bit n stands for bucket n. Each record is paired with
+    /// whether `is_down` is true for its name.
     pub fn answer(
         &self,
         mask: u64,
@@ -221,7 +225,8 @@ impl RecordStore {
                 more: false,
             });
         }
-        // Only the last datagram asks for anything.
+        // Only the last datagram asks for anything. A bucket that was cut off is not requested: `more` makes the
+        // receiver send another digest for it.
         let wanted = match kind {
             AnswerKind::WithRequest => packed.complete_buckets,
             AnswerKind::Final => 0,

@@ -7,6 +7,9 @@
 //! The additional data, which are authenticated but not sent, are the version, a hash of the cluster's identity, and
 //! the address of the receiver. A datagram is therefore useless in another cluster with the same key, or if it is sent
 //! to another node. The sender signs additional data, header and payload.
+//!
+//! A *session* is the number of one process of a node, higher for each later one. The *counter* numbers the datagrams
+//! of a session.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -345,6 +348,7 @@ impl Seal {
         let body = self.decrypt(datagram, &[UNSIGNED_VERSION]).ok()?;
         let ((sender, session, counter), _payload) =
             postcard::take_from_bytes::<(String, u64, u64)>(&body).ok()?;
+        // The default key stands for the missing one.
         let window = self
             .senders
             .entry((PublicKey::default(), sender.clone()))
@@ -379,6 +383,7 @@ impl Seal {
 /// result is noise, so any error means no.
 fn reveals_header(cipher: &XChaCha20Poly1305, nonce: &[u8; NONCE_BYTES], sealed: &[u8]) -> bool {
     let mut body = sealed.to_vec();
+    // The additional data only affect the tag, which is ignored, so none are passed.
     let revealed = cipher.encrypt_in_place(&XNonce::from(*nonce), &[], &mut body);
     let header = postcard::take_from_bytes::<HeaderFields<'_>>(&body);
     revealed.is_ok() && header.is_ok_and(|((sender, ..), _payload)| !sender.is_empty())

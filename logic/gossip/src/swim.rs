@@ -3,6 +3,9 @@
 //! Each method passes an event to foca, which queues its timers, notifications and messages in `runtime`. `drain` then
 //! schedules the timers and returns the messages to the caller. The state of the members is copied from foca only by
 //! [`Swim::refresh`]. A process is known by an [`Identity`], whose *generation* orders the identities of one node.
+//!
+//! The `id` of a member is the hash of its name. Within a generation, a process raises its *incarnation* to refute a
+//! suspicion. A *rest* is a pause in the periodic work of an idle node.
 
 mod codec;
 
@@ -28,11 +31,13 @@ use crate::record::Identity;
 impl foca::Identity for Identity {
     type Addr = u64;
 
-    /// [`Swim::rejoin`] renews the identity.
+    /// Foca must not renew the identity by itself: `Swim::rejoin` does, with the generation that others have reported.
     fn renew(&self) -> Option<Self> {
         None
     }
 
+    /// Foca keeps one identity for each such value. It is the id, and not the socket address, so that a node stays the
+    /// same member when it moves.
     fn addr(&self) -> u64 {
         self.id
     }
@@ -166,6 +171,7 @@ impl Swim {
     /// Whether a probe is failing, or a change of a member has yet to be spread or read.
     pub fn is_busy(&self) -> bool {
         let has_news = self.stale || self.foca.updates_backlog() > 0;
+        // Without a running member, the news cannot be spread, and must not prevent a rest for ever.
         self.has_missed_reply || (has_news && !self.active.is_empty())
     }
 
@@ -348,6 +354,7 @@ impl Swim {
 
     /// Notifies some members that this process exits.
     pub fn leave(&mut self, now: Duration) -> SwimMessages {
+        // Foca reports a process that leaves as declared down. The flag keeps `drain` from rejoining then.
         self.has_left = true;
         let result = self.foca.leave_cluster(&mut self.runtime);
         log_failure("leave", result);
@@ -478,6 +485,7 @@ impl Swim {
     /// Takes what foca has queued: reacts to its notifications, schedules its timers, and returns its messages.
     fn drain(&mut self, now: Duration) -> SwimMessages {
         while let Some(note) = self.runtime.to_notify() {
+            // `Active` only says that this process has joined. Any other notification may come with a changed member.
             self.stale |= !matches!(note, OwnedNotification::Active);
             // `Defunct` means that others have declared this process down.
             if matches!(note, OwnedNotification::Defunct) && !self.has_left {

@@ -3,6 +3,10 @@
 //! [`Gossip::handle`] lets the [`Seal`] decrypt a datagram, passes its content or any other input to the [`Machine`],
 //! and encrypts the datagrams among the outputs. Datagrams that cannot be opened are counted, and their senders are
 //! remembered for the diagnosis.
+//!
+//! A datagram is *sealed* for one address of its receiver, and cannot be opened with another one. A *sighting* is an
+//! address by which a peer knows this node, but which this node does not have, as behind NAT. A *seat* is an address in
+//! the list of electors; it is *unbound* until an elector has answered for it.
 
 mod members;
 
@@ -125,6 +129,8 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
+        // A member that has missed a rotation still encrypts with a former key. Its datagram only gets it the current
+        // one.
         if let Input::Datagram { from, bytes } = &input {
             let answer = self.answer_former_key(*from, bytes, now);
             if let Some(outputs) = answer {

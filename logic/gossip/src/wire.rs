@@ -5,6 +5,10 @@
 //! ```
 //! Postcard encodes neither names nor types, so the order of all fields and variants is part of the protocol. What
 //! later releases have added follows the message, where earlier releases ignore it.
+//!
+//! A *slot* is the index of a node CIDR, which an owner *claims* and the electors *grant*. The lists of electors are
+//! numbered; list 0 is that of the configuration, whose claims and answers have no number, as in the first releases.
+//! The *holders* of a list are the keys of its electors.
 
 use std::net::SocketAddr;
 
@@ -255,7 +259,8 @@ mod fixed_width {
 }
 
 impl Message {
-    /// Whether the message must not be sent before the sender's state is on disk.
+    /// Whether the message must not be sent before the sender's state is on disk. Its receiver relies on an attempt, a
+    /// grant, a vote or a key, which a crash of the sender must not undo.
     pub fn requires_store(&self) -> bool {
         matches!(
             self,

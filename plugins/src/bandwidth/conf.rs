@@ -110,6 +110,7 @@ fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBuc
         )));
     }
     let rate = rate / 8;
+    // The default applies to an absent key (0), and to the runtimes' placeholder or anything above it.
     let burst = match burst {
         0 | UNSPECIFIED_BURST.. => (rate / 1000 * DEFAULT_BURST).max(MIN_DEFAULT_BURST),
         bits => (bits / 8).max(1),

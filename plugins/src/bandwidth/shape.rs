@@ -38,6 +38,7 @@ pub fn apply(
         return Ok(None);
     };
     let ifb = create_ifb(host, &ifb_name(call), link.mtu)?;
+    // The alias names the attachment, so that GC can find a leftover device.
     let alias = veth::alias(&call.conf.name, &call.attachment);
     let mut batch = vec![
         link::set_alias(ifb.index, &alias),
@@ -59,6 +60,7 @@ pub fn apply(
     }
 }
 
+/// Creates the `ifb` device, still down, and keeps the kernel from giving it an IPv6 link-local address.
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
     let ifb = Ifb { name, mtu };
     let created = host.execute(vec![ifb.request(), link::disable_address_generation(name)]);

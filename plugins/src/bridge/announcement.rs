@@ -1,4 +1,7 @@
 //! The MAC of the container interface, and the announcement of its addresses to neighbours that may know them with another one.
+//!
+//! An *announcement* is a gratuitous ARP or an unsolicited neighbour advertisement. With `macFromAddress`, the MAC is
+//! derived from an address, so the next pod with that address has the same one and needs none.
 
 use std::net::IpAddr;
 
@@ -47,6 +50,7 @@ impl Announcement {
         };
         let had_other_mac = neighbours::record(addresses, lasting_origin);
         let is_stale = |address: &IpAddr| {
+            // A MAC that is not derived from an address is most likely not that of the previous pod.
             let Some(mac) = derived_mac else {
                 return true;
             };

@@ -1,4 +1,7 @@
 //! CHECK of the bridge, the port and the gateway addresses on the host.
+//!
+//! The *source check* drops frames with other sources than the pod's MAC and addresses; an *exemption* allows further
+//! ones.
 
 use cni::{AddResult, Call, Result, identity};
 use netlink::{Handle, Link, Mac};
@@ -38,6 +41,7 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         up: !conf.disable_container_interface,
     };
     let (_, eth) = compare(call, &expected_result, expected)?;
+    // With an access VLAN, the gateway addresses are on another interface than the bridge, and are not checked.
     if conf.is_gateway && conf.vlans.access.is_none() {
         check_gateways(&mut host, conf, &bridge, result)?;
     }

@@ -219,6 +219,7 @@ impl BridgeConf {
             mtu: keys::mtu(raw.mtu, "that of the default route's link")?,
             hairpin: raw.hairpin_mode,
             promisc: raw.promisc_mode,
+            // NetworkPolicies need isolated ports if netfilter does not see the frames that the bridge forwards.
             isolated: raw.port_isolation
                 || (raw.policy_socket.is_some() && new_pod::needs_isolated_port()),
             subnet_via_gateway: raw.routing_key().is_some(),
@@ -229,6 +230,7 @@ impl BridgeConf {
             exemption,
             mac_from_address: raw.mac_from_address,
             multicast_snooping: raw.multicast_snooping,
+            // An absent rate is read as 0.
             clsact: raw.clsact && call.conf.parse_key::<u64>(&EGRESS_RATE)? == 0,
             duplicate_address_detection: raw.enable_dad,
             disable_container_interface: raw.disable_container_interface,
@@ -263,6 +265,7 @@ impl BridgeConf {
         if self.ip_masq {
             needed.push(features::MASQUERADE);
         }
+        // Only the daemon configures a status file, and it connects the nodes by the overlay.
         if self.status_file.is_some() {
             needed.extend(features::OVERLAY);
         }
@@ -282,6 +285,7 @@ impl BridgeConf {
     }
 }
 
+/// Validates `vlan`; 0, as for an absent key, means no access VLAN.
 fn access_vlan(value: i64) -> Result<Option<u16>> {
     match value {
         0 => Ok(None),

@@ -51,13 +51,15 @@ pub fn ensure<'a>(
     lock: Lock,
     undo: &mut Undo<'a>,
 ) -> Result<(BridgeDevice, Lock)> {
-    // With the shared lock, concurrent calls could assign different MACs to a bridge without one.
+    // The shared lock is sufficient only for a bridge that has a MAC: concurrent calls could assign different ones to a
+    // bridge without.
     let found = host.link(&conf.bridge).map_err(kernel)?;
     if let Some(link) = found.filter(|link| assigned_mac(link).is_some()) {
         return Ok((adapt(host, call, conf, link)?, lock));
     }
     drop(lock);
     let lock = Lock::host_exclusive()?;
+    // Another call may have created the bridge while this one held no lock.
     let device = match host.link(&conf.bridge).map_err(kernel)? {
         Some(link) => adapt(host, call, conf, link)?,
         None => {
@@ -120,6 +122,8 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
     }
     let mac =
         assigned_mac(&link).unwrap_or_else(|| Mac::from(identity::mac(&call.attachment, "bridge")));
+    // `create` has fixed the MAC of our own bridge. Whether that of another bridge is fixed cannot be seen, so it is
+    // set again.
     if !is_own || link.mac != Some(mac) {
         // As in `create`: otherwise pods lose their gateway when the port with the lowest MAC is deleted.
         changes.push(link::set_mac(link.index, mac));
@@ -177,6 +181,7 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         name: link.name,
         mac,
         mtu,
+        // Snooping is on by the kernel's default.
         multicast_snooping: conf.multicast_snooping.unwrap_or(true),
     })
 }

@@ -127,7 +127,7 @@ impl Gateways {
         if self.required.is_empty() {
             return Ok(None);
         }
-        // The daemon decides what else a node of a cluster forwards.
+        // A status file means that the daemon runs on this node, and decides what else the node forwards.
         if conf.status_file.is_some() {
             forwarding::enable_from(&bridge.name)?;
         } else {
@@ -160,6 +160,7 @@ impl Gateways {
         if conf.force_address {
             requests.extend(self.conflicts().map(|old| address::delete(index, old)));
         }
+        // Duplicate address detection would keep an IPv6 gateway unusable for about a second.
         let flags = address::Flags {
             nodad: true,
             ..Default::default()
@@ -181,6 +182,7 @@ impl Gateways {
                 .iter()
                 .map(|required| address::add(index, *required, flags)),
         );
+        // Each request is sent alone, so that an ignored error cannot hide that of another one.
         for request in requests {
             match host.execute(vec![request]) {
                 // A concurrent ADD has made the same change.

@@ -1,5 +1,9 @@
 //! The networks of a new container (configuration key `networkSocket`). A container that is only in the default network
 //! needs no daemon, unless the kernel's rules still give other networks to its address.
+//!
+//! A *network* is a named group of containers that may reach each other; the daemon writes the rules that isolate them.
+//! An *admission* is the request to the daemon that returns when those rules are in force. The rules rely on the
+//! *source check*, which keeps a container from using other addresses.
 
 use std::net::IpAddr;
 
@@ -52,6 +56,8 @@ pub fn admit(
     let Some(socket) = &conf.network_socket else {
         return Ok(None);
     };
+    // A file beside the socket lists the addresses to which the kernel's rules may give other networks than the default
+    // one.
     let ruled = admission::ruled_addresses(socket)?;
     if ruled.is_empty() && networks.are_default() {
         return Ok(None);
@@ -59,6 +65,7 @@ pub fn admit(
     let existing = Handle::in_netns(netns)
         .and_then(|mut pod| pod.addresses(None))
         .map_err(kernel)?;
+    // The container has addresses in the same subnets if it is attached already by another interface.
     let earlier: Vec<IpAddr> = existing
         .iter()
         .map(|address| address.network.ip())
@@ -66,6 +73,8 @@ pub fn admit(
         .collect();
     let is_additional = !earlier.is_empty() || networks.are_internal();
     let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
+    // The default network needs the daemon only if the rules still have other networks for one of the container's
+    // addresses.
     let mut all_addresses = addresses.iter().chain(&earlier);
     let needs_admission =
         !networks.are_default() || all_addresses.any(|address| ruled.contains_key(address));

@@ -1,4 +1,7 @@
 //! The host end of the veth pair as a port of the bridge: its settings, its VLANs and its forwarding state.
+//!
+//! The *source check* drops frames with other sources than the pod's MAC and addresses. The *fast path* is the daemon's
+//! eBPF programs, which attach to the port's `clsact`.
 
 use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
@@ -51,8 +54,8 @@ pub fn create<'a>(
         // A kernel without this queueing discipline has no fast path either.
         ignore_missing(host.execute(vec![tc::add_clsact_qdisc(index)]))?;
     }
-    // The bridge receives all packets of the port. Otherwise the kernel adds an address and three routes to it, whose number makes
-    // each change of a link slower.
+    // The bridge receives all packets of the port. Otherwise the kernel adds an address and three routes to it, whose
+    // number makes each change of a link slower. A kernel without IPv6 lacks the sysctl.
     let key = format!("net/ipv6/conf/{}/disable_ipv6", pair.host_name);
     ignore_missing(sysctl::set(&key, "1"))?;
     Ok(pair)
@@ -77,9 +80,12 @@ pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOp
         mode.is_ok_and(|mode| mode == "2" || mode == "3")
     };
     PortOptions {
+        // A quiet port loses its frames for duplicate address detection and MLD snooping, so neither may be in use.
         is_quiet: conf.multicast_snooping == Some(false)
             && !is_snooping
             && !conf.duplicate_address_detection,
+        // A strict port may use only the link-local address that is derived from its MAC. Otherwise the pod could take
+        // that of a router: of another gateway than the bridge, of a route's next hop, or of the bridge itself.
         is_strict: !conf.is_gateway
             || routes
                 .iter()

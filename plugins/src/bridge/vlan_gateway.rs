@@ -65,6 +65,7 @@ fn create(host: &mut Handle, bridge: &BridgeDevice, vlan: u16, name: &str) -> Re
         .map(|vlan| link::PortVlan::delete(index, vlan.id))
         .collect();
     batch.push(link::PortVlan::add_pvid(index, vlan));
+    // The alias marks a device that Heddle has created for all pods.
     batch.push(link::set_alias(index, MARK));
     batch.push(link::set_up(gateway));
     host.execute(batch).map_err(kernel)?;

@@ -1,5 +1,8 @@
 //! firewalld over D-Bus: makes the pod's addresses sources of a zone, so that firewalld forwards the packets that the zone
 //! accepts.
+//!
+//! firewalld does not know to which pod a source belongs, so `source_owners` records the attachment's *label*,
+//! `heddle/<network>/<container id>/<ifname>`, for each address.
 
 use std::io;
 use std::net::IpAddr;
@@ -28,6 +31,7 @@ pub fn add(nft: &mut Handle, call: &Call, conf: &FirewallConf, addresses: &[IpAd
     let Some(mut firewalld) = Firewalld::for_backend(conf.backend)? else {
         return Ok(());
     };
+    // The owner is recorded first, so that DEL finds each source even after an interrupted ADD.
     source_owners::record(nft, &rules::owner_comment(call), addresses)?;
     for address in addresses {
         let reply = firewalld.call_zone("addSource", &[&conf.zone, &source(*address)])?;

@@ -8,6 +8,10 @@
 //! FORWARD first jumps to `HEDDLE-FORWARD`, which accepts packets from the pod and replies to it, after the administrator's
 //! chain (`iptablesAdminChainName`). Last, it jumps to `HEDDLE-HOSTPORTS`, which accepts connections to published ports that
 //! no rule of the administrator has dropped.
+//!
+//! The comment of a pod's rule is its attachment's *label*, `heddle/<network>/<container id>/<ifname>`. The
+//! *generation* is a number that each nftables transaction of any program changes: a transaction that requires the one
+//! that was read before a decision fails, and is filled again, if the ruleset has changed since.
 
 use std::net::IpAddr;
 
@@ -43,6 +47,7 @@ pub fn add(
     conf: &FirewallConf,
     addresses: &[IpNetwork],
 ) -> Result<()> {
+    // A repeated ADD replaces the rules of the first one.
     remove(nft, call)?;
     let owner = rules::owner_comment(call);
     for (table, ips) in by_table(addresses) {
@@ -220,6 +225,7 @@ fn fill_removal(
         }
         is_changed |= !owned.is_empty() || others.is_empty();
     }
+    // FORWARD stays while one of our chains remains, or while any chain of the table has the policy DROP.
     let is_used = |chain: &ChainInfo| CHAINS.contains(&&*chain.name) || chain.drops;
     if is_changed && !remaining.iter().any(is_used) {
         delete_empty_forward(nft, table, transaction, &remaining)?;
@@ -303,6 +309,7 @@ pub fn check(
                 .filter(|name| **name == chain)
                 .count();
             let is_reached = forward.iter().any(|rule| jumps_to(rule, chain));
+            // More rules are fine: ADD also jumps to `CNI-ADMIN` if that chain exists without being configured.
             if count < expected || (expected > 0 && !is_reached) {
                 return Err(check_failed(format!(
                     "the host's FORWARD chain does not accept the pod's packets: chain {chain} has {count} of {expected} rules, or FORWARD does not jump to it"

@@ -7,6 +7,9 @@
 //! The base chain `firewall` of `inet heddle_cni` looks up the destination address in a map; the element of a pod with a
 //! policy jumps to the chain of its bridge and policy. The set `firewall_bridges` contains all bridges that have such a
 //! chain.
+//!
+//! `VerdictMaps` creates and removes the shared chains, and marks each element with its attachment. For a repair after
+//! a reload of the firewall, `describe` lists what ADD has written, without writing it.
 
 use cni::{AddResult, Call, Error, Result, identity};
 use ipnetwork::IpNetwork;
@@ -87,6 +90,7 @@ pub fn add(
         return Ok(());
     }
     MAPS.add(nft, call, &entries(conf, policy, bridge, addresses))?;
+    // The bridge gets a transaction of its own, because an earlier pod has usually added it, which is no error.
     let mut transaction = Transaction::new(TABLE);
     transaction.add_elements(BRIDGES, &[Key::interface(bridge).into()]);
     ignore_existing(nft.commit(&transaction))
@@ -131,6 +135,7 @@ fn entries(
 /// # Errors
 /// Any error of the kernel.
 pub fn remove(nft: &mut nft::Handle, call: &Call) -> Result<()> {
+    // Without keys, all elements are searched for the attachment's: DEL need not have the addresses.
     MAPS.remove(nft, call, None)?;
     remove_unused_bridges(nft)
 }
@@ -201,6 +206,7 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
         let chains = nft.chains(TABLE)?;
         let mut unused = Vec::new();
         for member in nft.elements(TABLE, BRIDGES)? {
+            // The name of a policy's chain ends with its bridge: see `chain`.
             let suffix = format!("-{}", member.key.as_interface().unwrap_or_default());
             let is_used = chains
                 .iter()
@@ -209,6 +215,7 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
                 unused.push(member.key.into());
             }
         }
+        // The commit fails if the ruleset has changed since it was read: a concurrent ADD may have added a chain.
         transaction.require_generation(generation);
         transaction.delete_elements(BRIDGES, &unused);
         Ok(())
@@ -236,7 +243,8 @@ fn chain(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> String {
     }
 }
 
-/// The rules of a policy's chain.
+/// The rules of a policy's chain: they drop packets from all bridges with a policy and from the pods of other nodes.
+/// `same-bridge` first exempts the pod's own bridge.
 fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> {
     let mut rules = Vec::new();
     if policy == IngressPolicy::SameBridge {

@@ -2,6 +2,9 @@
 //!
 //! The rules are the same as in [`super::forward`], without separate chains. The kernel only replaces whole tables, in a binary format,
 //! so `iptables-legacy` itself is executed. The program runs only if its table `filter` exists.
+//!
+//! The comment of a pod's rule is its attachment's *label*, `heddle/<network>/<container id>/<ifname>`, by which DEL
+//! and GC find it.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -52,7 +55,9 @@ pub fn add(call: &Call, addresses: &[IpAddr]) -> Result<()> {
     Ok(())
 }
 
-/// The input of `iptables-restore` that adds the rules for one address, one in each line.
+/// The input of `iptables-restore` that adds the rules for one address, one in each line. Packets from the pod and
+/// replies are accepted first (`-I`). Connections to published ports are accepted last (`-A`), so that the
+/// administrator's rules can drop them.
 fn pod_rules(ip: IpAddr, owner: &str) -> String {
     let comment = format!("-m comment --comment \"{owner}\" -j ACCEPT");
     format!(
@@ -104,7 +109,7 @@ pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
             continue;
         };
         let found = rules.iter().filter(|rule| owner(rule) == Some(&label));
-        // Release 41f0dad added no rules.
+        // Release 41f0dad added no rules, so missing ones are an error only if FORWARD can drop packets.
         if found.count() < expected && family.can_drop(&rules)? {
             return Err(check_failed(format!(
                 "{}-legacy does not accept the pod's packets in FORWARD: create the pod again",
@@ -180,6 +185,7 @@ impl Legacy {
             return Ok(Some(output));
         }
         let common = format!("{}-{action}", self.program);
+        // The common name may be the nftables variant, which says so in its version, and has other tables.
         match execute(&common, &["--version"], "")? {
             Some(version) if !version.contains("nf_tables") => execute(&common, arguments, input),
             _ => Ok(None),

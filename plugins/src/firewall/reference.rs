@@ -22,6 +22,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     for table in reference::tables("filter") {
         failures.record(reference::delete_rules(nft, table, &[CHAIN], |rule| {
+            // `values` are the constants that a rule compares packets with, as bytes like the addresses.
             let mut addresses = addresses.iter();
             addresses.any(|address| rule.values.contains(address))
         }));

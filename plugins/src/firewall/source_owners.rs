@@ -1,5 +1,7 @@
 //! Records to which attachment each source of a firewalld zone belongs, because firewalld does not. The records are elements
 //! of two sets in the table `inet heddle_firewalld`, to which no rule refers; their comment is the owner.
+//!
+//! An *owner* is an attachment's label, `heddle/<network>/<container id>/<ifname>`.
 
 use std::net::IpAddr;
 
@@ -77,6 +79,7 @@ pub fn addresses(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Ve
 /// Any error of the kernel.
 pub fn remove(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
+        // The commit is repeated if the ruleset changes meanwhile, so that the table is not deleted with a new record.
         transaction.require_generation(nft.generation()?);
         let (owned, others) = elements(nft, &is_owned)?;
         if !owned.is_empty() && others.is_empty() {

@@ -24,6 +24,7 @@ pub fn add_to_result(
     result: &mut AddResult,
 ) -> Result<Vec<SourceRule>> {
     let mut addresses = host.addresses(Some(device.index)).map_err(kernel)?;
+    // Addresses that expire would not be renewed in the pod, and the kernel creates the link-local one again.
     addresses.retain(|address| address.permanent && !is_ipv6_link_local(address.network.ip()));
     let filter = RouteFilter {
         dev: Some(device.index),
@@ -36,6 +37,7 @@ pub fn add_to_result(
     // The kernel accepts a gateway only if a route to it exists.
     routes.sort_by_key(|route| route.gw.is_some());
     let mut rules = host.rules().map_err(kernel)?;
+    // A rule with prefix length 0 matches all sources, and is not specific to the device.
     rules.retain(|rule| {
         let mut tables = routes.iter().map(|route| route.table.unwrap_or(MAIN_TABLE));
         let mut sources = addresses.iter().map(|address| address.network.ip());
@@ -44,6 +46,7 @@ pub fn add_to_result(
             && sources.any(|source| rule.source.contains(source))
     });
     result.ips.extend(addresses.iter().map(|address| IpConfig {
+        // The device will be the only entry of the result's `interfaces`.
         interface: Some(0),
         address: address.network,
         gateway: None,

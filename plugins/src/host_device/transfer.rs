@@ -1,9 +1,9 @@
 //! Moves a device into the pod and back.
 //!
 //! While the device is in the pod, its alias contains its name on the host, in the format of the reference plugin, followed
-//! by its previous alias, if it had one. An alternative name identifies the attachment. The kernel keeps both when the pod's
-//! network namespace is deleted and the device returns to the host, possibly under another name (`dev5`). DEL and GC then
-//! restore the original name.
+//! by its previous alias, if it had one. An alternative name, the *mark*, identifies the attachment. The kernel keeps
+//! both when the pod's network namespace is deleted and the device returns to the host, possibly under another name
+//! (`dev5`). DEL and GC then restore the original name.
 
 use cni::{Attachment, Call, Code, Error, Result, identity};
 use netlink::netns::Netns;
@@ -102,6 +102,8 @@ fn undo_move(call: &Call, before: &Link) -> Result<()> {
         return Ok(());
     };
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
+    // The kernel moves the device before it renames it, so it may have either name. MAC and kind tell it from a link of
+    // the pod with that name.
     for name in [&call.attachment.ifname, &before.name] {
         let link = pod.link(name).map_err(kernel)?;
         if let Some(link) = link.filter(|link| link.mac == before.mac && link.kind == before.kind) {
@@ -109,6 +111,7 @@ fn undo_move(call: &Call, before: &Link) -> Result<()> {
         }
     }
     let mut host = Handle::new().map_err(kernel)?;
+    // A move sets the device down.
     match host.link(&before.name).map_err(kernel)? {
         Some(link) if before.up && !link.up => {
             host.execute(vec![link::set_up(link.index)]).map_err(kernel)
@@ -142,6 +145,7 @@ pub fn return_to_host(call: &Call) -> Result<()> {
     let mut host = Handle::new().map_err(kernel)?;
     match host.link_by_alternative_name(&own_mark) {
         Ok(Some(link)) => restore_name(&mut host, &link),
+        // The mark begins differently if the network was renamed, so all links are searched for its end.
         Ok(None) => {
             let links = host.links().map_err(kernel)?;
             let renamed = links
@@ -183,6 +187,7 @@ pub fn gc(call: &Call) -> Result<()> {
 /// Restores the name and alias of a device that is on the host again.
 fn restore_name(host: &mut Handle, link: &Link) -> Result<()> {
     if let Some((name, alias)) = link.alias.as_deref().and_then(parse_alias) {
+        // Older kernels rename only a link that is down.
         let mut requests = vec![link::set_down(link.index)];
         if link.name != name {
             requests.push(link::rename(link.index, name));

@@ -56,6 +56,7 @@ pub fn gc(nft: &mut Handle, network: &str, valid: &[Attachment]) -> Result<()> {
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
+    // The name of a chain is a hash, so only the comment of the jump tells its network.
     let network_comment = format!("name: \"{network}\" id: \"");
     let is_stale = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();

@@ -1,4 +1,12 @@
 //! Adds the host ports of an attachment to the table.
+//!
+//! Each host port has an element with its *target*, the pod's address and port. It may also have a *policy*, a chain
+//! for other than the default settings, or a *hairpin*, which masquerades packets from the pod's own link. The comment
+//! of each element is its *owner* or *holder*: the label of the attachment. A mapping *on standby* has a key that no
+//! packet matches, until the mapping that has its host port is removed.
+//!
+//! The *generation* is a number that each nftables transaction of any program changes: a transaction that requires the
+//! one that was read before a decision fails, and is filled again, if the ruleset has changed since.
 
 use std::collections::HashSet;
 
@@ -31,12 +39,15 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
         match added {
             Ok(FillOutcome::Added) => return Ok(()),
             Ok(FillOutcome::Exists) => {}
+            // A host port is taken: by a container that is gone, by another network of this container, by an earlier
+            // ADD of this attachment, or by another container, for which `standby_entries` fails.
             Err(error) if error.is_already_exists() => {
                 remove_unknown_holders(&mut nft, plan)?;
                 standby = standby_entries(&mut nft, plan)?;
             }
             Err(error) => return Err(kernel(error)),
         }
+        // What an earlier ADD of this attachment has left is removed before the next attempt.
         remove_owned(&mut nft, |label| label == plan.owner)?;
     }
     Err(Error::new(
@@ -84,6 +95,7 @@ fn fill(
     standby: &[&HostPort],
 ) -> netlink::Result<FillOutcome> {
     let generation = nft.generation()?;
+    // If this chain exists, so do all shared objects.
     let prerouting = nft.chain(TABLE, PREROUTING)?;
     let is_created = prerouting.is_some();
     if let Some(prerouting) = prerouting {
@@ -182,6 +194,7 @@ pub fn elements(
 
 /// Maps and key of an entry, depending on whether it is on standby.
 pub fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
+    // `standby` refers to entries of the same plan, so they are compared by identity.
     let is_on_standby = standby.iter().any(|other| std::ptr::eq(*other, entry));
     if is_on_standby {
         &entry.standby

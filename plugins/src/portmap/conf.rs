@@ -114,7 +114,8 @@ impl PortmapConf {
         family.choose(ipv4, ipv6).as_ref()
     }
 
-    /// Whether an address family has the default settings, for which a pod needs no policy.
+    /// Whether an address family has the default settings, for which a pod needs no policy. A policy is a chain of the
+    /// pod's own, which its packets pass before the shared rules translate them.
     pub fn is_default(&self, family: IpFamily) -> bool {
         let conditions = self.conditions(family);
         self.snat && !self.masq_all && self.mark_bit == DEFAULT_MARK_BIT && conditions.is_none()

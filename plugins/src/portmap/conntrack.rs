@@ -41,6 +41,8 @@ pub fn delete_conflicting(plan: &Plan) -> Result<()> {
         .map_err(kernel)?;
     let is_local =
         |ip: IpAddr| ip.is_loopback() || addresses.iter().any(|address| address.network.ip() == ip);
+    // A mapping without a host address applies to all addresses of the host, but not to flows to the same port of other
+    // machines.
     delete(&mappings, |mapping, flow| {
         destination(flow) != mapping.target
             && (mapping.host.is_some() || is_local(flow.original.destination))
@@ -68,7 +70,7 @@ fn udp_mappings<'a>(mappings: impl Iterator<Item = (&'a Key, (IpAddr, u16))>) ->
         .collect()
 }
 
-/// The address and port to which the flow's packets are sent after translation.
+/// The address and port to which the flow's packets are sent after translation. That is where the replies come from.
 fn destination(flow: &Connection) -> (IpAddr, u16) {
     (flow.reply.source, flow.reply.source_port)
 }
@@ -88,6 +90,7 @@ fn delete(
         let Some(first) = mappings.first() else {
             continue;
         };
+        // The kernel can filter by one port. With several, all UDP flows are listed.
         let is_single_port = mappings.iter().all(|mapping| mapping.port == first.port);
         let port = is_single_port.then_some(first.port);
         let mut handle = Handle::new().map_err(kernel)?;

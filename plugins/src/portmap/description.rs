@@ -1,4 +1,8 @@
 //! The host ports of a recorded ADD, for [`crate::repair`].
+//!
+//! To *describe* objects is to add them to the content that the table should have; nothing is written here. The
+//! *holder* of a host port is the attachment that has its element. A mapping is *on standby* while another network of
+//! the same container holds its port.
 
 use cni::{Call, Error, Result, identity};
 use netlink::nft::Key;
@@ -34,6 +38,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
         }
         entries.push(entry);
     }
+    // All shared sets and chains are defined once, under the name of this one.
     contents.define(PREROUTING, table::create);
     if let Some(bit) = plan.mark_bit {
         contents.define(&table::masquerade_chain(bit), |transaction| {

@@ -13,7 +13,8 @@ use crate::interface::check::check_failed;
 use crate::shared_table::TABLE;
 
 /// Adds the pod's link to the set of guarded links. If `route_localnet` is already enabled on a link that is not in the
-/// set, another program manages it, and the link is not added.
+/// set, another program manages it, and the link is not added. The transaction must be committed before `enable` is
+/// called.
 ///
 /// # Errors
 /// Any error of the kernel.

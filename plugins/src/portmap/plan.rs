@@ -1,4 +1,8 @@
 //! Converts the port mappings of an attachment to the elements and chains that it has in the table.
+//!
+//! A *hairpin* is a packet to a host port that comes from the pod's own link. It is masqueraded, so that the reply
+//! returns through the host. With other than the default settings, a chain of the pod, its *policy*, decides that
+//! instead.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -101,6 +105,7 @@ impl Plan {
             .zip(&links)
             .filter_map(|(address, link)| policy(&conf, &owner, (*address)?, link.as_deref()))
             .collect();
+        // Only IPv4 can route packets of the loopback address to another link.
         let [localhost_link, _] = links;
         Ok(Some(Self {
             owner,
@@ -165,6 +170,7 @@ fn entry(mapping: &Mapping, address: IpNetwork) -> Option<HostPort> {
     if mapping.host_ip.is_some_and(|ip| IpFamily::of(ip) != family) {
         return None;
     }
+    // `0.0.0.0` and `::` mean all addresses of their family.
     let host_ip = mapping.host_ip.filter(|ip| !ip.is_unspecified());
     let name = format!("{port}/{}", protocol.keyword());
     Some(HostPort {
@@ -229,6 +235,7 @@ fn policy(
         if let Some(rule) = mark_rule {
             rules.push(condition.clone().then(rule));
         }
+        // A return continues with the translation; the final `accept` ends the base chain before it.
         rules.push(condition.clone().then(Expr::return_from_chain()));
         rules.push(Expr::accept());
     } else {

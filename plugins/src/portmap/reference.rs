@@ -46,6 +46,7 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
+    // The name of a chain is a hash, so only the comment of the jump tells its network.
     let network_comment = format!("dnat name: \"{network}\" id: \"");
     let is_stale = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();

@@ -1,5 +1,10 @@
 //! Removes the host ports of attachments, which the comment of each element identifies, and the table's part for host ports
 //! after the last one.
+//!
+//! The comment is the *label* of the attachment, `heddle/<network>/<container id>/<ifname>`. A host port has a
+//! *target*, the pod's address and port, and may have a *policy*, a jump to a chain of the pod, or a *hairpin*, whose
+//! key also has the pod's link. A mapping *on standby* waits under the pod's own address for a host port that another
+//! network of the same container has.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -24,7 +29,7 @@ pub type Removed = (Key, (IpAddr, u16));
 /// Any error of the kernel. It is not an error if the attachment has no host ports.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
     let owner = rules::owner_comment(call);
-    remove_with_table(nft, |label| label == owner)
+    remove_and_clean_up(nft, |label| label == owner)
 }
 
 /// Removes the host ports of the network's attachments that are no longer valid, and returns them.
@@ -32,16 +37,17 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
 /// # Errors
 /// Any error of the kernel.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
-    remove_with_table(nft, stale::mark_filter(call, identity::COMMENT_MAX))
+    remove_and_clean_up(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
 /// [`remove_owned`], and then the table's part for host ports if no mapping remains.
-fn remove_with_table(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
+fn remove_and_clean_up(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
     let removed = remove_owned(nft, is_owned)?;
     // The test follows the removal's transaction: within it, two concurrent calls each see the elements of the other.
+    // The chain `LOOKUPS` exists exactly if the shared objects do.
     let has_part = nft.chain(TABLE, LOOKUPS).map_err(kernel)?.is_some();
     if has_part && is_empty(nft).map_err(kernel)? {
-        delete_table(nft)?;
+        delete_shared_objects(nft)?;
     }
     Ok(removed)
 }
@@ -57,8 +63,8 @@ fn is_empty(nft: &mut Handle) -> netlink::Result<bool> {
 }
 
 /// Deletes all objects for host ports if there are no mappings, and disables `route_localnet`.
-fn delete_table(nft: &mut Handle) -> Result<()> {
-    // No mapping is added while this lock is held.
+fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
+    // No mapping is added while this lock is held. One may have been added before, so the table is examined again.
     let _lock = Lock::host_exclusive()?;
     if !is_empty(nft).map_err(kernel)? {
         return Ok(());

@@ -136,7 +136,8 @@ pub fn masquerade_chain(bit: u8) -> String {
     format!("{CHAIN_PREFIX}masquerade-{bit}")
 }
 
-/// The rules of [`masquerade_chain`].
+/// The rules of [`masquerade_chain`]. Other programs may use the same bit, so only packets with a translated
+/// destination are masqueraded.
 pub fn masquerade_rules(bit: u8) -> Vec<Expr> {
     vec![
         Expr::mark_has_bits(1 << bit)
@@ -227,6 +228,7 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
         .then(Expr::output_interface("lo", Op::NotEqual))
         .then(Expr::ct_status_dnat())
         .then(Expr::masquerade());
+    // With `route_localnet`, the kernel would accept packets from or to 127.0.0.0/8 on these links (CVE-2020-8558).
     let martians = [Expr::source, Expr::destination].map(|side| {
         Expr::input_interface_in_set(LOCALNET_LINKS)
             .then(side(LOOPBACK_V4, Op::Equal))

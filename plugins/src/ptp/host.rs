@@ -19,6 +19,7 @@ pub fn choose_gateways(result: &mut AddResult) -> Result<()> {
     for ip in &mut result.ips {
         let gateway = ip.gateway.or_else(|| {
             let first = subnet::first_host(ip.address);
+            // A /32 or /128 has no such address.
             ip.address.contains(first).then_some(first)
         });
         if gateway.is_none_or(|gateway| gateway == ip.address.ip()) {
@@ -49,6 +50,7 @@ pub fn configure(host: &mut Handle, name: &str, result: &AddResult) -> Result<()
     if result.ips.iter().any(|ip| ip.address.is_ipv6()) {
         links::disable_ipv6_autoconfiguration(name)?;
     }
+    // Duplicate address detection would keep an IPv6 gateway unusable for about a second.
     let flags = address::Flags {
         nodad: true,
         ..address::Flags::default()

@@ -2,6 +2,9 @@
 //!
 //! The host has a route to each address of a pod. A packet from the host end of a pod is dropped if the route to its source does not use
 //! this link. The pod is alone on the link, so that forged ARP, neighbour and router advertisements have no effect on others.
+//!
+//! `VerdictMaps` creates and removes the shared chains, and marks each element with its attachment. For a repair after
+//! a reload of the firewall, `describe` lists what ADD has written, without writing it.
 
 use std::net::Ipv6Addr;
 

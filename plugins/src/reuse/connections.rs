@@ -4,6 +4,9 @@
 //! The kernel can find them only by a walk through its whole table, which takes several times as long as the rest of ADD. So each walk also
 //! notes which addresses are clean: they have neither an entry nor a lease. ADD takes such an address without a walk. `host-local` allocates
 //! round-robin, so that there is one walk in each round, and one for each address that still had entries then.
+//!
+//! The notes are a file with one *flag* for each address, which is set if the address is clean. Only the leases of the
+//! bundled `host-local` can be read, so with any other IPAM plugin each ADD walks.
 
 use std::collections::HashSet;
 
@@ -68,6 +71,7 @@ fn walk(
         let _ = flags.set_all_except(leased.union(&tracked).copied(), &clean.tag);
     }
     for address in addresses {
+        // The daemon blocks an address by the number of its entries, so one without any needs no request.
         if tracked.contains(&address.ip()) {
             unblock(nft, address.ip())?;
         }

@@ -1,4 +1,8 @@
 //! Removal of elements, of the chains that nothing jumps to any more, and of the table when it is empty.
+//!
+//! The *generation* is a number that each nftables transaction of any program changes: a transaction that requires the
+//! one that was read before a decision fails, and is filled again, if the ruleset has changed since. It is required
+//! only for the deletion of chains, because a concurrent ADD may begin to use one.
 
 use std::collections::HashMap;
 
@@ -34,7 +38,8 @@ impl VerdictMaps {
             Ok(removed)
         });
         let removed = match removed {
-            // Other programs change the ruleset all the time.
+            // All attempts have failed, because other programs change the ruleset all the time. The elements must go in
+            // any case.
             Err(error) if error.is_concurrent_change() => {
                 let elements = find(nft).map_err(kernel)?;
                 self.remove_one_by_one(nft, &elements)?

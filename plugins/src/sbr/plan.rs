@@ -1,4 +1,7 @@
 //! Calculates the rules and routes of an ADD from the current state of the pod. This module has no side effects.
+//!
+//! Each address of the interface gets a routing table and a rule that selects it. A *source hint* is a route to a
+//! subnet of the pod that stays in the main table, with the pod's address as its preferred source.
 
 use cni::IpConfig;
 use netlink::route::MAIN_TABLE;
@@ -42,6 +45,7 @@ pub struct PodState<'a> {
 /// Plans the rules and routes for the addresses `ips` of one interface.
 pub fn plan(conf: &SbrConf, ips: &[&IpConfig], pod: &PodState<'_>) -> Plan {
     let mut plan = Plan::default();
+    // The routes of a configured table are left to the administrator.
     if let Some(table) = conf.table {
         plan.rules = ips.iter().map(|ip| rule(ip, table)).collect();
         return plan;
@@ -156,6 +160,7 @@ impl PodState<'_> {
             self.rules.iter().any(|rule| rule.table == table)
                 || self.routes.iter().any(|route| route.table == Some(table))
         };
+        // No pod uses all four billion tables.
         first_free(start, is_used).unwrap_or(start)
     }
 }

@@ -122,6 +122,7 @@ fn request(call: &Call) -> Result<Option<(&'static str, String)>> {
         ("args.cni.allowedSources", in_conf),
         (ALLOWED_SOURCES, in_environment.map(str::to_owned)),
     ];
+    // The first request that is present wins, even if it is empty.
     let mut requests = requests.into_iter();
     Ok(requests.find_map(|(origin, text)| Some((origin, text?))))
 }

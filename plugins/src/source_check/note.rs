@@ -3,6 +3,10 @@
 //! The note is stored in the port's element, so it is created in the same transaction as the others, and removed by
 //! every release. The format is read by later releases: one byte for each of the two options, the MAC, and each address
 //! after its length.
+//!
+//! The elements are those of the source check, which drops a pod's frames with other sources than its MAC and
+//! addresses. An *exemption* allows further sources; the format has no room for them, so DEL then searches all
+//! elements.
 
 use std::net::IpAddr;
 

@@ -3,6 +3,9 @@
 //! The base chain accepts IPv4 packets if port, MAC and address are in the set `sources4`. All other frames of checked ports pass
 //! `sources-check`, and from there `sources-check-ipv6`. A pod with other ranges has a chain of its own, which only its frames pass. What no
 //! rule accepts ends in `sources-check-drop`, which counts it.
+//!
+//! A pod's *other ranges* are further source addresses that the operator has allowed for it. The *target* of a
+//! neighbour advertisement is the address that it advertises.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -168,6 +171,7 @@ pub fn range_chain(port: &str) -> String {
 /// Creates the chain that accepts these ranges. Each rule has its range as a comment, for `heddle trace`.
 pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[IpNetwork]) {
     transaction.add_regular_chain(name);
+    // The chain may exist, with the rules of an earlier attachment of the same name.
     transaction.flush_chain(name);
     for (rule, range) in range_rules(ranges) {
         transaction.add_rule(name, rule, Some(&range.to_string()));
@@ -177,6 +181,8 @@ pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[I
 /// Deletes all objects. `chains` are those of the table, without the range chains that the transaction deletes.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     let has = |name: &str| chains.iter().any(|chain| chain.name == name);
+    // The chains tell which release has created the objects. The deletion of a set that it lacks would fail the
+    // transaction.
     if has(ADVERTISEMENT_CHAIN) {
         PART.delete(transaction, chains);
     } else if has(DROP_CHAIN) {
@@ -228,6 +234,8 @@ fn ipv6_rules() -> Vec<Expr> {
         counted_drop(icmpv6(ROUTER_ADVERTISEMENT)),
         counted_drop(icmpv6(REDIRECT)),
         quiet(ipv6().then(Expr::solicited_node_report())),
+        // The ranges come first for advertisements, because the next rule accepts only the pod's own addresses as
+        // targets.
         icmpv6(NEIGHBOUR_ADVERTISEMENT).then(Expr::input_interface_vmap(RANGES)),
         check_target(ipv6().then(Expr::frame_source_in_set(Ipv6, IPV6))),
         quiet(detection),
@@ -300,6 +308,8 @@ fn range_rules(ranges: &[IpNetwork]) -> Vec<(Expr, IpNetwork)> {
                 let target = Expr::frame_address_in(NeighbourAdvertisement, range);
                 icmpv6(NEIGHBOUR_ADVERTISEMENT).then(target)
             };
+            // The first two rules must precede the third, whose chain drops advertisements of any target but the pod's
+            // own addresses.
             vec![
                 accept(target().then(source())),
                 // A proxy advertises with its own address (RFC 4861, section 7.2.8).
@@ -356,7 +366,7 @@ fn check_target(packets: Expr) -> Expr {
     packets.then(Expr::goto(TARGET_CHAIN))
 }
 
-/// The rule that passes these frames on to [`DROP_CHAIN`].
+/// The rule that passes these frames on to [`DROP_CHAIN`]. `Expr::default()` stands for all frames.
 fn counted_drop(frames: Expr) -> Expr {
     frames.then(Expr::goto(DROP_CHAIN))
 }

@@ -26,7 +26,8 @@ pub(super) fn create_unless_current(
     if is_current(nft)? {
         return Ok(());
     }
-    // The table is read again after the generation. Otherwise two calls could both create everything.
+    // The commit fails if the ruleset changes from here on, and the table is read again. Otherwise two calls could both
+    // create everything.
     transaction.require_generation(nft.generation()?);
     if is_current(nft)? {
         return Ok(());
@@ -35,6 +36,8 @@ pub(super) fn create_unless_current(
     let mut definitions = Transaction::new(TABLE);
     table::create(&mut definitions);
     transaction.redefine(&definitions, &existing);
+    // Running pods of a release without `TARGETS` need their IPv6 sources there too, or their neighbour advertisements
+    // would be dropped.
     if !existing.set_names().any(|set| set == TARGETS) {
         transaction.add_elements(TARGETS, &nft.elements(TABLE, IPV6)?);
     }

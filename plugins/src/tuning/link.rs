@@ -154,6 +154,7 @@ pub fn restore_host_end(saved: &Backup) -> Result<()> {
         return Ok(());
     };
     let mut host = Handle::new().map_err(kernel)?;
+    // A link of the same name with another index belongs to a later attachment.
     match host.link(&end.name).map_err(kernel)? {
         Some(link) if link.index == end.index => set_host_mtu(&mut host, &link, end.mtu),
         _ => Ok(()),

@@ -55,6 +55,7 @@ impl Member {
         let master = link::set_master(self.index, vrf.map(|vrf| vrf.index));
         pod.execute(vec![master]).map_err(kernel)?;
         let remaining = pod.addresses(Some(self.index)).map_err(kernel)?;
+        // The addresses were usable before the move, and duplicate address detection would suspend them.
         let flags = address::Flags {
             nodad: true,
             ..address::Flags::default()
@@ -64,6 +65,7 @@ impl Member {
             .iter()
             .filter(|network| !remaining.iter().any(|address| address.network == **network))
             .map(|network| address::add(self.index, *network, flags));
+        // The field `vrf` of a VRF is its routing table.
         let table = vrf.map_or(Some(MAIN_TABLE), |vrf| vrf.vrf);
         let routes = self.routes.iter().map(|route| {
             let route = Route {

@@ -3,6 +3,9 @@
 //!
 //! The new elector requests the grants of all previous and new electors, a [`Page`] at a time ([`Handover::tick`],
 //! [`Handover::add_page`]); these answer with [`page`]. [`Handover::result`] decides when the copies are sufficient.
+//!
+//! A *grant* gives a *slot*, the index of a node CIDR, to its owner. An elector *serves* a list once it has all grants
+//! for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -114,11 +117,14 @@ impl Handover {
             next: Some(0),
             grants: Vec::new(),
         });
+        // Requests are repeated, so a page can arrive twice. A page that does not advance would be requested for ever.
         let is_expected = copy.next == Some(page.from);
         let advances = page.next.is_none_or(|next| next > page.from);
         if !is_expected || !advances || copy.grants.len() > MAX_GRANTS {
             return None;
         }
+        // If the sender has completed its own handover between two pages, the earlier pages lack the grants that it has
+        // got.
         copy.serves = copy.serves.min(page.serves);
         copy.next = page.next;
         copy.grants.extend(page.grants);
@@ -158,6 +164,7 @@ impl Handover {
         if served.is_empty() {
             return None;
         }
+        // A grant that has a majority can be missing only at the other electors.
         Some(possibly_valid(&served, previous.len() - majority))
     }
 }

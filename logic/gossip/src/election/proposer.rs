@@ -6,6 +6,8 @@
 //! Checking ── the proposed electors answer ──▶ Preparing ── a majority promises ──▶ Accepting ── a majority accepts ──▶ chosen
 //! ```
 //! If an elector has promised a higher ballot, the proposer returns to `Preparing` with a still higher one.
+//!
+//! A *seat* is an address in a list of electors, and its *holder* is the node that votes for it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

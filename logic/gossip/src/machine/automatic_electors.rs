@@ -28,8 +28,11 @@ impl Machine {
             || (list.is_single_configured() && self.settings.has_automatic_electors)
     }
 
-    /// Proposes a complete list if a seat is vacant.
+    /// Proposes a better list, if there is one: an automatic list is completed to three electors, and in the operator's
+    /// list successors get the vacant seats. Only an elector that has the grants proposes, or the new installation that
+    /// awaits the seat of its predecessor.
     pub(super) fn fill_seats(&mut self, now: Time) {
+        // If removals have left no majority that could accept a proposal, this forces a list.
         self.advance_recovery(now);
         if self.is_serving() {
             self.remove_nameless_owners(now);
@@ -44,6 +47,7 @@ impl Machine {
         let Some((addresses, holders)) = next else {
             return;
         };
+        // Releases without roaming know electors only by their addresses, and would ignore the holders of the new list.
         if !self.member_records().all(Record::supports_roaming) {
             return;
         }
@@ -54,7 +58,8 @@ impl Machine {
     }
 
     /// Whether a configured seat at this node's address belongs to an earlier installation. If that seat has never had
-    /// a holder, the other nodes cannot tell that it is vacant, so this node has to propose the change.
+    /// a holder, the other nodes cannot tell that it is vacant, so this node has to propose the change. List 0 is that
+    /// of the configuration, and `Holders::PREDECESSOR` marks such a seat in it.
     fn awaits_seat_of_predecessor(&self) -> bool {
         let list = &self.election.list;
         let mut holders = list.holders.by_seat.values();
@@ -105,7 +110,8 @@ impl Machine {
             .filter(|record| !self.has_seat(record.id()))
     }
 
-    /// Proposes a list without this node, if it has a seat in an automatic list.
+    /// Proposes a list without this node, if it has a seat in an automatic list. For `RESIGNATION_TIME`, this node then
+    /// does not answer a proposer that wants it as an elector.
     pub(super) fn resign(&mut self, now: Time) {
         if self.election.list.holders.is_automatic && self.is_elector() {
             self.resigned_until = now.monotonic + RESIGNATION_TIME;

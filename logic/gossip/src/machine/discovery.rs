@@ -4,6 +4,10 @@
 //! all updates, end in `merge_record`, which checks each record and passes it to the record store and to failure
 //! detection (SWIM). A *tombstone* is a record that marks its node as forgotten, and a *session* is the number of one
 //! process of a node.
+//!
+//! A *restored* record is from the state file, and no peer has sent it since the start. A *digest* has the hashes of
+//! all records. A *seat* is an address in the list of electors. A *rest* is the pause between the rounds of an idle
+//! node.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -48,6 +52,7 @@ impl Machine {
         self.repeat_checks(now);
         self.run_nat_round(now);
         self.fill_seats(now);
+        // The monotonic clock counts from the start of this process.
         if now.monotonic > RESTORED_RECORD_TIMEOUT {
             self.adopt_restored();
         }
@@ -116,6 +121,8 @@ impl Machine {
         self.schedule_discovery(now);
         for address in self.choose_contacts() {
             self.send(address, &self.records.digest());
+            // A digest only exchanges records. A node that failure detection has as down also needs a SWIM message to
+            // rejoin.
             let known = self
                 .records
                 .others()
@@ -229,6 +236,7 @@ impl Machine {
     /// Replaces the record of a peer by a checked one, and updates all that depends on it: seats, addresses behind NAT,
     /// grants and failure detection.
     fn store_record(&mut self, record: Record, liveness: Liveness, now: Time) {
+        // This compares the record with the known one, so it precedes the replacement.
         self.follow_holder(&record);
         let name = record.node.name.clone();
         let former_addresses = self.known_record(&name).map(RecordAddresses::of);
@@ -295,6 +303,7 @@ impl Machine {
             return;
         }
         let is_newer = record.stamp() > own.stamp();
+        // A record of another key counts only if its session is not so far ahead that peers would reject a higher one.
         if is_newer && (is_own_key || is_moderately_ahead(record, now)) {
             // This node was forgotten while it runs, was reinstalled, or its disk was restored from a backup.
             self.start_session_after(record, now);
@@ -317,6 +326,7 @@ impl Machine {
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
         self.owner.start_session(session, now.monotonic);
+        // Each session begins with this version, by which peers recognize the release.
         let version = self.settings.first_version;
         self.change_own(|own| {
             own.session = session;
@@ -389,6 +399,8 @@ impl Machine {
             own.node.endpoints = endpoints;
             own.address = address;
         });
+        // Seats that peers hold by their address alone are bound to their keys first, so that this node takes none of
+        // them with its new address.
         self.bind_seats();
         self.take_own_seats();
         self.store(now);
@@ -398,7 +410,8 @@ impl Machine {
 /// The gossip address that a node with these settings publishes in its record; unspecified without endpoints. A hidden
 /// node publishes its [transit address](crate::transit).
 pub(super) fn gossip_address(settings: &Settings, id: NodeId) -> SocketAddr {
-    // No router translates IPv6, so there is no public address to discover.
+    // No router translates IPv6, so there is no public address to discover. `joined_address` is the global IPv6 address
+    // of a node that has joined by IPv6.
     if settings.discovers_address
         && let Some(ip) = joined_address(settings)
     {

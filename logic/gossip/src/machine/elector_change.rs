@@ -4,6 +4,9 @@
 //! `adopt`. Its new electors then copy the grants (the *handover*), and all nodes ask them for their progress until a
 //! majority has the grants. [`crate::election`] has the rules; this module sends and receives the messages. An elector
 //! is addressed by its *seat*, its address in the list.
+//!
+//! The *holder* of a seat is the node that votes for it, known by its key. An elector *serves* a list once it has the
+//! grants for it. A *forced* list has replaced the previous one without the consent of its electors.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -153,6 +156,8 @@ impl Machine {
         self.send(to, &Message::List(message));
     }
 
+    /// Passes a message about a numbered list to its handler. A request carries the list of its sender, and is answered
+    /// only if both nodes then have the same number; a sender with an older list gets the current one instead.
     pub(super) fn handle_list_message(&mut self, sender: &Sender, message: ListMessage, now: Time) {
         match message {
             ListMessage::Current(list) => self.adopt(&list, now),
@@ -263,11 +268,13 @@ impl Machine {
     /// Whether this node may vote on the list that follows the proposer's.
     fn may_vote(&self, proposers_list: &ElectorList) -> bool {
         // While the operator changes the electors by editing the configurations, lists with the same number differ.
+        // Votes on different lists must not add up to a majority.
         let has_same_electors = self
             .election
             .list
             .has_electors(&proposers_list.addresses, &proposers_list.holders);
-        // The command checks the versions too, and reports the nodes that could not follow.
+        // The error needs no report: the proposer's node makes the same check for the operator's command, and names the
+        // nodes whose release could not follow.
         let can_all_follow = self.check_versions().is_ok();
         self.is_serving() && has_same_electors && can_all_follow
     }
@@ -290,6 +297,7 @@ impl Machine {
                 }
             }
             Reply::Serving if list.addresses.contains(&elector) => self.note_serving(sender, now),
+            // All other replies concern a proposal. The proposer ignores those that do not fit its phase.
             vote => {
                 let Some(proposer) = &mut self.change.proposer else {
                     return;
@@ -316,6 +324,7 @@ impl Machine {
         if self.election.is_handing_over && is_majority {
             self.election.is_handing_over = false;
             self.changed = true;
+            // The new electors answer no claim before they have the grants, so this node asks again at once.
             self.owner.repeat_claim(now.monotonic);
             self.store(now);
         }

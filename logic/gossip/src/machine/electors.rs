@@ -36,6 +36,7 @@ impl Machine {
             includes_this_node: self.is_elector(),
             is_proposing: self.change.proposer.is_some(),
             is_handing_over: election.is_handing_over,
+            // The start copies the configured text into `election.written`, unless it ignores the edit.
             is_edit_ignored: election.written != self.settings.written_electors,
         }
     }
@@ -97,7 +98,8 @@ impl Machine {
         Ok(absent)
     }
 
-    /// Checks that all members, also absent ones, can change electors and keys.
+    /// Checks that the release of each member, also of an absent one, can follow a change of the electors or of the
+    /// key.
     pub(super) fn check_versions(&self) -> Result<(), Refusal> {
         self.check_members(Record::follows_commands)
     }

@@ -4,6 +4,10 @@
 //! address sends to the node's other one. Nodes without a common family need a relay, which the driver chooses.
 //!
 //! A node's *gossip address* is the one in its record. Its *other address* is its endpoint in the other family.
+//!
+//! A *seat* is a place in the list of electors, and `seated` returns the members that hold one. An *automatic* list is
+//! one that the nodes choose, and not the operator; it has one seat or three. A *hidden* node is behind NAT, and has a
+//! *transit address* in its record, which exists only inside WireGuard tunnels.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -42,6 +46,8 @@ impl Machine {
         let has_both_families =
             other_address(own.address, own.reach(), &own.node.endpoints).is_some();
         let list = &self.election.list;
+        // The operator's choice is never changed. A single configured elector counts as automatic, because only that
+        // node knows whether it is.
         if !has_both_families || !list.may_be_automatic() {
             return;
         }
@@ -55,13 +61,16 @@ impl Machine {
             return;
         }
         let mut addresses: Vec<SocketAddr> = self.seated().map(|record| record.address).collect();
+        // A seat that is vacant, or whose holder is unknown, is missing in `addresses`. The proposal would then shorten
+        // the list.
         let are_all_seats_taken = addresses.len() == list.addresses.len();
-        // One seat of three helps the newcomer only if this node can relay to the others, which requires WireGuard.
+        // The newcomer needs a majority. In place of a single elector, this node is that majority. With one seat of
+        // three, this node must also relay to the other electors, which requires WireGuard.
         let would_help = addresses.len() == 1 || own.node.tunnel_keys.is_some();
         if !are_all_seats_taken || !would_help {
             return;
         }
-        // This node replaces the last elector.
+        // Any seat would do. An automatic list has its newest elector last, and this node replaces that one.
         addresses.pop();
         addresses.push(own.address);
         match self.check_electors(&addresses, now) {
@@ -81,6 +90,7 @@ impl Machine {
 
     /// Whether a peer's other address is better than this gossip address: this node lacks its family, or prefers IPv6.
     fn avoids(&self, address: SocketAddr) -> bool {
+        // A transit address is IPv6, but works over an underlay of either family.
         if is_transit(address) {
             return false;
         }

@@ -2,6 +2,10 @@
 //!
 //! A node *claims* a slot, the index of a node CIDR, and the elector *grants* or denies it. On request, the elector
 //! also *promises* to keep the grant without expiry, which electors before release 0.3.0 cannot do.
+//!
+//! A *seat* is an address in the numbered list of electors, and its *holder* is the node that votes for it. A *removal*
+//! excludes a node's key for good, and may *take away* its slot. A member *publishes* the slot that it owns in its
+//! record.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,6 +45,7 @@ impl Machine {
         if !self.is_serving() {
             return;
         }
+        // If the claimant has restarted with another name, its grant is moved to that name first.
         let claimant = RenamedProcess {
             name: &sender.name,
             key: sender.key,
@@ -53,6 +58,7 @@ impl Machine {
         } else {
             self.elector.claim(&claim, sender.key, now.monotonic)
         };
+        // An outdated claim, or one for a slot with several grants, gets no answer.
         if decision == Decision::Stale {
             return;
         }
@@ -84,7 +90,8 @@ impl Machine {
     }
 
     /// Whether another member publishes the slot. This elector may lack that grant, because its disk was restored from
-    /// a backup.
+    /// a backup. That reserves the slot only if both the member's release and the electors keep grants: otherwise its
+    /// grant may have expired.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_other_owner = |record: &Record| {
             record.slot == Some(claim.slot) && record.key != key && record.is_since_0_3()
@@ -110,6 +117,7 @@ impl Machine {
         let published = self.member_records().filter_map(|record| record.slot);
         let taken_away = self.removals.iter().filter_map(|removal| removal.slot);
         let used: BTreeSet<u32> = granted.chain(published).chain(taken_away).collect();
+        // The claim waits while any slot is still unused.
         used.len() < self.settings.slots as usize
     }
 
@@ -135,6 +143,7 @@ impl Machine {
     /// Whether a proposal gives a seat to a node of release 0.2.0, or to an unknown one.
     pub(super) fn adds_older_elector(&self, proposal: &Proposal) -> bool {
         proposal.addresses.iter().any(|seat| {
+            // Without a holder in the proposal, the member at the seat's address counts.
             let Some(id) = proposal.holders.of(*seat) else {
                 return !self.member_at(*seat).is_some_and(Record::is_since_0_3);
             };
@@ -142,6 +151,7 @@ impl Machine {
             let is_recent = self
                 .member_records()
                 .any(|record| record.id() == id && record.is_since_0_3());
+            // A removed node has no record that shows its release, but it will never vote.
             let is_removed = self.removals.of_id(id).is_some();
             is_added && !is_recent && !is_removed
         })
@@ -158,7 +168,8 @@ pub(super) fn owned_slots<'a>(
     let not_removed = records.filter(|record| !removals.contains(record.key));
     let published = not_removed.filter_map(|record| {
         let usage = if record.forgotten {
-            // A tombstone without a removal: a node of release 0.2.0 has forgotten the owner.
+            // A tombstone without a removal: a node of release 0.2.0 has forgotten the owner. Removals are numbered
+            // from 1, so this slot comes before theirs.
             SlotUse::TakenAway(0)
         } else if let Some((Liveness::Alive, _)) = swim.state(name_hash(&record.node.name)) {
             SlotUse::Alive

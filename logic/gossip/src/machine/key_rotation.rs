@@ -4,6 +4,9 @@
 //! That node, the *coordinator*, sends its step with the new key to each member, which stores the step and replies with
 //! it. When all have confirmed, the coordinator takes the next step: the key is first added, then used, and finally the
 //! only one. A *deferred* rotation remembers the former key, to give the new one to members that return.
+//!
+//! A *removal* excludes a node's own key from the cluster for good. A *step* is a rotation's generation, the
+//! fingerprint of its key, and its phase.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -123,6 +126,7 @@ impl Machine {
         }
         let phase = match step.phase {
             RotationPhase::Added => RotationPhase::Used,
+            // All members encrypt with the new key, but datagrams with the old one may still be on their way.
             RotationPhase::Used if time_without_progress < DRAIN_TIME => {
                 return RotationProgress::Running;
             }
@@ -157,6 +161,7 @@ impl Machine {
                     fingerprint: coordinator.key.fingerprint(),
                     phase: RotationPhase::Added,
                 };
+                // The first phase drops no key, so `Discard` has no effect here.
                 self.take_step(first, coordinator.key.clone(), DroppedKeys::Discard, now);
                 first
             }
@@ -196,6 +201,7 @@ impl Machine {
             masked_key: self.private_key.mask(receiver, fingerprint, secret)?,
             members: self.members.len(),
             wants_reply: role == RotationRole::Coordinator,
+            // The receiver remembers the dropped keys if this node does.
             is_deferred: !rotation.former.is_empty(),
         }))
     }
@@ -226,6 +232,7 @@ impl Machine {
             && self.keyring.step().map(|step| step.phase) == Some(RotationPhase::Complete)
             && let Some(message) = self.step_message(sender, RotationRole::Member)
         {
+            // The member may have moved, so the answer is sealed for the address that follows from its key.
             self.transmit(from, NodeId::of(sender).address(Lane::ANY), &message);
         }
         self.finish(now)
@@ -248,7 +255,8 @@ impl Machine {
             };
             self.take_step(step, Key::from_secret(&secret), dropped, now);
         }
-        // A node that has just joined must not leave out the members that it does not know yet.
+        // A confirmation counts only if its sender knows no more members than this node: a coordinator that has just
+        // joined must not leave out the members that it does not know yet.
         if let Some(coordinator) = &mut self.coordinator
             && coordinator.step == Some(step)
             && message.members <= self.members.len()

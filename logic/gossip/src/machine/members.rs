@@ -1,5 +1,8 @@
 //! The list of members for display. The other modules add the names of changed nodes to `outdated`; at the end of each
 //! input, `finish` rebuilds their entries from the records and from failure detection.
+//!
+//! A *restored* record is from the state file, and no peer has sent it since the start. An *outage* is the time for
+//! which a member is down.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ impl Machine {
     /// Updates the members after an input and returns the collected outputs.
     pub(super) fn finish(&mut self, now: Time) -> Vec<Output> {
         self.changed |= !self.outdated.is_empty();
+        // An idle node pauses its rounds. This call ends the pause if `changed` is set, so it precedes the reset below.
         self.end_rest_if_busy(now);
         for name in std::mem::take(&mut self.outdated) {
             let mut member = self.member(&name, now);
@@ -81,6 +85,7 @@ impl Machine {
             node: record.node.clone(),
             state,
             since,
+            // `track_outage` fills this in.
             down_since: None,
             slot: record.slot,
             address: record.address,
@@ -88,6 +93,7 @@ impl Machine {
             is_in_site: self.nat.is_in_site(record.address),
             supports_roaming: record.supports_roaming(),
             session: record.session,
+            // A record from the state file of an earlier version has the default key, which stands for none.
             key: Some(record.key).filter(|key| *key != PublicKey::default()),
         })
     }

@@ -3,6 +3,8 @@
 //! A clone of a host has its name, its key and its claim, and differs only in the address. So does a host whose address
 //! changed during a restart. A node that starts at another address is therefore on *probation*: for [`PROBATION_TIME`],
 //! it waits whether anybody knows of a running original.
+//!
+//! A *duplicate* is another process with this node's name. A *claim* is the ownership of a node CIDR.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -53,6 +55,8 @@ impl Machine {
             return Some(NameConflict::CloneOf(original));
         }
         let duplicate = self.duplicate?;
+        // This node has lost the name if a peer has accepted the duplicate and this node is left without running peers,
+        // or if it has no claim.
         let is_excluded = duplicate.is_member && self.swim.active().is_empty();
         Some(if is_excluded || self.owner.claim().is_none() {
             NameConflict::LostTo(duplicate.address)
@@ -96,6 +100,7 @@ impl Machine {
 
     /// Processes [`Message::Cloned`], which says that a node with this node's name and key answers at `original`.
     pub(super) fn handle_clone_notice(&mut self, original: SocketAddr, now: Time) {
+        // The notice is about this host's own previous process.
         if self.is_local(original) {
             return;
         }
@@ -137,6 +142,7 @@ impl Machine {
             let is_down = false;
             let notice = Message::Records {
                 records: vec![(record.clone(), is_down)],
+                // The notice requests no records in return.
                 wanted: 0,
                 more: false,
             };
@@ -175,6 +181,7 @@ impl Machine {
         {
             self.probation = None;
             self.changed = true;
+            // During the probation, the state file has kept the previous address.
             self.store(now);
         }
     }

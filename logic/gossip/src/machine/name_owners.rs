@@ -5,6 +5,11 @@
 //! node begins a [`LivenessCheck`]: it asks the known node for a signed answer once a second. An answer ends the check,
 //! and the newcomer stays rejected. After [`RELEASE_TIME`] without one, the known node counts as *gone*. The methods
 //! `check_*` return the verdict so far, and begin the check if necessary.
+//!
+//! A *tombstone* is a record that marks its node as forgotten, and a *session* is the number of one process of a node.
+//! A *transit address* follows from a node's key, and exists only inside WireGuard tunnels; a *hidden* node, behind
+//! NAT, publishes it. A release that *supports roaming* also answers pings. A *seat* is an address in the list of
+//! electors.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -38,6 +43,7 @@ pub(super) struct LivenessCheck {
 }
 
 impl LivenessCheck {
+    /// Whether the node has had `RELEASE_TIME` to answer. An answer removes the check, so the node is then gone.
     fn is_over(&self, now: Time) -> bool {
         now.monotonic.saturating_sub(self.since) >= RELEASE_TIME
     }
@@ -57,6 +63,7 @@ impl Machine {
     /// Returns whether a datagram may be processed: its sender is no clone of a running node. The datagram of a clone
     /// must not even end the session of the original.
     pub fn check_source(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
+        // Such a source is not among the sender's endpoints, so a comparison would take the node itself for a clone.
         if self.is_usual_nat_source(header.sender, from) || is_transit(from) {
             return true;
         }
@@ -74,6 +81,7 @@ impl Machine {
             Reach::Public(public) => public == from.ip(),
             Reach::Hidden => {
                 let verified = self.nat.verified_address(known.address);
+                // A hidden node publishes no source. Until it has answered a ping at one, any source is expected.
                 verified.is_none_or(|source| source == from)
             }
         }
@@ -93,6 +101,7 @@ impl Machine {
         };
         let is_other_process =
             known.key == process.key && !known.forgotten && known.session != process.session;
+        // The process runs on the known host if it has no other address, or has the one that receives gossip.
         let is_same_host = endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
             || endpoints.contains(&known.local_address().ip());
         if !is_other_process || is_same_host || self.swim.is_down(name_hash(process.sender)) {
@@ -142,6 +151,7 @@ impl Machine {
                 let is_fresh_pong = pinged.is_some_and(|second| second >= since.as_secs());
                 known.session == sender.session && is_fresh_pong
             } else {
+                // An older release answers no ping, so any datagram from another address than the pretender's counts.
                 pretender != sender.address
             };
             if !runs_beside {
@@ -158,6 +168,7 @@ impl Machine {
     /// Whether a node does not answer any more. The first call for a node starts the check. Failure detection is not
     /// sufficient: other members can report any node as down, or as replaced.
     fn check_gone(&mut self, name: &str, now: Time) -> bool {
+        // This node knows that it runs.
         if name == self.settings.name {
             return false;
         }
@@ -215,6 +226,7 @@ impl Machine {
         } else {
             Message::Records {
                 records: Vec::new(),
+                // Bit n requests the records of bucket n, here the one that has the node's own record.
                 wanted: 1 << known.bucket(),
                 more: false,
             }

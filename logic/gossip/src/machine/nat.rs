@@ -9,6 +9,10 @@
 //! An address is verified only after the node has answered a ping there. Many sites have the same private addresses,
 //! and anybody can replay a datagram with a forged source. The ping also tells its receiver at which address the sender
 //! sees it: a *sighting*, from which a node can discover its public address.
+//!
+//! Each datagram is *sealed* for an address by which its receiver knows itself. `id.address(Lane::ANY)` is a node's
+//! transit address: it follows from the key, so it fits wherever the node is. A *digest* is the periodic message with
+//! the sender's record and the hashes of all others. A *seat* is an address in the list of electors.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -89,7 +93,8 @@ impl VerifiedAddress {
         self.heard + SILENCE_TIMEOUT < now
     }
 
-    /// Whether the address still reaches a peer whose record had the `former` addresses, and is now `record`.
+    /// Whether the address still reaches a peer whose record had the `former` addresses, and is now `record`. The LAN
+    /// address of a public peer must still be its local one; a hidden peer must have kept its transit address.
     fn applies_to(&self, record: &Record, former: RecordAddresses) -> bool {
         if record.forgotten {
             return false;
@@ -119,6 +124,7 @@ impl Nat {
 
     /// The LAN addresses of the peers in this site, by their public ones, to be stored.
     pub fn site(&self) -> BTreeMap<SocketAddr, SocketAddr> {
+        // The entries under a transit address are those of hidden nodes.
         let in_site = self
             .verified
             .iter()
@@ -215,6 +221,7 @@ impl Machine {
         {
             return;
         }
+        // A peer with this node's own LAN address is in another site, and the ping would return to this node.
         let peer_lan = record.local_address();
         let own_lan = self.record().local_address();
         // Hosting providers take packets from a public host to private addresses for a scan.
@@ -300,7 +307,7 @@ impl Machine {
     }
 
     /// Pings the source of a digest, unless that is where the sender is expected. `record` is the sender's own, from
-    /// the digest.
+    /// the digest. A source inside a tunnel needs no test, and a release without roaming knows no ping.
     pub(super) fn test_source(&mut self, record: &Record, sender: &Sender, now: Time) {
         let source = sender.address;
         if self.is_expected_source(record, sender)
@@ -342,6 +349,7 @@ impl Machine {
         }
         let receiver = NodeId::of(sender.key).address(Lane::ANY);
         self.transmit(sender.address, receiver, &Message::Pong(challenge));
+        // A ping with a transit address only tests whether this node runs.
         if !is_transit(challenge.address) {
             self.learn_own_address(challenge.address.ip(), now);
         }
@@ -358,6 +366,7 @@ impl Machine {
             return;
         }
         self.note_sighting(seen, now);
+        // The public address stands for the local gossip address, so it must have the same family.
         if self.settings.discovers_address
             && self.nat.next_discovery <= now.monotonic
             && seen.is_ipv4() == self.record().local_address().is_ipv4()
@@ -370,6 +379,7 @@ impl Machine {
     /// Processes the answer to a ping of this node, which proves that the sender receives at the pinged address.
     pub(super) fn handle_pong(&mut self, sender: &Sender, challenge: Challenge, now: Time) {
         let pinged = challenge.address;
+        // The answer must return a recent challenge that this process has made for the sender's key.
         let is_fresh =
             now.monotonic.as_secs().saturating_sub(challenge.sent) <= PING_TIMEOUT_SECONDS;
         if !is_fresh || challenge != self.challenge(NodeId::of(sender.key), pinged, challenge.sent)
@@ -404,6 +414,7 @@ impl Machine {
             self.nat.verified.insert(published, verified);
             self.send(published, &self.records.digest());
         } else {
+            // A node that is not hidden is only ever reached at its published address or at its LAN address.
             return;
         }
         // LAN addresses are shown and stored; the addresses of hidden nodes are not.

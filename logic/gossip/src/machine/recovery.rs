@@ -3,6 +3,10 @@
 //!
 //! The operator forces a list by a command, or by removing or replacing so many electors that the others are no
 //! majority.
+//!
+//! A *grant* gives a *slot*, the index of a node CIDR, to its owner. A *seat* is an address in the list of electors; it
+//! is *vacant* if its *holder* is known not to return. An *automatic* list is chosen by the nodes, and not by the
+//! operator.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -62,10 +66,12 @@ impl Machine {
         let Some(Recovery { elector, until }) = self.recovery else {
             return;
         };
+        // Without a seat for the lost elector, another list is in force already.
         if now.monotonic > until || !self.has_seat(elector) {
             self.recovery = None;
             return;
         }
+        // The recovery stays pending, because a concurrent removal may still take the majority away.
         if self.has_majority_without(elector) {
             return;
         }
@@ -133,6 +139,8 @@ impl Machine {
                 owner: record.node.name.clone(),
                 instance: record.instance,
                 session: record.session,
+                // Records do not have the attempt. Owners count from 1, so the owner's next claim is newer than this
+                // grant.
                 attempt: 0,
                 key: record.key,
                 // An absent owner may rely on the promise of the lost electors.

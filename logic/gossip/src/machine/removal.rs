@@ -2,6 +2,10 @@
 //!
 //! A removal names the key of a node. Its author sends it to all members at once. A node that has missed it finds out
 //! by the hash of all removals, which follows each digest, and exchanges the whole set with that peer.
+//!
+//! A *tombstone* is a record that marks its node as forgotten; unlike a removal, it ends only one name up to one
+//! session. A *slot* is the index of a node CIDR, which the electors *grant* to its owner. A *seat* is an address in
+//! the list of electors.
 
 use std::net::SocketAddr;
 
@@ -30,7 +34,8 @@ impl Machine {
         let Some(record) = self.known_record(name).cloned() else {
             return;
         };
-        // The former name of a renamed node has its key.
+        // The former name of a renamed node has the key of a member, which must stay. This node does not remove its own
+        // key here either.
         let is_renamed =
             record.forgotten && self.member_records().any(|member| member.key == record.key);
         if record.key != self.record().key && !is_renamed {
@@ -47,15 +52,19 @@ impl Machine {
         }
         tracing::info!(node = name, "the node is removed from the cluster");
         let removal = self.removals.next(key, name, slot);
+        // The removal is sent before it is applied: afterwards, the removed node is no member, and would not get it.
         self.send_to_members(removal);
         self.merge_removals(&[removal], now);
+        // If the node was an elector, and the others are no majority, they are replaced.
         self.begin_recovery(NodeId::of(key), now);
     }
 
     /// Removes this node, which has no pods any more, so that no backup of it can return.
     pub(super) fn send_own_removal(&mut self) {
         let own = self.records.own();
-        let removal = self.removals.next(own.key, &own.node.name, None);
+        // Without pods, the slot is simply free: the removal does not have to delay its next grant.
+        let slot_taken_away = None;
+        let removal = self.removals.next(own.key, &own.node.name, slot_taken_away);
         self.send_to_members(removal);
         self.removals.merge(&[removal]);
     }
@@ -102,7 +111,8 @@ impl Machine {
             .remove(|grant| self.removals.contains(grant.key));
     }
 
-    /// Whether the sender should have the same removals as this node, but has others.
+    /// Whether the sender should have the same removals as this node, but has others. A release before 0.3.0 knows
+    /// none, so its hash always differs and is ignored.
     pub(super) fn has_other_removals(&self, sender: &Sender, summary: Summary) -> bool {
         summary.removals != self.removals.hash()
             && self

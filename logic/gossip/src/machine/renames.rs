@@ -1,5 +1,8 @@
 //! A node that restarts with another name keeps its slot. Its peers recognize it by its key and its address, and forget
 //! the former name.
+//!
+//! A *slot* is the index of a node CIDR, which the electors *grant* to its owner by name. A *session* is the number of
+//! one process of a node, higher for each later one.
 
 use std::net::IpAddr;
 
@@ -41,6 +44,7 @@ impl<'a> RenamedProcess<'a> {
 impl Machine {
     /// Moves the grants of a node's former name to its current one, and removes the former name from the cluster.
     pub(super) fn follow_rename(&mut self, process: RenamedProcess<'_>, now: Time) {
+        // If the node is a member under this name already, there is no rename to follow.
         let current = self.known_record(process.name);
         if current.is_some_and(|current| !current.forgotten && current.key == process.key) {
             return;

@@ -8,6 +8,9 @@
 //! ```
 //!
 //! A resting node answers at once, so no other node, of whatever version, takes it for dead.
+//!
+//! A *round* is the periodic work of gossip, and a *digest* the message by which two nodes compare their records. SWIM
+//! is the failure detection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +38,7 @@ pub(super) struct Rest {
 }
 
 impl Rest {
+    /// Whether this round sends a digest. While the node is busy, `count` is 0, and each round does.
     pub(super) fn is_digest_due(&self) -> bool {
         self.count.is_multiple_of(ROUNDS_PER_DIGEST)
     }
@@ -74,7 +78,8 @@ impl Machine {
         }
     }
 
-    /// Ends the rest if anything has changed or is in progress. Called after each input.
+    /// Ends the rest if anything has changed or is in progress. Called after each input. `checked` has the running
+    /// tests of whether a node still answers, which the rounds repeat.
     pub(super) fn end_rest_if_busy(&mut self, now: Time) {
         if self.changed || self.swim.is_busy() || self.has_updates() || !self.checked.is_empty() {
             self.end_rest(now);

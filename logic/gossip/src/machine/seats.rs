@@ -3,6 +3,10 @@
 //! A *seat* is an address in the list of electors. It is *bound* once the key of its *holder* is known; from then on,
 //! the holder keeps it at any address. An unbound seat, as in list 0 of the configuration, belongs to whoever has the
 //! address. A seat is *vacant* if its holder is known not to return.
+//!
+//! The holder `Holders::PREDECESSOR` stands for an earlier installation on this host, whose key is unknown. A
+//! *handover* copies the grants of node CIDRs to the electors of a new list. A *tombstone* marks a node as forgotten,
+//! and a *removal* excludes its key for good.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -50,11 +54,14 @@ impl Machine {
         match self.holder(seat) {
             // A holder that is only down may return, unless another node has taken its place.
             Some(holder) => !self.is_running(holder) && self.successor(seat).is_some(),
+            // A holder without a record may just be unknown so far. It is gone only if there is a trace of its
+            // membership.
             None => self.former_name(id).is_some(),
         }
     }
 
-    /// The running member that has the name or the address of a seat's holder.
+    /// The running member that has the name or the address of a seat's holder. A hidden member does not count, because
+    /// the other nodes could not dial it as an elector.
     pub(super) fn successor(&self, seat: SocketAddr) -> Option<&Record> {
         let id = self.election.list.holders.of(seat)?;
         let candidates = || {
@@ -131,7 +138,8 @@ impl Machine {
     }
 
     /// Takes the seats with this node's addresses that have no holder. Under list 0 no handover precedes the first
-    /// grant, so a seat there is only for a node that was configured for it from the start.
+    /// grant, so a seat there is only for a node that was configured for it from the start. A node that has joined, or
+    /// has lost its state, marks such a seat as that of its predecessor.
     pub(super) fn take_own_seats(&mut self) {
         let id = if self.election.list.number > 0 || self.arrival.is_configured() {
             self.records.own().id()
@@ -185,6 +193,7 @@ impl Machine {
             self.bind_seats();
         }
         if is_upgraded && self.has_seat(record.id()) {
+            // A time in the past makes the request due with the next tick.
             self.owner.seek_promise(Duration::ZERO);
         }
     }

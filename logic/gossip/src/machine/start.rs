@@ -2,6 +2,10 @@
 //!
 //! [`Machine::new`] decides which part of that state still applies, builds this node's record, its claim and its grants
 //! from it, and stores the new session number before the first datagram.
+//!
+//! A *claim* is this node's ownership of a *slot*, the index of a node CIDR; the electors *grant* and *confirm* it, and
+//! may *promise* to keep it without expiry. A *seat* is an address in the list of electors. During its *probation*, a
+//! node waits whether it turns out to be a clone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -41,6 +45,7 @@ impl Machine {
         let mut rng = StdRng::from_seed(settings.seed);
         let is_first_start = state.is_none();
         let mut state = initial_state(state, &settings, &mut rng);
+        // This is compared first, because `configure_electors` updates the stored text.
         let are_electors_edited = state.election.written != settings.written_electors;
         state.configure_electors(&settings);
         if settings.discovers_address
@@ -152,11 +157,15 @@ impl Machine {
             changed: true,
             settings,
         };
+        // At another address, the stored LAN addresses of peers may be wrong. Seats are bound to the peers that had
+        // their addresses, so that this node takes none of them.
         if previous_address.is_some() {
             machine.leave_site();
             machine.bind_seats();
         }
         machine.take_own_seats();
+        // A founder has taken a configured seat without any state. It gives the seat up if its cluster turns out not to
+        // be new.
         machine.is_founder = is_first_start && machine.is_elector();
         // The session number must be on disk before a datagram contains it.
         machine.store(now);
@@ -225,6 +234,7 @@ fn first_record(
         address: discovery::gossip_address(settings, NodeId::of(key)),
         instance: state.instance,
         session,
+        // Peers recognize the release by the version with which a session begins.
         version: settings.first_version,
         generation: session,
         slot: state.claim.map(|claim| claim.slot),

@@ -6,6 +6,10 @@
 //! | its name, and a token or its address | is removed as soon as it has failed to answer |
 //! | only its name | loses the name, and is removed after the quarantine |
 //! | only its address | stays a member, because it may return at another address, but loses its seat |
+//!
+//! A *grant* gives a *slot*, the index of a node CIDR, to its owner; unless it is *kept*, it expires after the
+//! *quarantine*. A *seat* is an address in the list of electors, and list 0 is that of the configuration. For a host
+//! with a token, the daemon calls `examine`, polls `predecessor` until that has a result, and then calls `admit`.
 
 use super::Machine;
 use super::name_owners::Sender;
@@ -70,7 +74,8 @@ impl Machine {
         })
     }
 
-    /// Removes the predecessor of a sender that has just taken over its name at its address.
+    /// Removes the predecessor of a sender that has just taken over its name at its address. The caller has accepted
+    /// the name for the sender's key, which for another key means that the known node has failed to answer.
     pub(super) fn follow_reinstallation(&mut self, sender: &Sender, now: Time) {
         let is_replaced = self.known_record(&sender.name).is_some_and(|known| {
             // A record from the state file of an earlier version has the default key.
@@ -86,7 +91,7 @@ impl Machine {
     }
 
     /// Removes the silent owners whose names belong to other nodes. No list shows them, so the operator could not
-    /// forget them.
+    /// forget them. Only kept grants need this, because the others expire.
     pub(super) fn remove_nameless_owners(&mut self, now: Time) {
         let silent = self.elector.silent(now.monotonic);
         let nameless = silent.filter(|grant| grant.is_kept && self.has_lost_name(grant));
@@ -95,7 +100,8 @@ impl Machine {
         }
     }
 
-    /// Whether another installation has taken the name of the grant's owner.
+    /// Whether another installation has taken the name of the grant's owner. The key alone does not tell, because a
+    /// grant of an earlier version has none.
     pub(super) fn has_lost_name(&self, grant: &Grant) -> bool {
         self.known_record(&grant.owner)
             .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
@@ -120,6 +126,8 @@ impl Machine {
         let own_id = own.id();
         self.is_founder = false;
         self.arrival = Arrival::Lost;
+        // Only in list 0 can this node have taken a seat without a handover of the grants. That seat goes back to the
+        // predecessor.
         if self.election.list.number == 0 {
             let holders = self.election.list.holders.by_seat.values_mut();
             for holder in holders.filter(|holder| **holder == own_id) {

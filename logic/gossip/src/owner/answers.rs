@@ -1,5 +1,8 @@
 //! The electors' answers to this node's current attempt to claim a slot. From them, the owner learns whether and since
 //! when a majority reserves the slot.
+//!
+//! A *slot* is the index of a node CIDR. An elector *grants* or denies it, and may *promise* that its grant does not
+//! expire.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -45,7 +48,8 @@ impl Answers {
         self.0.insert(address, answer);
     }
 
-    /// Marks the stored answer to the claim sent at `sent` as a promise.
+    /// Marks the stored answer to the claim sent at `sent` as a promise. Called after `insert`, which may have kept a
+    /// newer answer; that one is not marked.
     pub fn mark_promise(&mut self, address: SocketAddr, sent: Duration) {
         if let Some(answer) = self.0.get_mut(&address) {
             answer.is_promise |= answer.granted && answer.sent == sent;
