@@ -258,11 +258,11 @@ impl Elector {
     }
 }
 
-/// Keeps the grant with the highest attempt and session of each owner. It inherits the promise in an older grant of the
-/// same slot.
+/// Keeps the newest grant of each owner, which inherits the promise in an older grant of the same slot. The session is
+/// compared first: a later session with an earlier attempt runs on a restored backup.
 fn newest_of_each_owner(mut grants: Vec<Grant>) -> Vec<Grant> {
     grants.sort_by_key(|grant| {
-        let newest_first = Reverse((grant.attempt, grant.session));
+        let newest_first = Reverse((grant.session, grant.attempt));
         (grant.owner.clone(), grant.instance, newest_first)
     });
     let mut newest: Vec<Grant> = Vec::new();
@@ -449,6 +449,18 @@ mod tests {
         assert!(elector.forget("a", 1));
         assert!(!elector.forget("b", 6));
         assert!(elector.forget("b", 7));
+    }
+
+    #[test]
+    fn copy_of_a_later_session_wins_with_an_earlier_attempt() {
+        let restored = ClaimRequest {
+            session: 2,
+            ..claim("a", 2, 1)
+        };
+        let electors = [elector(&[claim("a", 1, 5)]), elector(&[restored])];
+        let copies = electors.iter().flat_map(Elector::grants).cloned().collect();
+        let mut successor = Elector::new(copies, DAY, Duration::ZERO);
+        assert_eq!(successor.claimed(&claim("b", 2, 1), DAY), Decision::Denied);
     }
 
     #[test]
