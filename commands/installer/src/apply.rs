@@ -51,6 +51,7 @@ pub fn install(
     }
     let mut installation = Installation {
         signals: BlockedSignals::new(),
+        lock: None,
         created_dirs: Vec::new(),
         is_first: false,
     };
@@ -99,6 +100,9 @@ fn complete_manifest(manifest: &mut Manifest, unlisted: Vec<ManifestEntry>) -> R
 
 /// An installation in progress, with what its rollback needs to know.
 struct Installation {
+    /// Outlasts a rollback, which could otherwise remove the files of the next installation. The lock is the first
+    /// field, so that it is released before a pending signal ends the process.
+    lock: Option<DirectoryLock>,
     signals: BlockedSignals,
     created_dirs: Vec<PathBuf>,
     /// Whether the manifest did not exist before.
@@ -116,11 +120,9 @@ impl Installation {
     ) -> Result<Outcome> {
         let bin = &directories.bin;
         // Without a change, no lock is taken: the lock file would change the directory's time of modification.
-        let _lock = if is_up_to_date(bin, files, options)? {
-            None
-        } else {
-            Some(self.lock(bin)?)
-        };
+        if !is_up_to_date(bin, files, options)? {
+            self.lock = Some(self.take_lock(bin)?);
+        }
         // Another installation may have changed the directory before this one got the lock.
         let mut manifest = Manifest::read(bin)?;
         let steps = plan(files, &manifest, options.replace, report)?;
@@ -165,7 +167,7 @@ impl Installation {
     }
 
     /// Creates the directory if necessary, and locks it. Tries again if another process removes it in between.
-    fn lock(&mut self, bin: &Path) -> Result<DirectoryLock> {
+    fn take_lock(&mut self, bin: &Path) -> Result<DirectoryLock> {
         loop {
             files::create_dir(bin, &mut self.created_dirs)?;
             if let Some(lock) = DirectoryLock::new(bin, &self.signals)? {
@@ -201,6 +203,8 @@ impl Installation {
             // and `--uninstall` can finish it.
             let _ = remove::remove_files(bin, dry_run, &mut |_notice| ());
         }
+        // The lock's file would keep its directory from being removed.
+        self.lock = None;
         files::remove_empty_dirs(self.created_dirs.drain(..));
     }
 }
