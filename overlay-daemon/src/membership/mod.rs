@@ -100,24 +100,27 @@ impl Feature for MembershipFeature {
     }
 }
 
-/// Runs the configured source until it fails.
+/// Runs the configured source until it fails. The queue of commands is closed for a source that takes none.
 ///
 /// # Errors
 /// Why the source cannot continue.
-pub async fn run(inputs: SourceInputs) -> Result<(), Problem> {
+pub async fn run(mut inputs: SourceInputs) -> Result<(), Problem> {
     match inputs.config.membership {
         MembershipKind::Static => {
+            inputs.commands.close();
             identity::wait_for_listed_address(&inputs).await;
             static_file::run(inputs).await
         }
         MembershipKind::Gossip => gossip::run(inputs).await,
         MembershipKind::Etcd => etcd::run(inputs).await,
-        MembershipKind::Kubernetes => kubernetes::run(inputs).await,
+        MembershipKind::Kubernetes => {
+            inputs.commands.close();
+            kubernetes::run(inputs).await
+        }
     }
 }
 
-/// Queues `heddle forget` for the source; 501 if the queue is closed. Only gossip and etcd act on the command, and
-/// `heddle forget` does not send it with another source.
+/// Queues `heddle forget` for the source; 501 unless that is gossip or etcd.
 async fn forget(
     extract::State(state): extract::State<State>,
     extract::Path(node): extract::Path<String>,
