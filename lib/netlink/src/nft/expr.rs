@@ -132,6 +132,7 @@ impl Step {
             b"match" => Some("nft_compat xt_conntrack"),
             b"nat" => Some("nft_nat"),
             b"queue" => Some("nft_queue"),
+            b"reject" => Some("nft_reject_inet"),
             b"target" => Some("nft_compat xt_NFQUEUE"),
             b"numgen" => Some("nft_numgen"),
             _ => None,
