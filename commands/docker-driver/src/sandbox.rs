@@ -90,7 +90,7 @@ impl<'a> Sandbox<'a> {
     /// Sets the host end of the interface in `docker_gwbridge` down, which nothing in the container can revert. The container's end keeps its
     /// address and subnet, because Docker fails if it cannot set its gateway again.
     ///
-    /// Returns where Docker has put the gateway; `None` if it has yet to set one.
+    /// Returns where Docker has put the gateway, also if nothing was unplugged; `None` if it has yet to set one.
     pub fn unplug(&mut self, gwbridge: &Gwbridge, phase: Phase) -> Result<Option<Gateway>, Error> {
         let foreign_routes = self.foreign_default_routes()?;
         let pair = self.gwbridge_pair(gwbridge)?;
@@ -113,14 +113,17 @@ impl<'a> Sandbox<'a> {
             };
             return Ok(Some(gateway));
         };
-        // On a node without IPv4, Docker's proxy has no other way to the container.
+        // The interface stays plugged in unless the ports have a target with an IPv4 address: Docker's proxy would have no
+        // other way to the container.
         let Some(target) = target.filter(|target| target.address(IpFamily::Ipv4).is_some()) else {
             return Ok(Some(Gateway::Gwbridge));
         };
         self.host.execute(vec![link::set_down(pair.port.index)])?;
-        // Docker would not keep this interface beside a network with a way out. So any other default route is that of an internal one.
+        // Default routes through other interfaces than Heddle's now lead nowhere. They use the unplugged one, or that of an
+        // internal network, since Docker adds `docker_gwbridge` only if no other network has a way out.
         let deletions = foreign_routes.iter().map(Route::delete);
         self.inside.execute(deletions.collect())?;
+        // What Docker sends to the unplugged addresses is translated to the target's.
         let translations = self.translations(&pair.inside, target)?;
         gwbridge.lead(self.container.endpoints(), &translations)?;
         Ok(Some(Gateway::Gwbridge))

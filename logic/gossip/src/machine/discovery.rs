@@ -294,17 +294,22 @@ impl Machine {
             return;
         }
         let own = self.records.own();
-        let is_own_key = record.key == own.key && record.instance == own.instance;
+        // The instance is a number that a node draws when it starts without stored state.
+        let is_own_installation = record.key == own.key && record.instance == own.instance;
         // A different key at the same address is that of an earlier installation of this node.
         let is_same_host =
             record.local_address() == own.local_address() && record.reach() == own.reach();
-        if !is_own_key && !record.forgotten && !is_same_host {
+        let is_of_other_host = !is_own_installation && !is_same_host;
+        if is_of_other_host && !record.forgotten {
+            // The peer that has sent the record takes another host for the owner of this node's name.
             self.note_accepted_duplicate(record.local_address(), now);
             return;
         }
+        // A stamp is the session and the version of a record.
         let is_newer = record.stamp() > own.stamp();
-        // A record of another key counts only if its session is not so far ahead that peers would reject a higher one.
-        if is_newer && (is_own_key || is_moderately_ahead(record, now)) {
+        // This node outbids the record with a higher session. Peers would reject that session if it were far ahead of the
+        // clock, so such a record of another installation is ignored.
+        if is_newer && (is_own_installation || is_moderately_ahead(record, now)) {
             // This node was forgotten while it runs, was reinstalled, or its disk was restored from a backup.
             self.start_session_after(record, now);
         }
