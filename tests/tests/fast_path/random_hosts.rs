@@ -79,7 +79,7 @@ impl Trial {
 }
 
 /// A running daemon would need an unknown time to follow a new uplink, so the seeds with the same kind of uplink share their testbeds.
-#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+/// A failure leaves its testbeds in an unknown state, and ends only the seeds of its kind.
 fn compare_seeds(count: u64) -> Result {
     let first = number_in_environment("HEDDLE_SEED", 1)?;
     let kernel = KernelFeatures::probe()?;
@@ -89,18 +89,28 @@ fn compare_seeds(count: u64) -> Result {
         let trial = Trial::draw(seed, &kernel);
         by_uplink.entry(trial.shape.uplink).or_default().push(trial);
     }
+    let mut failures = Vec::new();
     for (uplink, trials) in by_uplink {
-        let slow = Testbed::start(uplink, "fast_path = false", &processors)?;
-        let mut fast = Testbed::start(uplink, "", &processors)?;
-        fast.keep_busy()?;
-        slow.wait_until_stable()?;
-        fast.wait_until_stable()?;
-        for trial in trials {
-            let start = Instant::now();
-            compare(&trial, &slow, &fast)
-                .with_context(|| format!("HEDDLE_SEED={} with {}", trial.seed, trial.shape))?;
-            println!("seed {}: equal after {:.1?}", trial.seed, start.elapsed());
+        if let Err(error) = compare_trials(uplink, &trials, &processors) {
+            failures.push(format!("{error:?}"));
         }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+fn compare_trials(uplink: Uplink, trials: &[Trial], processors: &Processors) -> Result {
+    let slow = Testbed::start(uplink, "fast_path = false", processors)?;
+    let mut fast = Testbed::start(uplink, "", processors)?;
+    fast.keep_busy()?;
+    slow.wait_until_stable()?;
+    fast.wait_until_stable()?;
+    for trial in trials {
+        let start = Instant::now();
+        compare(trial, &slow, &fast)
+            .with_context(|| format!("HEDDLE_SEED={} with {}", trial.seed, trial.shape))?;
+        println!("seed {}: equal after {:.1?}", trial.seed, start.elapsed());
     }
     Ok(())
 }

@@ -320,7 +320,8 @@ pub fn wait_until_redirects_are_off(node: &Node) -> Result {
 }
 
 /// Fails if the node has sent an ICMP redirect. In IPv4 the counter includes those that a rule has dropped, which also use up the
-/// ICMP errors for their receiver. In IPv6 it does not.
+/// ICMP errors for their receiver. In IPv6 it does not, and only those to pods count: on an uplink that is a bridge, br_netfilter
+/// makes the kernel answer translated packets with redirects (`ip6_rcv_core` takes the input link from their route).
 pub fn ensure_no_redirects(node: &Node) -> Result {
     let ipv4_table = network_statistics(node, "snmp")?;
     let mut rows = ipv4_table.lines().filter(|line| line.starts_with("Icmp:"));
@@ -330,7 +331,7 @@ pub fn ensure_no_redirects(node: &Node) -> Result {
         .zip(values)
         .find(|(name, _)| *name == "OutRedirects")
         .map(|(_, value)| value);
-    let ipv6_table = network_statistics(node, "snmp6")?;
+    let ipv6_table = network_statistics(node, "dev_snmp6/cbr0")?;
     let ipv6 = ipv6_table
         .lines()
         .find_map(|line| line.strip_prefix("Icmp6OutRedirects"))

@@ -128,8 +128,8 @@ fn draw_verdict_or_mark(
 ) -> String {
     let mark = format!("meta mark set {DETOUR_MARK}");
     let mut actions = vec!["accept", "drop", &mark, "meta priority set \"1:2\""];
-    // Many kernels lack `reject` for bridges, and none has it after routing.
-    let can_reject = family != "bridge" && hook != "postrouting" && !hook.starts_with("egress");
+    // Many kernels lack `reject` in these families, and none has it after routing.
+    let can_reject = !matches!(family, "bridge" | "netdev") && hook != "postrouting";
     if can_reject {
         actions.push("reject");
         actions.push(match flow.course {
