@@ -87,6 +87,9 @@ Exec=$SERVE
 [Install]
 WantedBy=multi-user.target
 END
+        # firewalld removes the rules of a container that starts before it, and a host would then differ from its twin by chance.
+        mkdir /etc/systemd/system/other.service.d
+        printf '[Unit]\nAfter=firewalld.service\n[Service]\nExecStartPre=firewall-cmd --state\n' >/etc/systemd/system/other.service.d/order.conf
         systemctl daemon-reload; systemctl start other"#,
     reload: "firewall-cmd --reload",
     settings: "firewall-cmd --permanent --list-all-zones",

@@ -41,7 +41,8 @@ pub fn dns_sockets_survive_reloads_restarts_and_crashes() -> Result {
     }
     host.sh("test ! -e /run/heddle/dns-keeper.sock")?;
     host.set("names", "false")?;
-    host.sh("systemctl reload heddle")?;
+    // A reload refuses this change while a container runs.
+    host.sh("systemctl restart heddle")?;
     expect_stored(false)?;
     assert_eq!(sockets()?, "");
     Ok(())

@@ -24,8 +24,10 @@ passive = true
 password = "secret"
 ttl_security = true
 "#;
+/// Without TLS, the daemon would not read the token.
 const KUBECONFIG: &str = r#"{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
-    "clusters": [{"name": "c", "cluster": {"server": "http://192.0.1.1:6443"}}], "users": [{"name": "u", "user": {"tokenFile": "/srv/token"}}]}"#;
+    "clusters": [{"name": "c", "cluster": {"server": "https://192.0.1.1:6443", "insecure-skip-tls-verify": true}}],
+    "users": [{"name": "u", "user": {"tokenFile": "/srv/token"}}]}"#;
 
 pub fn ports_below_1024_and_bgp_options_work() -> Result {
     let (host, fabric) = Host::single("ports", DEB)?;
