@@ -22,14 +22,16 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 pub fn address_space_limit_loses_no_route() -> Result {
     let mut scenario = Scenario::new()?;
     // glibc reserves 64 MiB for each thread. If the limit prevents that, the rest of it would be free.
-    let one_arena = "env MALLOC_ARENA_MAX=1";
+    let one_arena = ["env", "MALLOC_ARENA_MAX=1"];
     let first = &mut scenario.cluster.members[0];
     first.stop(false)?;
-    first.start_by(&one_arena.split(' ').collect::<Vec<_>>())?;
+    first.start_by(&one_arena)?;
     first.wait_ready(2)?;
     let limit = (scenario.memory_kb("VmSize:")? + HEADROOM_KB) * 1024;
-    let prlimit = format!("{one_arena} prlimit --as={limit} --");
-    scenario.run(&prlimit.split(' ').collect::<Vec<_>>(), |_| Ok(()))
+    scenario.run(&one_arena, |member| {
+        let prlimit = format!("prlimit --pid {} --as={limit}", member.pid()?);
+        sh(member.node.space(), &prlimit).map(drop)
+    })
 }
 
 /// With a limit on its cgroup, of version 1 or 2, the kernel kills the daemon.
@@ -73,7 +75,7 @@ impl Scenario {
         let initial = destinations(&self.cluster.members[0])?;
         self.cluster.members[0].stop(false)?;
         self.cluster.members[0].start_by(wrapper)?;
-        // After the start, because a cgroup also counts the kernel's memory for the fast path.
+        // After the start, whose needs vary with the threads that overlap. A cgroup also counts the kernel's memory for the fast path.
         self.cluster.members[0].wait_ready(2)?;
         limit(&self.cluster.members[0])?;
         let new_peers: String = (0..NEW_PEERS).map(nodes_file_entry).collect();

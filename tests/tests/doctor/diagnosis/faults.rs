@@ -454,13 +454,11 @@ pub const FAULTS: [Fault; 37] = [
         Underlay,
         Doctor,
         [
-            // Between network namespaces, the kernel does not verify the checksum of a packet unless the router has fragmented it.
+            // Between network namespaces, the kernel does not verify the checksum of a packet unless the router has completed it.
             "nft 'table inet fault { chain c { type filter hook forward priority 0; udp dport 8472 udp checksum set 0x1234; }; }'
-             ip link set sw1 mtu 1400
-             ip link set sw2 mtu 1400",
+             ethtool -K sw1 tx off",
             "nft delete table inet fault
-             ip link set sw1 mtu 1500
-             ip link set sw2 mtu 1500",
+             ethtool -K sw1 tx on",
         ],
         [
             "a network card or hypervisor on the path corrupts checksums",
