@@ -16,6 +16,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use netlink::features::has_conntrack_zones;
 use netlink::nft::{DNS_MARK, DNS_REPEAT_MARK, Expr, Family, Handle, Hook, Op, Table, Transaction};
 use node_host::resolver_files::DNS_PORT;
 
@@ -88,11 +89,16 @@ fn fill(
     transaction.add_base_chain(REDIRECT, Hook::DNAT_OUTPUT.shifted(10));
     transaction.add_base_chain(SOURCE, Hook::SNAT_POSTROUTING);
     let to_resolver = || Expr::destination(RESOLVER.into(), Op::Equal);
-    transaction.add_rule(MARK, to_resolver().then(Expr::mark_dns_query(marks)), None);
+    let marked = || Expr::marked_dns_query(DNS_PORT);
+    let mark = to_resolver().then(Expr::mark_dns_query(marks));
+    transaction.add_rule(MARK, mark.then(Expr::accept()), None);
+    if has_conntrack_zones() {
+        let forwarded = marked().then(Expr::track_dns_query_separately());
+        transaction.add_rule(MARK, forwarded, None);
+    }
     // A program's query has the mark too, but must reach Docker's resolver. Only forwarded queries are redirected.
     transaction.add_rule(REDIRECT, to_resolver().then(Expr::accept()), None);
     for (_, server) in servers {
-        let marked = || Expr::marked_dns_query(DNS_PORT);
         let redirection = marked().then(Expr::dnat_to(SocketAddr::new(*server, DNS_PORT)));
         transaction.add_rule(REDIRECT, redirection, None);
         // The source may be the address of another interface.

@@ -5,6 +5,7 @@
 //! arbitrary.
 
 use std::net::Ipv4Addr;
+use std::sync::LazyLock;
 use std::thread;
 
 use base::{IpFamily, Protocol};
@@ -182,6 +183,16 @@ pub fn has_limited_log() -> Result<bool> {
         Hook::OUTPUT,
         Expr::over_rate(1, 1).then(Expr::log(0, TABLE)),
     )
+}
+
+/// Whether the kernel has `CONFIG_NF_CONNTRACK_ZONES`. The first call probes as [`has_bridge_filter`] does.
+pub fn has_conntrack_zones() -> bool {
+    static HAS_ZONES: LazyLock<bool> = LazyLock::new(|| {
+        let probed = accepts_rule(Hook::RAW_OUTPUT, Expr::track_dns_query_separately());
+        // Nearly all kernels have zones. If the probe fails, the rule that needs them reports its own error.
+        probed.unwrap_or(true)
+    });
+    *HAS_ZONES
 }
 
 fn has_link_kind(kind: &str) -> Result<bool> {

@@ -121,7 +121,8 @@ impl Host for LinuxHost {
 
     fn detect_docker(&self) -> Docker {
         if Path::new(DOCKER_DIRECTORY).exists() {
-            Docker::Present
+            let has_zones = netlink::features::has_conntrack_zones();
+            Docker::Present { has_zones }
         } else {
             Docker::Absent
         }

@@ -34,11 +34,15 @@ const NAT_CHAINS: [(&str, Hook); 2] = [
 const OUTPUT: &str = "output";
 const POSTROUTING: &str = "postrouting";
 const RESPONSES: &str = "responses";
+const ZONE: &str = "zone-of-docker";
 
 /// Whether the host's own queries can be those of Docker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Docker {
-    Present,
+    /// `has_zones` says whether the kernel has conntrack zones.
+    Present {
+        has_zones: bool,
+    },
     Absent,
 }
 
@@ -59,12 +63,17 @@ pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker
     }
     transaction.add_base_chain(POSTROUTING, Hook::EARLY_SNAT_POSTROUTING);
     transaction.add_base_chain(RESPONSES, Hook::OUTPUT);
+    if docker == (Docker::Present { has_zones: true }) {
+        transaction.add_base_chain(ZONE, Hook::RAW_OUTPUT);
+        let rule = queries_of_docker().then(Expr::track_dns_query_separately());
+        transaction.add_rule(ZONE, rule, None);
+    }
     for address in servers {
         // Port 53 of a loopback address belongs to the host's own resolver.
         if !address.is_loopback() {
             redirect_port(transaction, *address, port);
         }
-        if docker == Docker::Present {
+        if docker != Docker::Absent {
             redirect_docker(transaction, SocketAddr::new(*address, port));
         }
         // The table outlives the daemon, and any user can then bind the port. The responses of such a user are dropped.
@@ -77,11 +86,16 @@ pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker
     }
 }
 
-/// Redirects the marked queries of root to the server. dockerd runs as root, and nothing else tells its queries from
-/// those of another program that sets the mark.
+/// Matches the marked queries of root. dockerd runs as root, and nothing else tells its queries from those of another
+/// program that sets the mark.
+fn queries_of_docker() -> Expr {
+    Expr::marked_dns_query(DNS_PORT).then(Expr::sender_is_root(Op::Equal))
+}
+
+/// Redirects the queries of Docker to the server.
 fn redirect_docker(transaction: &mut Transaction, server: SocketAddr) {
-    let query = Expr::marked_dns_query(DNS_PORT).then(Expr::sender_is_root(Op::Equal));
-    transaction.add_rule(OUTPUT, query.then(Expr::dnat_to(server)), None);
+    let redirection = queries_of_docker().then(Expr::dnat_to(server));
+    transaction.add_rule(OUTPUT, redirection, None);
     // dockerd sends from any address of the host, and the server accepts only those of the cluster.
     let from_host = Expr::output_interface("lo", Op::Equal)
         .then(Expr::destination(server.ip().into(), Op::Equal))

@@ -5,9 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::ensure;
 use lab::docker::IMAGE;
 use lab::inspect::sh;
-use lab::probe::dns::{Client, Server};
+use lab::probe::dns::{self, Client, Server};
 use lab::probe::{TcpEcho, exchange};
 use lab::{Result, wait};
+use netlink::nft::DNS_MARK;
 use serde_json::Value;
 
 use super::site::{HEDDLE, SERVER, Site};
@@ -56,6 +57,11 @@ impl Site {
         // A query to a certain server reaches that server.
         let direct = Client::new(&self.docker.network_of("web")?, address.parse()?)?;
         assert_eq!(direct.resolve("remote.")?, [answer]);
+        // Docker's resolver may get the same source port for a query that it forwards.
+        let mut forwarded = dns::query("remote.")?;
+        forwarded[3] |= DNS_MARK.to_be_bytes()[1];
+        direct.0.send(&forwarded)?;
+        assert_eq!(direct.receive()?, self.remote.addresses[..1]);
         Ok(())
     }
 

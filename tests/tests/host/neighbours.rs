@@ -6,7 +6,7 @@ use lab::inspect::sh;
 use lab::overlay::Cluster;
 use lab::probe::{TcpEcho, UdpEcho, exchange, ping};
 use lab::resolved::Resolved;
-use lab::{Result, Space, wait};
+use lab::{Result, wait};
 
 use super::{single_node, single_node_with_names, start};
 
@@ -36,8 +36,7 @@ pub fn source_nat_of_the_administrator_wins() -> Result {
 }
 
 /// Whether the echo server on port 53 answers, and not the daemon.
-fn reaches_server(node: &Space, datagram: &[u8]) -> Result<bool> {
-    let socket = node.run(|| UdpSocket::bind("0.0.0.0:0"))?;
+fn reaches_server(socket: &UdpSocket, datagram: &[u8]) -> Result<bool> {
     socket.set_read_timeout(Some(wait::TIMEOUT))?;
     socket.send_to(datagram, "192.0.2.1:53")?;
     let mut reply = [0; 512];
@@ -58,19 +57,27 @@ pub fn only_queries_of_docker_are_redirected() -> Result {
     wait::until(wait::TIMEOUT, "the table", || {
         sh(&node, "nft list table inet heddle_dns")
     })?;
+    let new_socket = || node.run(|| UdpSocket::bind("0.0.0.0:0"));
     assert!(
-        reaches_server(&node, &MARKED_QUERY)?,
+        reaches_server(&new_socket()?, &MARKED_QUERY)?,
         "the host has no Docker"
     );
     sh(&node, "mkdir /run/docker")?;
     wait::until(wait::TIMEOUT, "the redirection", || {
         ensure!(
-            !reaches_server(&node, &MARKED_QUERY)?,
+            !reaches_server(&new_socket()?, &MARKED_QUERY)?,
             "the server has answered"
         );
         Ok(())
     })?;
-    assert!(reaches_server(&node, &HANDSHAKE)?);
+
+    // The kernel may give dockerd the port of another program's recent query, and the reverse.
+    let socket = new_socket()?;
+    assert!(reaches_server(&socket, &HANDSHAKE)?);
+    assert!(!reaches_server(&socket, &MARKED_QUERY)?);
+    let socket = new_socket()?;
+    assert!(!reaches_server(&socket, &MARKED_QUERY)?);
+    assert!(reaches_server(&socket, &HANDSHAKE)?);
     Ok(())
 }
 

@@ -90,6 +90,7 @@ pub fn dump_equals_the_transactions() {
         Expr::return_route_missing().then(Expr::drop_packet()),
         Expr::set_mark_bits(1).then(Expr::masquerade()),
         Expr::ct_status_unconfirmed().then(Expr::log(7, "prefix")),
+        Expr::track_dns_query_separately(),
         Expr::reject_tcp(),
         Expr::reject_prohibited(),
     ] {

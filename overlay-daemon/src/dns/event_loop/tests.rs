@@ -126,7 +126,7 @@ impl Host for FakeHost {
 
     fn detect_docker(&self) -> Docker {
         if self.lock().has_docker {
-            Docker::Present
+            Docker::Present { has_zones: true }
         } else {
             Docker::Absent
         }
@@ -456,7 +456,7 @@ async fn the_rules_for_docker_follow_its_start() {
     assert_ne!(node.host.table.content(), without_docker);
     assert_eq!(
         node.host.table.content(),
-        table_for(&["10.32.1.1"], Docker::Present)
+        table_for(&["10.32.1.1"], Docker::Present { has_zones: true })
     );
 }
 

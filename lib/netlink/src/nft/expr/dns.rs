@@ -18,9 +18,10 @@ use netlink_packet_netfilter::nftables::{Bitwise, DataAttribute, Expressions, Re
 
 use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
 use super::{
-    Expr, NFT_NAT_DNAT, NFT_NAT_SNAT, NFTA_NAT_FAMILY, NFTA_NAT_REG_ADDR_MIN,
-    NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Step, TRANSPORT_HEADER, UDP_HEADER_LENGTH, compare,
-    encode_step, load_constant, load_destination_port, load_payload, mask, nfproto, octets,
+    Expr, NFT_NAT_DNAT, NFT_NAT_SNAT, NFT_REG_1, NFTA_CT_DIRECTION, NFTA_CT_KEY, NFTA_NAT_FAMILY,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, ORIGINAL_DIRECTION, Step,
+    TRANSPORT_HEADER, UDP_HEADER_LENGTH, attribute, compare, encode_step, load_constant,
+    load_destination_port, load_payload, mask, nfproto, octets,
 };
 
 const PORT: u16 = 53;
@@ -41,6 +42,8 @@ pub const DNS_REPEAT_MARK: u16 = 0x0400;
 const OUTCOME: u16 = 0x800f;
 const SERVER_FAILURE: u16 = 0x8002;
 const RECURSION_DESIRED: u16 = 0x0100;
+/// The conntrack zone of marked queries. Any number but 0, the default zone, would do.
+const ZONE: u16 = 176;
 
 impl Expr {
     /// `udp dport 53 @th,80,16 set @th,80,16 | MARKS`. Recent kernels reject this statement in user namespaces.
@@ -72,6 +75,25 @@ impl Expr {
             .then(flags_are(KIND, 0))
             .then(flags_are(DNS_MARK, DNS_MARK))
             .then(Self(vec![counts, compare(COUNTS.into())]))
+    }
+
+    /// `ct original zone set 176`, for a marked query before conntrack has seen it.
+    ///
+    /// NAT rules see only the first packet of a connection, and the entry of a query outlives its socket by 30 seconds.
+    /// In the default zone, a marked query would follow an unmarked one that has had the same source port, and the
+    /// reverse. Responses stay in the default zone, so they need no rule.
+    pub fn track_dns_query_separately() -> Self {
+        const NFTA_CT_SREG: u16 = 4;
+        const NFT_CT_ZONE: u32 = 17;
+        let fields = [
+            attribute(NFTA_CT_SREG, &NFT_REG_1.to_be_bytes()),
+            attribute(NFTA_CT_KEY, &NFT_CT_ZONE.to_be_bytes()),
+            attribute(NFTA_CT_DIRECTION, &[ORIGINAL_DIRECTION]),
+        ];
+        Self(vec![
+            load_constant(Register::Reg1, ZONE.to_ne_bytes().into()),
+            Step::new("ct", fields.concat()),
+        ])
     }
 
     /// `meta l4proto udp @th,89,1 1 @th,85,1 1`: a message with both marks, whatever else it contains.

@@ -9,9 +9,10 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST, NFT_REG_1, NFTA_CT_DREG,
-    NFTA_CT_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET, Step, TCP,
-    TRANSPORT_HEADER, attribute, compare, encode_step, load_constant, load_meta,
+    Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST, NFT_REG_1,
+    NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN,
+    NFTA_PAYLOAD_OFFSET, ORIGINAL_DIRECTION, Step, TCP, TRANSPORT_HEADER, attribute, compare,
+    encode_step, load_constant, load_meta,
 };
 
 /// A field of a header, and the checksums that cover it.
@@ -128,9 +129,7 @@ impl HeaderField {
 
 /// Loads `ct original KEY` into a register. `key` is one of `NFT_CT_…`.
 pub(super) fn load_original(key: u32, register: u32) -> Step {
-    /// `IP_CT_DIR_ORIGINAL`.
-    const ORIGINAL: u8 = 0;
-    load_directed(key, ORIGINAL, register)
+    load_directed(key, ORIGINAL_DIRECTION, register)
 }
 
 /// Loads `ct reply KEY` into a register. `key` is one of `NFT_CT_…`.
@@ -142,7 +141,6 @@ pub(super) fn load_reply(key: u32, register: u32) -> Step {
 
 /// Loads a property of one direction of the packet's connection into a register.
 fn load_directed(key: u32, direction: u8, register: u32) -> Step {
-    const NFTA_CT_DIRECTION: u16 = 3;
     let fields = [
         attribute(NFTA_CT_DREG, &register.to_be_bytes()),
         attribute(NFTA_CT_KEY, &key.to_be_bytes()),
