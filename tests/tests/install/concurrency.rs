@@ -1,6 +1,7 @@
 //! Installations into directories that are in use: by a running plugin, by another installation, or read-only.
 use std::fs;
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, anyhow, ensure};
 use lab::wait::TIMEOUT;
@@ -28,12 +29,15 @@ pub fn upgrade_does_not_disturb_a_running_plugin() -> Result {
         node.run(|| Ok(fs::OpenOptions::new().write(true).open("/run/conf")?))
     })?;
     let program = format!("{BIN_DIR}/heddle-cni");
+    // An attempt to open the program for writing would make its start fail, so the wait only reads.
+    let installed = node.run(|| fs::metadata(&program))?;
     wait::until(TIMEOUT, "running plugin", || {
-        let error = node.run(|| fs::OpenOptions::new().append(true).open(&program).err());
-        let error = error.context("the executable is not busy")?;
-        ensure!(error.kind() == ErrorKind::ExecutableFileBusy, "{error}");
+        ensure!(is_running(&installed)?);
         Ok(())
     })?;
+    let error = node.run(|| fs::OpenOptions::new().append(true).open(&program).err());
+    let error = error.context("the executable is not busy")?;
+    ensure!(error.kind() == ErrorKind::ExecutableFileBusy, "{error}");
     change_shipped_version(&node)?;
     let output = run_ok(&node, "")?;
     ensure!(
@@ -48,6 +52,14 @@ pub fn upgrade_does_not_disturb_a_running_plugin() -> Result {
         .map_err(|_| anyhow!("the plugin's thread panicked"))??;
     ensure!(result.contains("supportedVersions"), "{result}");
     Ok(())
+}
+
+/// Whether a process has this file as its executable.
+fn is_running(program: &fs::Metadata) -> Result<bool> {
+    let mut executables = fs::read_dir("/proc")?
+        .flatten()
+        .filter_map(|process| fs::metadata(process.path().join("exe")).ok());
+    Ok(executables.any(|file| file.dev() == program.dev() && file.ino() == program.ino()))
 }
 
 /// The first installation is delayed when its temporary files exist and none is renamed. The others wait for it, and then
