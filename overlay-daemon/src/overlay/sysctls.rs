@@ -44,6 +44,12 @@ pub fn configure(config: &Config) -> Vec<Problem> {
     problems
 }
 
+/// Sets the sysctls of a new device before peers can send to it. The kernel would drop their IPv4 packets.
+pub fn prepare_new_device(config: &Config) {
+    // Each pass ends with `configure`, and reports the problems of that call.
+    let _problems = configure(config);
+}
+
 /// Keeps the kernel from sending ICMP redirects to pods whose packets it routes back to the bridge. Redirects share their rate limit with
 /// all ICMP errors for a pod (`ip_rt_send_redirect` in net/ipv4/route.c), so it is not enough to drop them.
 ///

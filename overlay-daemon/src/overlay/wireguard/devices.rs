@@ -19,10 +19,12 @@ use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, DeviceChange, DeviceConfig, Peer, PrivateKey, PublicKey};
 use netlink::{Handle, Link, address};
 use nix::errno::Errno;
+use node_api::config::Config;
 use node_api::names::TUNNELS;
 use tracing::info;
 
 use crate::overlay::stale::StaleObjects;
+use crate::overlay::sysctls;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::removals::Removals;
 use crate::overlay::wireguard::state::{Endpoint, RELAYED, TunnelPeer, TunnelState, key_of};
@@ -58,6 +60,8 @@ fn public_key(private: &PrivateKey) -> PublicKey {
 /// The desired state of the devices.
 #[derive(Debug)]
 pub struct DesiredTunnels<'a> {
+    /// The daemon's configuration.
+    pub config: &'a Config,
     /// This node's private keys.
     pub keys: &'a OwnKeys,
     /// The state on which the plan is based.
@@ -71,15 +75,14 @@ pub struct DesiredTunnels<'a> {
     pub mtu: u32,
     /// The MTU in bytes of the devices for relayed packets.
     pub relayed_mtu: u32,
-    /// The UDP port of the first device. The others have the next ports.
-    pub first_port: u16,
     /// Whether other peers are removed.
     pub stale: StaleObjects,
 }
 
 impl DesiredTunnels<'_> {
+    /// The UDP port of a device. The first one has the configured port, and the others have the next ones.
     fn port(&self, device: usize) -> u16 {
-        self.first_port.wrapping_add(device as u16)
+        self.config.wireguard_port.wrapping_add(device as u16)
     }
 
     fn mtu(&self, device: usize) -> u32 {
@@ -249,6 +252,7 @@ impl Tunnels {
         let mtu = desired.mtu(number);
         route.execute(vec![Wireguard { name, mtu }.request()])?;
         info!(name, "WireGuard device created");
+        sysctls::prepare_new_device(desired.config);
         self.read(route, name)
     }
 

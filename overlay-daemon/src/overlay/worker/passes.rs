@@ -354,6 +354,7 @@ impl KernelHost {
         if !changes.is_empty() {
             // A failure is among the problems of this pass, and the dump shows what has been written.
             self.execute(&changes, desired);
+            sysctls::prepare_new_device(&self.config);
             *observed = Observed::read(&mut self.route)?;
             affected = None;
         }
@@ -399,13 +400,13 @@ impl KernelHost {
             return Ok(());
         };
         let tunnels = DesiredTunnels {
+            config: &self.config,
             keys,
             state,
             peers: &desired.tunnel_peers,
             addresses: desired.devices.first().map(|device| &device.addresses),
             mtu: underlay.tunnel_mtu(),
             relayed_mtu: underlay.relayed_mtu(),
-            first_port: self.config.wireguard_port,
             stale: self.stale,
         };
         let count = self.encryptor.write(&mut self.route, &tunnels)?;
