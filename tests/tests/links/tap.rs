@@ -23,7 +23,7 @@ fn full_configuration() -> Value {
     tap(json!({
         "mtu": 1400,
         "multiQueue": true,
-        "owner": 107,
+        "owner": 61_107,
         "group": 36,
         "selinuxContext": "system_u:system_r:container_t:s0",
     }))
@@ -44,7 +44,7 @@ pub fn device_has_the_configured_properties() -> Result {
         ),
         (&json!("tap"), &json!(true), &json!(false), &json!(true))
     );
-    assert_eq!((&data["user"], &data["group"]), (&json!(107), &json!(36)));
+    assert_eq!((&data["user"], &data["group"]), (&json!(61_107), &json!(36)));
     assert_eq!(
         result["interfaces"],
         json!([{"name": "eth0", "mac": shown["address"], "mtu": 1400, "sandbox": pod.netns()}])
