@@ -10,7 +10,7 @@ use node_api::config::Config;
 use node_api::status::Status;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use super::state_files::PendingWrites;
@@ -24,6 +24,8 @@ const THREAD_TIMEOUT: Duration = Duration::from_secs(1);
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
 /// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for about a microsecond per peer.
 const DELAY_PER_PEER: Duration = Duration::from_millis(1);
+/// How long the problems of a starting node cause no events.
+const START_TIME: Duration = Duration::from_secs(10);
 
 /// What a feature starts with.
 #[derive(Debug)]
@@ -171,9 +173,22 @@ async fn update_health(state: State, mut changes: watch::Receiver<()>) -> Infall
     }
 }
 
+/// Waits until the node is ready, for [`START_TIME`] at most. Each start passes through problems, such as a conflist
+/// that is not written yet, and these are no events.
+async fn wait_for_start(state: &State, mut changes: watch::Receiver<()>) {
+    let deadline = Instant::now() + START_TIME;
+    while !state.conditions().is_ready() {
+        let changed = timeout_at(deadline, changes.changed()).await;
+        if !matches!(changed, Ok(Ok(()))) {
+            return;
+        }
+    }
+}
+
 /// Records the differences between successive status documents as events. Composing a status of thousands of
 /// peers is expensive, so this happens only after a change of a tracked output.
 async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infallible {
+    wait_for_start(&state, changes.clone()).await;
     let mut previous = Status::default();
     // The loop ends when the context is dropped at exit.
     while changes.changed().await.is_ok() {
