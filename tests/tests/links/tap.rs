@@ -44,7 +44,10 @@ pub fn device_has_the_configured_properties() -> Result {
         ),
         (&json!("tap"), &json!(true), &json!(false), &json!(true))
     );
-    assert_eq!((&data["user"], &data["group"]), (&json!(61_107), &json!(36)));
+    assert_eq!(
+        (&data["user"], &data["group"]),
+        (&json!(61_107), &json!(36))
+    );
     assert_eq!(
         result["interfaces"],
         json!([{"name": "eth0", "mac": shown["address"], "mtu": 1400, "sandbox": pod.netns()}])

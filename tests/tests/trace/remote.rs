@@ -166,13 +166,19 @@ pub fn blocked_vxlan_and_stopped_daemon_are_distinguished() -> Result {
         line.is_some_and(|line| line.contains("no response")),
         "{output:?}"
     );
-    wait::until(TIMEOUT, "trace without the remote daemon", || {
-        let (success, trace) = trace(&cluster.members[0], &from, &to)?;
-        let what = last_hop(&trace)?["what"].as_str().unwrap_or_default();
-        ensure!(
-            success && what.contains("no daemon is running there"),
-            "{trace:#}"
-        );
+    // The probes use up the ICMP errors that n3 may send, and so does each trace.
+    cluster.members[0].wait_for("unanswered probes", |status| {
+        status["peers"]["n3"]["state"] == "unreachable"
+    })?;
+    wait::until(TIMEOUT, "traces without the remote daemon", || {
+        for _ in 0..4 {
+            let (success, trace) = trace(&cluster.members[0], &from, &to)?;
+            let what = last_hop(&trace)?["what"].as_str().unwrap_or_default();
+            ensure!(
+                success && what.contains("no daemon is running there"),
+                "{trace:#}"
+            );
+        }
         Ok(())
     })
 }

@@ -9,7 +9,7 @@
 mod query;
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
@@ -20,6 +20,9 @@ use self::query::{AddressPair, QueryResult};
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
 use super::underlay::Egress;
+
+/// How long a query is repeated to get an ICMP error, whose rate is limited.
+const ICMP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The results of the same query on two paths.
 #[derive(Default)]
@@ -96,7 +99,18 @@ impl Tracer<'_> {
             [in_underlay, None]
         };
         let rtt = Duration::from_micros(peer.rtt_us.unwrap_or(0));
-        let [overlay, underlay] = query::query(paths, self.config.probe_port, query, rtt);
+        let port = self.config.probe_port;
+        let [mut overlay, underlay] = query::query(paths, port, query, rtt);
+        // Without a daemon, only an ICMP error shows that the overlay works. The peer's kernel sends one in a second,
+        // and this node's probes compete for it.
+        let deadline = Instant::now() + ICMP_TIMEOUT;
+        while underlay == QueryResult::NoDaemon
+            && overlay == QueryResult::Timeout
+            && in_overlay.is_some()
+            && Instant::now() < deadline
+        {
+            [overlay] = query::query([in_overlay], port, query, rtt);
+        }
         QueryResults { overlay, underlay }
     }
 
