@@ -206,3 +206,6 @@ async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infall
     }
     pending().await
 }
+
+#[cfg(test)]
+mod tests;
