@@ -8,7 +8,7 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, LeasedAddress, Link, Mac, RouteFilter};
+use netlink::{Handle, LeasedAddress, Link, Mac, Route, RouteFilter};
 use node_api::names::{DEVICE, PROTOCOL};
 
 /// One address family of a working Ethernet link.
@@ -78,7 +78,10 @@ pub(super) fn read(
                 mac,
                 addresses,
                 on_link,
-                routers: routes.iter().filter_map(|route| route.gw).collect(),
+                routers: routes
+                    .iter()
+                    .filter_map(Route::gateway_of_own_family)
+                    .collect(),
             });
         }
     }

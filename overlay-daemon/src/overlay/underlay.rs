@@ -96,7 +96,7 @@ pub struct UplinkRoute {
     pub dst: IpNetwork,
     /// Whether the destination is in the layer 2 segment of the uplink. False for a tunnel without layer 2, such as WireGuard.
     pub is_on_link: bool,
-    /// The next router; `None` if the destination is behind no router.
+    /// The next router; `None` if the destination is behind no router, or behind one of the other address family.
     pub gateway: Option<IpAddr>,
     /// The path MTU in bytes, if the route has one.
     pub mtu: Option<u32>,
@@ -142,7 +142,7 @@ impl Underlay {
                 // A default route without a gateway does not describe a segment, and a link without a MAC address has
                 // none.
                 is_on_link: route.gw.is_none() && route.dst.prefix() > 0 && link.mac.is_some(),
-                gateway: route.gw,
+                gateway: route.gateway_of_own_family(),
                 mtu: route.mtu,
             })
             .collect();

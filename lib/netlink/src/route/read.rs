@@ -26,6 +26,8 @@ pub(super) const ABOUT: &str = "a route";
 pub(super) const HEADER_LENGTH: usize = 12;
 /// Length of `struct rtnexthop`.
 const HOP_HEADER_LENGTH: usize = 8;
+/// Length of the address family that `struct rtvia` has before its address.
+const VIA_HEADER_LENGTH: usize = 2;
 
 // include/uapi/linux/rtnetlink.h
 const RTN_UNICAST: u8 = 1;
@@ -40,6 +42,7 @@ const RTA_PREFSRC: u16 = 7;
 const RTA_METRICS: u16 = 8;
 const RTA_MULTIPATH: u16 = 9;
 pub(super) const RTA_TABLE: u16 = 15;
+const RTA_VIA: u16 = 18;
 const RTA_NH_ID: u16 = 30;
 const RTAX_MTU: u16 = 2;
 const RTAX_ADVMSS: u16 = 8;
@@ -117,7 +120,7 @@ fn parse_resolved(payload: &[u8]) -> Result<Option<ResolvedRoute>> {
     try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
             RTA_OIF => dev = Some(number(value)),
-            RTA_GATEWAY => gw = ip(value),
+            RTA_GATEWAY | RTA_VIA => gw = gateway(kind, value),
             RTA_PREFSRC => src = ip(value),
             RTA_METRICS => try_each_attribute(ABOUT, value, &mut |metric, value| {
                 if metric == RTAX_MTU {
@@ -139,6 +142,14 @@ fn parse_resolved(payload: &[u8]) -> Result<Option<ResolvedRoute>> {
         local: route_type == RTN_LOCAL,
         mtu,
     }))
+}
+
+/// The address in an attribute `RTA_GATEWAY`, or in `RTA_VIA`, which an IPv4 route through an IPv6 router has instead.
+fn gateway(kind: u16, value: &[u8]) -> Option<IpAddr> {
+    match kind {
+        RTA_VIA => ip(skip(value, VIA_HEADER_LENGTH)),
+        _ => ip(value),
+    }
 }
 
 /// The unspecified address of an address family (`AF_…`); `None` if it is neither IPv4 nor IPv6.
@@ -206,7 +217,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
                 let network = ip(value).and_then(|ip| IpNetwork::new(ip, prefix_length).ok());
                 route.dst = network.unwrap_or(default_dst);
             }
-            RTA_GATEWAY => route.gw = ip(value),
+            RTA_GATEWAY | RTA_VIA => route.gw = gateway(kind, value),
             RTA_PREFSRC => route.src = ip(value),
             RTA_OIF => route.dev = Some(number(value)),
             RTA_TABLE => route.table = Some(number(value)),
@@ -247,8 +258,8 @@ fn route_per_path(route: &Route, mut paths: &[u8]) -> Result<Vec<Route>> {
         };
         let attributes = paths.get(HOP_HEADER_LENGTH..length).unwrap_or_default();
         try_each_attribute(ABOUT, attributes, &mut |kind, value| {
-            if kind == RTA_GATEWAY {
-                path.gw = ip(value);
+            if matches!(kind, RTA_GATEWAY | RTA_VIA) {
+                path.gw = gateway(kind, value);
             }
             Ok(())
         })?;

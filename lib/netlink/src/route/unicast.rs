@@ -7,7 +7,7 @@ use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE}
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
-    RouteProtocol, RouteScope, RouteType,
+    RouteProtocol, RouteScope, RouteType, RouteVia,
 };
 
 use crate::request::Request;
@@ -23,7 +23,7 @@ pub const MAIN_TABLE: u32 = 254;
 pub struct Route {
     /// Destination; host bits are ignored.
     pub dst: IpNetwork,
-    /// Gateway.
+    /// Gateway. That of an IPv4 route can have an IPv6 address (RFC 8950).
     pub gw: Option<IpAddr>,
     /// Index of the outgoing link.
     pub dev: Option<u32>,
@@ -142,6 +142,11 @@ impl Route {
         Request::new(RTM_DELROUTE, 0, &self.message(), "delete", self.object())
     }
 
+    /// The gateway, unless its address family differs from that of the destination.
+    pub fn gateway_of_own_family(&self) -> Option<IpAddr> {
+        self.gw.filter(|gw| gw.is_ipv4() == self.dst.is_ipv4())
+    }
+
     /// The name of the route in errors.
     fn object(&self) -> String {
         match (self.gw, self.nexthop_id) {
@@ -180,9 +185,7 @@ impl Route {
         attributes.push(RouteAttribute::Table(self.table.unwrap_or(MAIN_TABLE)));
         // The kernel returns gateway and link of a nexthop object in addition to its id, but accepts only one of them.
         if self.nexthop_id.is_none() {
-            if let Some(gw) = self.gw {
-                attributes.push(RouteAttribute::Gateway(route_address(gw)));
-            }
+            attributes.extend(self.gateway_attribute());
             attributes.extend(self.dev.map(RouteAttribute::Oif));
         }
         attributes.extend(self.priority.map(RouteAttribute::Priority));
@@ -197,6 +200,14 @@ impl Route {
             attributes.push(RouteAttribute::Metrics(metrics));
         }
         message
+    }
+
+    /// The attribute for the gateway, if the route has one. `RTA_GATEWAY` holds only addresses of the route's family.
+    fn gateway_attribute(&self) -> Option<RouteAttribute> {
+        Some(match self.gw? {
+            IpAddr::V6(gw) if self.dst.is_ipv4() => RouteAttribute::Via(RouteVia::Inet6(gw)),
+            gw => RouteAttribute::Gateway(route_address(gw)),
+        })
     }
 
     /// The scope that `ip route` would choose.
@@ -223,5 +234,28 @@ pub(super) fn route_address(ip: IpAddr) -> RouteAddress {
     match ip {
         IpAddr::V4(v4) => RouteAddress::Inet(v4),
         IpAddr::V6(v6) => RouteAddress::Inet6(v6),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::emit;
+    use crate::route::read::parse;
+
+    #[test]
+    fn an_ipv4_route_keeps_its_ipv6_gateway() {
+        let route = Route {
+            gw: Some("fe80::1".parse().unwrap()),
+            dev: Some(2),
+            ..Route::to("192.0.2.7/32".parse().unwrap())
+        };
+        let message = route.message();
+        let via = RouteAttribute::Via(RouteVia::Inet6("fe80::1".parse().unwrap()));
+        assert!(message.attributes.contains(&via));
+
+        let parsed = parse(&emit(&message)).unwrap();
+        assert_eq!(parsed[0].gw, route.gw);
+        assert_eq!(parsed[0].gateway_of_own_family(), None);
     }
 }
