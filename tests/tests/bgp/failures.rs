@@ -85,6 +85,13 @@ pub fn slow_disk_does_not_stop_bfd() -> Result {
     let member = &cluster.members[0];
     wait_for_routes(&cluster, &[1])?;
     wait_for_bfd(member)?;
+    let wait_for_conflist = || {
+        wait::until(wait::TIMEOUT, "the conflist", || {
+            sh(member.node.space(), &format!("test -f {CONFLIST}"))
+        })
+    };
+    // BGP has its own thread, so its sessions can be up before the first conflist is written.
+    wait_for_conflist()?;
     let strace = format!(
         "strace -f -e trace=fsync -e inject=fsync:delay_enter=2000000 -p {}",
         member.pid()?
@@ -100,9 +107,7 @@ pub fn slow_disk_does_not_stop_bfd() -> Result {
     let changes = monitor(cluster.fabric.space(), "ip monitor route")?;
     sh(member.node.space(), &format!("rm {CONFLIST}"))?;
     expect_line("(DELAYED)")?;
-    wait::until(wait::TIMEOUT, "the conflist", || {
-        sh(member.node.space(), &format!("test -f {CONFLIST}"))
-    })?;
+    wait_for_conflist()?;
     let (status, changes) = (member.status()?, changes.log()?);
     ensure!(
         status["bgp"][0]["last_error"].is_null() && !changes.contains("Deleted"),
