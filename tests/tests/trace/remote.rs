@@ -166,21 +166,26 @@ pub fn blocked_vxlan_and_stopped_daemon_are_distinguished() -> Result {
         line.is_some_and(|line| line.contains("no response")),
         "{output:?}"
     );
-    // The probes use up the ICMP errors that n3 may send, and so does each trace.
     cluster.members[0].wait_for("unanswered probes", |status| {
         status["peers"]["n3"]["state"] == "unreachable"
     })?;
-    wait::until(TIMEOUT, "traces without the remote daemon", || {
-        for _ in 0..4 {
+    let expect_arrival = |text: &str| {
+        wait::until(TIMEOUT, text, || {
             let (success, trace) = trace(&cluster.members[0], &from, &to)?;
             let what = last_hop(&trace)?["what"].as_str().unwrap_or_default();
-            ensure!(
-                success && what.contains("no daemon is running there"),
-                "{trace:#}"
-            );
-        }
-        Ok(())
-    })
+            ensure!(success && what.contains(text), "{trace:#}");
+            Ok(())
+        })
+    };
+    // The probes of n1 compete for the one ICMP error that n3 may send in a second. Here the trace gets each, and then none.
+    let n3 = cluster.members[2].node.space();
+    sh(n3, "sysctl -qw net.ipv4.icmp_ratemask=0")?;
+    expect_arrival("no daemon is running there, but the path to the node works")?;
+    sh(
+        n3,
+        "nft 'table ip block { chain out { type filter hook output priority 0; ip protocol icmp drop; }; }'",
+    )?;
+    expect_arrival("no daemon responds there, but the path to the node works")
 }
 
 /// Waits until the trace between two addresses ends with a loss on `node`.

@@ -1,13 +1,13 @@
 //! The paths to the peers, as the daemon's probes measured them.
 //!
-//! If a peer does not respond, this check sends a probe over the underlay. The response shows whether the node, its daemon or
+//! If a peer does not respond, this check sends probes over the underlay. The response shows whether the node, its daemon or
 //! the path is at fault.
 //!
 //! The daemon probes each peer through the overlay. A peer is established if it answers, unreachable if it does not,
 //! and down if the membership source considers it dead. A blockade is a chain of this host's firewall that refuses
 //! packets of the cluster; the check `forwarding` has found these before.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -24,7 +24,11 @@ use crate::firewall::Blockade;
 
 /// IPv6 needs 1280 bytes, and the headers of the tunnel up to 80.
 const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";
-const UNDERLAY_TIMEOUT: Duration = Duration::from_millis(400);
+/// The time between two probes over the underlay.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of probes for a silent peer. Only an ICMP error shows that its daemon has stopped. Its kernel sends one in a
+/// second, and the probes of this node's daemon compete for it, so the series lasts for two seconds.
+const MAX_PROBES: usize = 40;
 /// The number of unreachable peers that are probed over the underlay, to bound the duration of the check.
 const MAX_PROBED: usize = 3;
 /// The size of a probe in bytes.
@@ -224,22 +228,57 @@ enum ProbeResponse {
     None,
 }
 
-/// Sends one probe to the underlay address of a peer, and waits for the response.
+/// Probes the underlay address of a peer, and classifies the response.
 fn probe_underlay(endpoint: IpAddr, port: u16) -> ProbeResponse {
-    let any = unspecified(IpFamily::of(endpoint));
-    let exchange = || {
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.set_read_timeout(Some(UNDERLAY_TIMEOUT))?;
-        socket.connect(SocketAddr::new(endpoint, port))?;
-        socket.send(&payload(Kind::ProbeRequest, 0, endpoint, PROBE_SIZE))?;
-        socket.recv(&mut [0; MAX_RESPONSE_LENGTH])
-    };
-    match exchange() {
-        Ok(_) => ProbeResponse::Daemon,
+    match send_probes_until_response(endpoint, port) {
+        Ok(()) => ProbeResponse::Daemon,
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             ProbeResponse::PortUnreachable
         }
         // A timeout, or an error such as "no route to host": in each case, the peer's node is not reached.
         Err(_) => ProbeResponse::None,
+    }
+}
+
+/// Sends a series of probes, which ends at the first reply or error.
+fn send_probes_until_response(endpoint: IpAddr, port: u16) -> io::Result<()> {
+    let any = unspecified(IpFamily::of(endpoint));
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.set_read_timeout(Some(PROBE_INTERVAL))?;
+    socket.connect(SocketAddr::new(endpoint, port))?;
+    let probe = payload(Kind::ProbeRequest, 0, endpoint, PROBE_SIZE);
+    for _ in 0..MAX_PROBES {
+        socket.send(&probe)?;
+        match socket.recv(&mut [0; MAX_RESPONSE_LENGTH]) {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn stopped_daemon_is_recognized_if_the_first_probes_get_no_icmp_error() {
+        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap();
+        silent
+            .set_read_timeout(Some(Duration::from_secs(10)))
+            .unwrap();
+        // The port is closed when the thread ends.
+        let peer = thread::spawn(move || {
+            for _ in 0..3 {
+                silent.recv(&mut [0; MAX_RESPONSE_LENGTH]).unwrap();
+            }
+        });
+        let response = probe_underlay(address.ip(), address.port());
+        assert!(matches!(response, ProbeResponse::PortUnreachable));
+        peer.join().unwrap();
     }
 }

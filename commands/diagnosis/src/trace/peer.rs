@@ -9,7 +9,7 @@
 mod query;
 
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
@@ -20,9 +20,6 @@ use self::query::{AddressPair, QueryResult};
 use super::result::Hop;
 use super::tracer::{Step, Tracer};
 use super::underlay::Egress;
-
-/// How long a query is repeated to get an ICMP error, whose rate is limited.
-const ICMP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The results of the same query on two paths.
 #[derive(Default)]
@@ -62,10 +59,16 @@ impl Tracer<'_> {
                 format!("{name} responds on the underlay, but not through the overlay"),
                 check_port,
             ),
-            // The ICMP error came through the overlay, so that works.
-            (QueryResult::NoDaemon, _) => Hop {
-                effect: "unknown: no daemon is running there, but the path to the node works"
-                    .into(),
+            // The ICMP error or the handshake came through the overlay, so that works.
+            (QueryResult::NoDaemon, _) | (QueryResult::SilentDaemon, QueryResult::NoDaemon) => {
+                Hop {
+                    effect: "unknown: no daemon is running there, but the path to the node works"
+                        .into(),
+                    ..hop
+                }
+            }
+            (QueryResult::SilentDaemon, _) => Hop {
+                effect: "unknown: no daemon responds there, but the path to the node works".into(),
                 ..hop
             },
             (_, QueryResult::NoDaemon) if is_unreachable => hop.lost(
@@ -101,15 +104,15 @@ impl Tracer<'_> {
         let rtt = Duration::from_micros(peer.rtt_us.unwrap_or(0));
         let port = self.config.probe_port;
         let [mut overlay, underlay] = query::query(paths, port, query, rtt);
-        // Without a daemon, only an ICMP error shows that the overlay works. The peer's kernel sends one in a second,
-        // and this node's probes compete for it.
-        let deadline = Instant::now() + ICMP_TIMEOUT;
-        while underlay == QueryResult::NoDaemon
+        let has_reply = matches!(underlay, QueryResult::Reply(_));
+        if let [Some(traced_path), _] = paths
             && overlay == QueryResult::Timeout
-            && in_overlay.is_some()
-            && Instant::now() < deadline
+            && !has_reply
         {
-            [overlay] = query::query([in_overlay], port, query, rtt);
+            let path_works = query::kernel_responds(traced_path, port, rtt);
+            if path_works {
+                overlay = QueryResult::SilentDaemon;
+            }
         }
         QueryResults { overlay, underlay }
     }

@@ -9,9 +9,13 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use node_api::channel::path_query::{PathQuery, PathReply, QUERY_LENGTH};
 use rand::TryRng;
 use rand::rngs::SysRng;
+use socket2::{Domain, Socket, Type};
 
 /// The timeout of each attempt. Twice the expected round trip time is added.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(120)];
+
+/// The time for the response to a TCP handshake. Twice the expected round trip time is added.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The addresses between which a query is sent.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +32,8 @@ pub enum QueryResult {
     /// No response arrived in time.
     #[default]
     Timeout,
+    /// The query got no response, but the kernel of the other node responds to a TCP handshake.
+    SilentDaemon,
     /// The kernel of the other node reports that no process listens on the port.
     NoDaemon,
     /// The response of the daemon.
@@ -58,6 +64,26 @@ pub fn query<const N: usize>(
         collect_results(&mut queries, id, Instant::now() + rtt * 2 + timeout);
     }
     queries.map(|query| query.result)
+}
+
+/// Whether the kernel of the other node accepts or refuses a TCP connection to `port`. Either shows that the path works.
+///
+/// A query alone often cannot show this. Without a daemon, the kernel sends one ICMP error in a second, and the probes of this
+/// node's daemon take it. Resets have no such limit.
+pub fn kernel_responds(addresses: AddressPair, port: u16, rtt: Duration) -> bool {
+    match handshake(addresses, port, rtt * 2 + HANDSHAKE_TIMEOUT) {
+        Ok(()) => true,
+        Err(error) => error.kind() == ErrorKind::ConnectionRefused,
+    }
+}
+
+/// Opens a TCP connection, and closes it again.
+fn handshake(addresses: AddressPair, port: u16, timeout: Duration) -> io::Result<()> {
+    let local = SocketAddr::new(addresses.local, 0);
+    let remote = SocketAddr::new(addresses.remote, port);
+    let socket = Socket::new(Domain::for_address(remote), Type::STREAM, None)?;
+    socket.bind(&local.into())?;
+    socket.connect_timeout(&remote.into(), timeout)
 }
 
 /// The state of the query on one path.
