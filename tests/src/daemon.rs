@@ -1,4 +1,6 @@
 //! A program that runs in the background of a test, at most until the test ends.
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::process::{ExitStatus, Stdio};
@@ -14,14 +16,12 @@ use nix::unistd::Pid;
 use crate::{Result, Space, launcher, wait};
 
 /// The work of a program since its start.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Work {
     /// CPU time of all threads and of children that have exited.
     pub cpu: Duration,
-    /// Voluntary context switches of its threads.
+    /// Voluntary context switches of its running threads.
     pub wakeups: u64,
-    /// The number of its threads. The wake-ups of one that has ended are no longer counted.
-    pub threads: usize,
 }
 
 /// A program that runs in the background, with its output in a log. It is killed when this is dropped, and by the kernel
@@ -135,22 +135,29 @@ impl Daemon {
 
     /// The work of all its threads.
     pub fn work(&self) -> Result<Work> {
-        let mut work = Work {
-            cpu: Duration::from(clock_getcpuclockid(self.pid)?.now()?) + self.childrens_cpu()?,
-            ..Work::default()
-        };
-        for task in fs::read_dir(format!("/proc/{}/task", self.pid))? {
-            let task = task?.path();
-            work.threads += 1;
-            let status = fs::read_to_string(task.join("status"))?;
-            let mut lines = status.lines();
-            let waits = lines.find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-            work.wakeups += waits
-                .context("no voluntary_ctxt_switches")?
-                .trim()
-                .parse::<u64>()?;
+        let own_cpu = Duration::from(clock_getcpuclockid(self.pid)?.now()?);
+        Ok(Work {
+            cpu: own_cpu + self.childrens_cpu()?,
+            wakeups: self.wakeups_by_thread()?.values().sum(),
+        })
+    }
+
+    /// The voluntary context switches of each running thread, by its id.
+    pub fn wakeups_by_thread(&self) -> Result<BTreeMap<OsString, u64>> {
+        let mut wakeups = BTreeMap::new();
+        for thread in fs::read_dir(format!("/proc/{}/task", self.pid))? {
+            let thread = thread?;
+            let Ok(status) = fs::read_to_string(thread.path().join("status")) else {
+                // The thread has just ended.
+                continue;
+            };
+            let count = status
+                .lines()
+                .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))
+                .context("no voluntary_ctxt_switches")?;
+            wakeups.insert(thread.file_name(), count.trim().parse()?);
         }
-        Ok(work)
+        Ok(wakeups)
     }
 
     /// `cutime` and `cstime` of proc_pid_stat(5), in hundredths of a second.

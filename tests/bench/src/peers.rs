@@ -17,7 +17,10 @@ use crate::row::{Findings, Line, Plot, Row};
 
 const SIZES: [u16; 4] = [100, 1_000, 5_000, 10_000];
 pub const IDLE: u16 = 1_000;
-const IDLE_FOR: Duration = Duration::from_secs(10);
+/// The threads for blocking calls end this long after the last call of the start.
+const END_OF_START: Duration = Duration::from_secs(10);
+/// With [`IDLE`] peers, the daemon reads WireGuard's counters once in this time.
+const IDLE_FOR: Duration = Duration::from_secs(30);
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// With WireGuard, the time that flanneld needs for a peer grows with the number of peers.
@@ -235,18 +238,22 @@ pub struct Idle {
 
 impl Idle {
     pub fn of(daemon: &Daemon) -> Result<Idle> {
-        // The threads for blocking calls end some time after the start.
-        let (before, after) = poll(TIMEOUT, || {
-            let before = daemon.work()?;
-            thread::sleep(IDLE_FOR);
-            let after = daemon.work()?;
-            ensure!(before.threads == after.threads, "the threads keep changing");
-            Ok((before, after))
-        })?;
-        let seconds = IDLE_FOR.as_secs_f64();
+        thread::sleep(END_OF_START);
+        let start = Instant::now();
+        let cpu_before = daemon.work()?.cpu;
+        let mut by_thread = daemon.wakeups_by_thread()?;
+        let wakeups_before: u64 = by_thread.values().sum();
+        while start.elapsed() < IDLE_FOR {
+            thread::sleep(Duration::from_secs(1));
+            // The count of a thread ends with it, so the last one that was read is kept.
+            by_thread.extend(daemon.wakeups_by_thread()?);
+        }
+        let cpu = daemon.work()?.cpu - cpu_before;
+        let wakeups = by_thread.values().sum::<u64>() - wakeups_before;
+        let seconds = start.elapsed().as_secs_f64();
         Ok(Idle {
-            core: (after.cpu - before.cpu).as_secs_f64() / seconds * 100.0,
-            wakeups: (after.wakeups - before.wakeups) as f64 / seconds,
+            core: cpu.as_secs_f64() / seconds * 100.0,
+            wakeups: wakeups as f64 / seconds,
         })
     }
 }
