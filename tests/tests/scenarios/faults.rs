@@ -11,7 +11,8 @@ const FLUSHES: [&str; 4] = [
     "nft flush ruleset",
     "ip nexthop flush",
     "nft flush ruleset; ip neighbour flush nud all dev eth0",
-    "! ip link show vxlan.heddle 2>/dev/null || ip link delete vxlan.heddle",
+    // Any error but a missing device fails. A daemon whose host has moved replaces the device at any moment, so a check before cannot know.
+    "! ip link delete vxlan.heddle 2>&1 | grep -Ev 'Cannot find device|No such device'",
 ];
 
 pub fn stop_daemon(world: &mut World) -> Result<Outcome> {
