@@ -35,7 +35,8 @@ done
 # Without KVM, QEMU emulates one processor, and the clock advances by a nanosecond for each instruction. Timeouts and measured times
 # are then those of a slow but real machine, whatever the load on this one. Vector instructions take longer to emulate than the code
 # that they replace. (The module kvm_pvm only runs kernels that were built for it.)
-processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand"
+# The processor lacks cx16: QEMU 7.2 can corrupt the flags in cmpxchg16b, and an interrupt then causes a double fault.
+processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand,-cx16"
 # The machines of the benchmark set HEDDLE_EMULATED, and always count instructions.
 if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
 # With fixed addresses, QEMU translates each program only once.
