@@ -52,14 +52,10 @@ FOR_SIMULATIONS := --config profile.dev.package.gossip.opt-level=1 --config prof
 # Arguments: what to build, what to run, and further variables.
 run_tests = cargo test --locked --workspace --no-run --message-format json-render-diagnostics $(1) | \
             $(AS_ROOT) $(WITH_TOOLS) $(OF_RELEASES) $(3) $(OUTPUT)/debug/run-tests $(2)
-# The releases from which the tests upgrade a cluster: the last one, the last one without networks and relays, and the first one that forms a
-# cluster with today's programs.
-PREVIOUS := 4c1992c0
-OLDER   := 8ead46c2
-OLDEST  := 322f57a
+PREVIOUS := 0b3aa207
 # The programs of a release never change, so several checkouts can share this directory.
 RELEASES ?= $(TOOLS)
-OF_RELEASES = HEDDLE_BEFORE="$(RELEASES)/$(PREVIOUS)/bin" HEDDLE_OLDER="$(RELEASES)/$(OLDER)/bin" HEDDLE_OLDEST="$(RELEASES)/$(OLDEST)/bin"
+OF_RELEASES = HEDDLE_RELEASES="$(RELEASES)"
 # For the cases that take longer than the usual limit.
 LONG    := HEDDLE_TIME_LIMIT=86400
 # Debian 12 has Docker 20.10. These programs also run there.
@@ -167,14 +163,12 @@ try: test-deps programs ## Cases of the lab, with their output: T=suite::case
 	@test -n "$(T)" || { echo 'usage: make try T=suite::case, for example T=lab::isolation::files_of_a_node_are_private'; exit 2; }
 	$(OF_RELEASES) $(CARGO_TEST) $(if $(filter structure%,$(T)),--test structure -- $(subst ::,,$(T:structure%=%)),--test suites -- $(T))
 
-previous-release: compiler # The programs of that release.
-	@scripts/build-release.sh $(PREVIOUS) $(RELEASES)/$(PREVIOUS)/bin
+previous-release: programs-of-$(PREVIOUS)
+older-release: programs-of-4c1992c0 programs-of-8ead46c2
+oldest-release: programs-of-322f57a
 
-older-release: compiler
-	@scripts/build-release.sh $(OLDER) $(RELEASES)/$(OLDER)/bin
-
-oldest-release: compiler
-	@scripts/build-release.sh $(OLDEST) $(RELEASES)/$(OLDEST)/bin
+programs-of-%: compiler
+	@scripts/build-release.sh $* $(RELEASES)/$*/bin
 
 # Without optimisation, so that most dependencies are already built.
 cargo-install: compiler # The programs of the last commit, as `cargo install` builds them for a user.

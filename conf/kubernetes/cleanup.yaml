@@ -46,7 +46,7 @@ spec:
         - operator: Exists
       initContainers:
         - name: cleanup
-          image: localhost/heddle:0.3.0
+          image: localhost/heddle:0.4.0
           imagePullPolicy: IfNotPresent
           args: [cleanup]
           env:
@@ -66,7 +66,7 @@ spec:
             - {name: sysctl, mountPath: /host/proc/sys/net}
       containers:
         - name: uninstall
-          image: localhost/heddle:0.3.0
+          image: localhost/heddle:0.4.0
           imagePullPolicy: IfNotPresent
           args: [install, --uninstall, --bin-dir, BIN_DIR]
           securityContext:

@@ -24,7 +24,7 @@
 //! | `network`, `fabric` | links and routes, the underlay |
 //! | `daemon`, `launcher`, `background` | programs and threads in the background |
 //! | `authority`, `browser` | certificates, Chromium |
-//! | [`find`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
+//! | [`find`], [`releases`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
 //! | [`guide`], [`tutorial`], [`headline`] | the commands in the documentation, their output, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
 //! | [`overlay`], `busy`, [`shipped`], [`drill`] | nodes with a daemon, their load, its capabilities, diagnosis of injected faults |
@@ -77,6 +77,7 @@ pub mod probe;
 mod processes;
 pub mod publishing;
 mod random;
+pub mod releases;
 pub mod report;
 pub mod resolved;
 mod runner;

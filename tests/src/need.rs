@@ -14,7 +14,7 @@ use crate::inspect::sh;
 use crate::network::has_ipv6;
 use crate::probe::sctp_socket;
 use crate::space::LOOPBACK;
-use crate::{MemoryCgroup, Result, Space, find};
+use crate::{MemoryCgroup, Result, Space, find, releases};
 
 /// One requirement of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,8 @@ pub enum Need {
     Heddle,
     /// A program in `dist/`, by name: see [`find::shipped`].
     Shipped(&'static str),
+    /// The programs of one of the [`releases`].
+    Release(&'static str),
     /// The Kubernetes programs in `$HEDDLE_K8S_BIN`.
     Kubernetes,
     /// A further program in `$HEDDLE_K8S_BIN`, by name.
@@ -108,6 +110,9 @@ impl Need {
             Need::HeddleCni => find::heddle_cni().err().map(|error| error.to_string()),
             Need::Heddle => find::heddle().err().map(|error| error.to_string()),
             Need::Shipped(name) => find::shipped(name).err().map(|error| error.to_string()),
+            Need::Release(commit) => releases::directory(commit)
+                .err()
+                .map(|error| error.to_string()),
             Need::Kubernetes => find::kubernetes().err().map(|error| error.to_string()),
             Need::KubernetesProgram(name) => match find::kubernetes() {
                 Ok(dir) if dir.join(name).is_file() => None,

@@ -21,13 +21,14 @@ mod usage;
 use std::env;
 
 use lab::overlay::NEEDS;
-use lab::{Case, Need, cases, docker, nat};
+use lab::{Case, Need, cases, docker, nat, releases};
 
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
 const BIRD: [Need; 1] = [Need::Program("bird")];
-const BEFORE: Need = Need::Variable(programs::BEFORE);
-const OLDER: Need = Need::Variable(programs::OLDER);
-const OLDEST: Need = Need::Variable(programs::OLDEST);
+const PREVIOUS: Need = Need::Release(releases::PREVIOUS);
+const V0_2: Need = Need::Release(releases::V0_2);
+const OLDER: Need = Need::Release(releases::OLDER);
+const OLDEST: Need = Need::Release(releases::OLDEST);
 
 pub fn cases() -> Vec<Case> {
     let mut cases = cases![
@@ -69,10 +70,13 @@ pub fn cases() -> Vec<Case> {
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
-        joined_cluster::upgrade_under_traffic_keeps_every_feature: [BEFORE],
-        upgrade::cluster_is_upgraded_and_returns_without_loss: [BEFORE],
+        joined_cluster::upgrade_under_traffic_keeps_every_feature: [PREVIOUS],
+        joined_cluster::upgrade_from_v0_2_keeps_every_feature: [V0_2],
+        upgrade::cluster_is_upgraded_and_returns_without_loss: [PREVIOUS],
         upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER],
-        upgrade::plugins_check_and_delete_each_others_pods: [BEFORE, Need::Program("nft")],
+        upgrade::plugins_check_and_delete_each_others_pods: [PREVIOUS, Need::Program("nft")],
+        upgrade::v0_2_cluster_is_upgraded_and_returns_without_loss: [V0_2],
+        upgrade::v0_2_plugins_check_and_delete_each_others_pods: [V0_2, Need::Program("nft")],
         upgrade::older_cluster_is_upgraded_and_returns_without_loss: [OLDER],
         upgrade::older_plugins_check_and_delete_each_others_pods: [OLDER, Need::Program("nft")],
         upgrade::oldest_cluster_is_upgraded_and_returns_without_loss: [OLDEST],

@@ -1,22 +1,19 @@
 //! `heddle electors` and `heddle gossip-key` in a running cluster. The protocol under faults is tested in `logic/gossip/tests/simulation`.
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, NEEDS, gossip_config};
 use lab::probe::ping;
-use lab::{Case, Need, Result, cases, find, wait};
+use lab::{Case, Need, Result, cases, find, releases, wait};
 use serde_json::{Value, json};
-
-/// The directory with the programs of release 322f57a.
-const BEFORE: &str = "HEDDLE_OLDEST";
 
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS;
         one_command_changes_them_while_a_node_is_absent,
         one_command_replaces_the_key: [Need::Program("tar")],
-        older_node_prevents_changes_until_it_is_upgraded: [Need::Variable(BEFORE)],
+        older_node_prevents_changes_until_it_is_upgraded: [Need::Release(releases::OLDEST)],
     ]
 }
 
@@ -135,7 +132,7 @@ fn one_command_replaces_the_key() -> Result {
 
 fn older_node_prevents_changes_until_it_is_upgraded() -> Result {
     let cluster = cluster()?;
-    let directory = find::workspace().join(env::var_os(BEFORE).context(BEFORE)?);
+    let directory = releases::directory(releases::OLDEST)?;
     cluster.members[2].replace_program(&fs::read(directory.join("heddle"))?)?;
     let mut cluster = start(cluster)?;
     let before = cidrs(&cluster)?;

@@ -10,10 +10,9 @@ use std::net::IpAddr;
 
 use anyhow::Context;
 use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed, gossip_config};
+use lab::releases::{PREVIOUS, V0_2};
 use lab::{Case, Need, Result, cases, resolved};
 use serde_json::{Value, json};
-
-use crate::compatibility::programs::BEFORE;
 
 pub fn cases() -> Vec<Case> {
     let programs = ["ip", "nft", "iptables", "sysctl"].map(Need::Program);
@@ -23,7 +22,8 @@ pub fn cases() -> Vec<Case> {
         reload::daemon_restores_the_rules_of_the_plugins,
         reload::forged_flow_ends_with_the_repair,
         reload::one_command_restores_them_without_a_daemon,
-        reload::containers_of_the_previous_release_are_restored: [Need::Variable(BEFORE)],
+        reload::containers_of_the_previous_release_are_restored: [Need::Release(PREVIOUS)],
+        reload::containers_of_v0_2_are_restored: [Need::Release(V0_2)],
         reload::saved_rules_of_deleted_containers_hold_nothing,
         saved_ruleset::rules_of_plain_hosts_load_at_boot: current_nftables,
         saved_ruleset::rules_of_services_load_at_boot: current_nftables,

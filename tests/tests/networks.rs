@@ -13,10 +13,11 @@ use anyhow::ensure;
 use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NEEDS, gossip_config};
+use lab::releases::OLDER;
 use lab::{Case, Need, Result, cases};
 
 use self::containers::Containers;
-use crate::compatibility::programs::{OLDER, Programs};
+use crate::compatibility::programs::Programs;
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -24,7 +25,7 @@ pub fn cases() -> Vec<Case> {
         random_memberships_have_no_wrong_cell,
         many_changes_have_no_wrong_cell,
         etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
-        older_node_has_only_the_default_network: [Need::Variable(OLDER)],
+        older_node_has_only_the_default_network: [Need::Release(OLDER)],
         boundaries::hosts_and_published_ports_are_open_except_to_internal_networks: [Need::BridgeNetfilter],
         boundaries::no_frame_bypasses_the_rules: [Need::BridgeNetfilter],
         changes::disconnecting_ends_busy_connections,

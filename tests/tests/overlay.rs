@@ -36,7 +36,7 @@ pub fn cases() -> Vec<Case> {
         mtu::pods_survive_a_changed_uplink_in_both_directions,
         mtu::path_without_fragments_carries_tcp_and_recovers,
         idle::cluster_falls_quiet_and_still_misses_a_dead_node,
-        idle::previous_release_misses_nothing_of_quiet_nodes: [Need::Variable(crate::compatibility::programs::BEFORE)],
+        idle::v0_2_misses_nothing_of_quiet_nodes: [Need::Release(lab::releases::V0_2)],
         guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
         guards::connections::only_open_connections_of_the_pod_itself_count,
         guards::ports::ports_of_pods_and_other_hosts_are_ordinary,

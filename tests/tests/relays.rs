@@ -14,13 +14,14 @@ use lab::inspect::{addresses, sh};
 use lab::nat::{self, Nat, Site};
 use lab::overlay::{Internet, Member, NEEDS, Placed};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
+use lab::releases::{OLDER, PREVIOUS, V0_2};
 use lab::{Case, Need, Result, Space, cases, wait};
 
-use crate::compatibility::programs::{BEFORE, OLDER};
 use crate::compatibility::relay_paths::paths_of_releases_open;
 use crate::compatibility::upgrade::{
     encrypted_cluster_is_upgraded_and_returns_without_loss,
     older_encrypted_cluster_is_upgraded_and_returns_without_loss,
+    v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss,
 };
 use crate::networks::containers::Containers;
 
@@ -45,8 +46,9 @@ pub fn cases() -> Vec<Case> {
         routers::hosts_of_one_router_are_direct_and_one_moves,
         routers::router_without_an_input_filter_is_passed,
         routers::pair_returns_after_a_crash_of_either_and_of_the_relay,
-        encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Variable(BEFORE)],
-        older_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Variable(OLDER)],
+        encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(PREVIOUS)],
+        v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(V0_2)],
+        older_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(OLDER)],
         paths_of_releases_open,
     ]
 }

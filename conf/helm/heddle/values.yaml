@@ -1,7 +1,7 @@
 # The defaults result in the same objects as conf/kubernetes/base. distributions/ contains values for other distributions.
 
 # The image of the daemon and of the plugins.
-image: localhost/heddle:0.3.0
+image: localhost/heddle:0.4.0
 imagePullPolicy: IfNotPresent
 # Secrets in the namespace heddle, for example [{name: registry}].
 imagePullSecrets: []

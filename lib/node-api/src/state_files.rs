@@ -85,7 +85,7 @@ catalog! {
     /// With Docker: the network for which each of its ids stands, because its API does not answer while containers start at boot.
     DOCKER_NETWORKS = file("docker-networks.json", "4c1992c0");
     /// With Docker: the addresses that the containers of each network have had, so that they get them again.
-    DOCKER_ADDRESSES = file("docker-addresses.json", "0.3.0");
+    DOCKER_ADDRESSES = file("docker-addresses.json", "0b3aa207");
     /// With `flow_history`: the recorded connections.
     FLOWS = file("flows.json.gz", "8ead46c2");
 }

@@ -17,7 +17,7 @@ use crate::times::{MEDIAN, Times};
 use crate::{progress, served};
 
 /// The name of the other side.
-pub const RELEASE: &str = "4c1992c0";
+pub const RELEASE: &str = lab::releases::PREVIOUS;
 const SIZES: [u16; 3] = [10, IDLE, 5_000];
 const ROUNDS: u8 = 9;
 const PODS: usize = 10_000;

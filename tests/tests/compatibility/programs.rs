@@ -1,18 +1,9 @@
 //! The two programs of a version.
-use std::env;
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
 use lab::overlay::Member;
-use lab::{Command, Node, Pod, Result, find};
-
-/// The environment variable with the directory of the previous release's `heddle` and `heddle-cni`.
-pub const BEFORE: &str = "HEDDLE_BEFORE";
-/// The same for 8ead46c2, the last release without networks and relays.
-pub const OLDER: &str = "HEDDLE_OLDER";
-/// The same for 322f57a, the oldest release that forms a cluster with today's programs.
-pub const OLDEST: &str = "HEDDLE_OLDEST";
+use lab::{Command, Node, Pod, Result, find, releases};
 
 pub struct Programs {
     pub heddle: PathBuf,
@@ -27,16 +18,13 @@ impl Programs {
         })
     }
 
-    /// Those in the directory that a variable names, which is absolute or relative to the workspace.
-    pub fn of_release(variable: &'static str) -> Result<Self> {
-        let directory = find::workspace().join(env::var_os(variable).context(variable)?);
-        let [heddle, heddle_cni] = ["heddle", "heddle-cni"].map(|name| directory.join(name));
-        ensure!(
-            heddle.is_file() && heddle_cni.is_file(),
-            "{variable}: {} is not a directory with heddle and heddle-cni",
-            directory.display()
-        );
-        Ok(Self { heddle, heddle_cni })
+    /// Those of one of the [`releases`].
+    pub fn of_release(commit: &str) -> Result<Self> {
+        let directory = releases::directory(commit)?;
+        Ok(Self {
+            heddle: directory.join("heddle"),
+            heddle_cni: directory.join("heddle-cni"),
+        })
     }
 
     /// Replaces both programs. A running daemon is not restarted.

@@ -13,14 +13,14 @@ use serde_json::json;
 
 use super::configurations::{self, MINIMAL};
 use super::interface::offers::{self, Lines};
-use super::programs::{BEFORE, Programs};
+use super::programs::Programs;
 use super::release::{BOOT_ID, Release, output_file};
 use super::testbed::{
     GOSSIP, KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
 };
 use super::usage::{BGP_ADDRESS, DOMAIN, LAYER2_ADDRESS, RESOLVER};
 
-/// The environment variable with the commit of the programs in [`BEFORE`].
+/// The environment variable with the commit of the release.
 pub const COMMIT: &str = "HEDDLE_RECORD";
 
 pub fn interface_and_state() -> Result {
@@ -80,7 +80,7 @@ pub fn api_servers() -> Result {
 
 pub fn programs_and_release() -> Result<(Programs, Release)> {
     let commit = env::var(COMMIT)?;
-    Ok((Programs::of_release(BEFORE)?, Release { commit }))
+    Ok((Programs::of_release(&commit)?, Release { commit }))
 }
 
 fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {

@@ -7,11 +7,12 @@ use lab::inspect::{ruleset, sh};
 use lab::nat::Nat;
 use lab::overlay::{Cluster, Internet, Member, Placed, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
+use lab::releases::{OLDER, OLDEST, PREVIOUS, V0_2};
 use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
 use super::older_pods::attachment_findings;
-use super::programs::{BEFORE, OLDER, OLDEST, Programs, cnitool};
+use super::programs::{Programs, cnitool};
 use super::testbed::TIMEOUT;
 use crate::electors::wait_for_list;
 use crate::flows::cluster::{expect_cause, expect_nodes};
@@ -22,10 +23,14 @@ const ENCRYPTION: &str = "encryption = \"required\"";
 
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
     upgrade_and_return(
-        &Programs::of_release(BEFORE)?,
+        &Programs::of_release(PREVIOUS)?,
         "",
         expect_flows_of_all_nodes,
     )
+}
+
+pub fn v0_2_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(&Programs::of_release(V0_2)?, "", expect_flows_of_all_nodes)
 }
 
 pub fn older_cluster_is_upgraded_and_returns_without_loss() -> Result {
@@ -34,7 +39,15 @@ pub fn older_cluster_is_upgraded_and_returns_without_loss() -> Result {
 
 pub fn encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
     upgrade_and_return(
-        &Programs::of_release(BEFORE)?,
+        &Programs::of_release(PREVIOUS)?,
+        ENCRYPTION,
+        expect_transit_route,
+    )
+}
+
+pub fn v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(
+        &Programs::of_release(V0_2)?,
         ENCRYPTION,
         expect_transit_route,
     )
@@ -105,7 +118,11 @@ pub fn oldest_cluster_is_upgraded_and_returns_without_loss() -> Result {
 }
 
 pub fn plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(BEFORE)?)
+    exchange_plugins(&Programs::of_release(PREVIOUS)?)
+}
+
+pub fn v0_2_plugins_check_and_delete_each_others_pods() -> Result {
+    exchange_plugins(&Programs::of_release(V0_2)?)
 }
 
 pub fn older_plugins_check_and_delete_each_others_pods() -> Result {

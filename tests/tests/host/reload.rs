@@ -8,11 +8,12 @@ use lab::chain::Chain;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Placed};
 use lab::probe::{TcpEcho, exchange, ping};
+use lab::releases::{PREVIOUS, V0_2};
 use lab::{Result, Space, conf, wait};
 use serde_json::json;
 
 use super::{publishing_pod, single_node, start};
-use crate::compatibility::programs::{BEFORE, Programs};
+use crate::compatibility::programs::Programs;
 use crate::portmap::portmap;
 
 const SAVE: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved.nft";
@@ -155,9 +156,17 @@ pub fn one_command_restores_them_without_a_daemon() -> Result {
 }
 
 /// Their plugins have saved no records, and their table lacks the set for neighbour advertisements.
+pub fn containers_of_v0_2_are_restored() -> Result {
+    expect_restored_containers(V0_2)
+}
+
 pub fn containers_of_the_previous_release_are_restored() -> Result {
+    expect_restored_containers(PREVIOUS)
+}
+
+fn expect_restored_containers(release: &str) -> Result {
     let mut cluster = single_node("")?;
-    Programs::of_release(BEFORE)?.install(&cluster.members[0])?;
+    Programs::of_release(release)?.install(&cluster.members[0])?;
     start(&mut cluster)?;
     let web = publishing_pod(&cluster.members[0], "web", 8080)?;
     let _server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;

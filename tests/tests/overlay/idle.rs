@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use lab::overlay::{Cluster, GOSSIP_KEY, gossip_config};
 use lab::probe::Capture;
+use lab::releases::V0_2;
 use lab::{Result, wait};
 
 use super::gossip::ALL_NODES;
-use crate::compatibility::programs::{BEFORE, Programs};
+use crate::compatibility::programs::Programs;
 
 /// Each node probes both peers within this time.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -41,9 +42,9 @@ pub fn cluster_falls_quiet_and_still_misses_a_dead_node() -> Result {
     Ok(())
 }
 
-pub fn previous_release_misses_nothing_of_quiet_nodes() -> Result {
+pub fn v0_2_misses_nothing_of_quiet_nodes() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&ALL_NODES, ""))?;
-    Programs::of_release(BEFORE)?.install(&cluster.members[0])?;
+    Programs::of_release(V0_2)?.install(&cluster.members[0])?;
     cluster.start()?;
     cluster.ready()?;
     sleep(SETTLING);

@@ -124,3 +124,25 @@ fn restart_skips_the_address_of_a_job_that_has_long_ended() {
     assert_eq!(pools.choose(pool, |_| true, after(101)), Some(app));
     assert_eq!(pools.choose(pool, |_| true, after(200)), Some(job));
 }
+
+#[test]
+fn pools_of_release_0b3aa207_open() {
+    let recorded = include_str!(
+        "../../../../tests/fixtures/releases/0b3aa207/docker/var/lib/heddle/docker-addresses.json"
+    );
+    let directory = TempDir::new().unwrap();
+    let file = DOCKER_ADDRESSES.path(directory.path());
+    std::fs::write(&file, recorded).unwrap();
+    let mut pools = Pools::load(&Config {
+        state_dir: directory.path().to_owned(),
+        ..Config::default()
+    });
+    // Both calls store what was loaded.
+    let pool = pools.take();
+    pools.give_back(pool);
+    let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    assert_eq!(
+        parse(&std::fs::read_to_string(file).unwrap()),
+        parse(recorded)
+    );
+}
