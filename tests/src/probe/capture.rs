@@ -9,11 +9,11 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
-    AddressFamily, LinkAddr, SockFlag, SockProtocol, SockType, recvfrom, setsockopt, socket,
-    sockopt,
+    AddressFamily, LinkAddr, SockFlag, SockProtocol, SockType, recvfrom, socket,
 };
 
 use super::Packet;
+use super::udp::enlarge_buffer;
 use crate::{Result, Space};
 
 /// A running capture; [`Capture::stop`] returns the packets.
@@ -79,7 +79,7 @@ fn open(interface: Option<&str>) -> Result<(OwnedFd, Option<usize>)> {
         flags,
         SockProtocol::EthAll,
     )?;
-    setsockopt(&raw, sockopt::RcvBufForce, &(16 << 20))?;
+    enlarge_buffer(&raw)?;
     Ok((raw, index))
 }
 

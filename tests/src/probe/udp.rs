@@ -1,5 +1,6 @@
 //! A UDP echo server and its client.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -19,8 +20,10 @@ pub(super) const STOP_INTERVAL: Duration = Duration::from_millis(50);
 const RECEIVE_BUFFER: usize = 256 << 20;
 
 /// Sets a receive buffer from which no datagram is dropped: only losses on the path must be counted.
-pub(super) fn enlarge_buffer(socket: &UdpSocket) -> Result {
+pub(super) fn enlarge_buffer(socket: &impl AsFd) -> Result {
+    // In a user namespace, only the option that `net.core.rmem_max` limits is allowed.
     setsockopt(socket, sockopt::RcvBufForce, &RECEIVE_BUFFER)
+        .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &RECEIVE_BUFFER))
         .context("cannot set the receive buffer")
 }
 

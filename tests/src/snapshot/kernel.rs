@@ -92,8 +92,12 @@ fn ruleset(space: &Space) -> Result<Vec<String>> {
         }
         let mut object = without_volatile(object);
         for kind in ["set", "map"] {
-            let content = object.get_mut(kind).and_then(Value::as_object_mut);
-            let Some(elements) = content.and_then(|set| set.remove("elem")) else {
+            let Some(set) = object.get_mut(kind).and_then(Value::as_object_mut) else {
+                continue;
+            };
+            // nftables 1.1 prints the number of elements, also of those that packets add.
+            set.remove("count");
+            let Some(elements) = set.remove("elem") else {
                 continue;
             };
             let elements = elements.as_array().into_iter().flatten();

@@ -5,7 +5,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use nix::errno::Errno;
@@ -31,6 +31,8 @@ const EMPTY: [&str; 5] = [
 
 /// Directories that exist on a new node because container runtimes and plugins expect them.
 const EXPECTED: [&str; 3] = ["/etc/cni/net.d", "/opt/cni/bin", "/var/lib/cni/networks"];
+
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Prepares the calling thread's new mount namespace as a disk: no mount event reaches the host, the caller's root
 /// directory is the root of the namespace, and `/run` is an empty tmpfs.
@@ -65,7 +67,18 @@ fn make_root(directory: &File) -> Result {
 pub(crate) fn make_node() -> Result {
     // The overlays and bind mounts keep their data on the disk's /run, which the node's /run then covers.
     for (i, dir) in OVERLAYS.iter().enumerate() {
-        overlay(dir, Path::new(&format!("/run/{i}")))?;
+        let scratch = PathBuf::from(format!("/run/{i}"));
+        let is_first_boot = !scratch.exists();
+        // In a user namespace, an overlay cannot change the files of the host's root.
+        if fs::metadata("/")?.uid() == 0 {
+            overlay(dir, &scratch)?;
+        } else {
+            fs::create_dir_all(&scratch)?;
+            bind(&scratch, dir)?;
+        }
+        if is_first_boot && *dir == "/etc" {
+            replace_resolv_conf().context(RESOLV_CONF)?;
+        }
     }
     for dir in EMPTY {
         let kept = format!("/run/own{}", dir.replace('/', "-"));
@@ -83,6 +96,13 @@ pub(crate) fn make_node() -> Result {
         fs::create_dir_all(dir).context(dir)?;
     }
     Ok(())
+}
+
+/// Names a server that does not answer. The host's file may be a link into the host's `/run`.
+fn replace_resolv_conf() -> Result {
+    let new = format!("{RESOLV_CONF}.new");
+    fs::write(&new, "nameserver 203.0.113.253\n")?;
+    Ok(fs::rename(new, RESOLV_CONF)?)
 }
 
 /// Mounts a sysfs of the node's network namespace and moves the host's cgroups to it, for container runtimes. They use
