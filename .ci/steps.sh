@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What .ci/run, .ci/release and .ci/weekly share. A step is a function `step_NAME`, with `_` for each `-` in the name.
-# In $logs, a step leaves its output in NAME.log, the duration of each case in NAME.cases, and its result and commit in NAME.result.
+# In $logs, a step leaves its output in NAME.log, and its result and commit in NAME.result.
 set -u
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 export CARGO_INCREMENTAL=0 # No code changes between the steps, and a build without this information is faster.
@@ -20,12 +20,12 @@ begin() {
 step() {
     local name=$1 start=$SECONDS log=$logs/$1.log result=passed commit unlisted TIMEFORMAT='%0U + %0S'
     commit=$(git describe --always --dirty)
-    rm -f "$logs/$name".{cases,result}
+    rm -f "$logs/$name.result"
     # Not in a condition, where bash would ignore `set -e`.
-    { time HEDDLE_DURATIONS=$logs/$name.cases until_failure "step_${name//-/_}" >"$log" 2>&1 </dev/null; } 2>"$logs/$name.time"
+    { time until_failure "step_${name//-/_}" >"$log" 2>&1 </dev/null; } 2>"$logs/$name.time"
     # shellcheck disable=SC2181
     [ $? = 0 ] || result=FAILED
-    unlisted=$(grep -E '^([0-9.]+: )?skipped: ' "$log" | sed "s/^/$name: /" | grep -vEf <(sed -E '/^(#|$)/d; s/^/^/' .ci/skips.txt))
+    unlisted=$(skips "$log" | sed "s/^/$name: /" | grep -vEf <(sed -E '/^(#|$)/d; s/^/^/' .ci/skips.txt))
     if [ -n "$unlisted" ]; then
         result=FAILED
         printf 'not in .ci/skips.txt:\n%s\n' "$unlisted" >>"$log"
@@ -33,8 +33,14 @@ step() {
     echo "$name: $result in $((SECONDS - start)) s, from $start to $SECONDS s; processor: $(tail -n 1 "$logs/$name.time") s" >>"$results"
     echo "$result in $((SECONDS - start)) s with $commit" >"$logs/$name.result"
     rm "$logs/$name.time"
-    { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) ' "$log"; } | flock "$results" cat
+    { echo "=== $name" && grep -vE '^ +(Compiling|Checking|Download(ed|ing)|Executable) | ignored \(slow\)$' "$log"; } | flock "$results" cat
     [ $result = passed ]
+}
+
+# Usage: skips LOG: a line `skipped: ...` for each check that could not run. Slow cases have other steps.
+skips() {
+    sed -E '/ ignored \(slow\)$/d; s/^([0-9.]+: )?test ([^ ]+) +\.\.\. ignored \((.*)\)$/\1skipped: \2: \3/' "$1" |
+        grep -E '^([0-9.]+: )?skipped: '
 }
 
 until_failure() (
@@ -45,10 +51,10 @@ until_failure() (
 # Prints the results of the steps, then the last lines of their test runners. Fails if a step has failed.
 finish() {
     local name
-    echo "=== after $SECONDS s; the logs and the duration of each case are in $logs"
+    echo "=== after $SECONDS s; the logs are in $logs"
     cat "$results"
     while IFS=: read -r name _; do
-        grep -E '^([0-9.]+: )?test result: ' "$logs/$name.log"
+        grep -E '^([0-9.]+: )?test result: ' "$logs/$name.log" | grep -v ' 0 passed; 0 failed'
     done <"$results"
     ! grep FAILED "$results"
 }

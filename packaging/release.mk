@@ -4,9 +4,9 @@
 #   REGISTRY                          the OCI registry for the image and the chart, such as registry.example.org/team
 #   REGISTRY_USER, REGISTRY_PASSWORD  its credentials, unless skopeo and Helm are logged in
 #   RELEASE_URL                       the address from which the files are downloaded, if it is not that of the repository's release
+#   RPM_SIGNING_KEY                   a secret OpenPGP key without a passphrase, as `gpg --export-secret-keys --armor` prints it
 #   RELEASE_VARIANT                   selects dist/release-VARIANT in place of dist/release
-.PHONY: kubectl-plugin other-architecture sbom release packages image release-deps sbom-deps check-tag check-registry publish upload test-publishing \
-        lint-workflows lint-workflows-deps
+.PHONY: kubectl-plugin other-architecture sbom release packages image release-deps sbom-deps check-tag check-registry publish upload test-publishing
 
 # `make release` also builds for this machine, with Debian's cross compiler.
 OTHER   := $(firstword $(filter-out $(shell uname -m),x86_64 aarch64))
@@ -17,9 +17,9 @@ export CC_$(subst -,_,$(OTHER_TARGET)) ?= $(OTHER_CC)
 export CARGO_TARGET_$(shell echo $(OTHER_TARGET) | tr a-z- A-Z_)_LINKER ?= $(OTHER_CC)
 
 kubectl-plugin: ## The plugin as a small program, in dist/kubectl (TARGET=aarch64-apple-darwin on a Mac, TARGET=x86_64-pc-windows-gnu with MinGW)
-	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --profile dist --target $(TARGET) -p kubectl-heddle
+	RUSTFLAGS="$(BUILD_FLAGS)" cargo build --locked --release --target $(TARGET) -p kubectl-heddle
 	mkdir -p dist/kubectl/$(TARGET)
-	cp $(OUTPUT)/$(TARGET)/dist/kubectl-heddle$(if $(findstring windows,$(TARGET)),.exe) dist/kubectl/$(TARGET)
+	cp $(BUILT)/kubectl-heddle$(if $(findstring windows,$(TARGET)),.exe) dist/kubectl/$(TARGET)
 
 # Cargo locks a target directory while it builds, and tests that run at the same time must not wait for this build.
 other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
@@ -30,10 +30,10 @@ other-architecture: # The programs for $(OTHER), in dist/$(OTHER).
 
 sbom: ## The dependencies of the shipped programs in CycloneDX format, in dist/ (requires cargo-cyclonedx)
 	@rm -f dist/*.cdx.json
-	@if ! $(WITH_TOOLS) which cargo-cyclonedx >/dev/null; then \
+	@if ! command -v cargo-cyclonedx >/dev/null; then \
 	 echo "skipped: the lists of dependencies: cargo-cyclonedx is not installed (make sbom-deps)"; else \
 	 SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) \
-	 $(WITH_TOOLS) cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps --target $(TARGET) && \
+	 cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps --target $(TARGET) && \
 	 install -d dist && \
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' heddle/heddle_bin.cdx.json >dist/heddle.cdx.json && \
 	 sed 's|path+file://$(CURDIR)/|path+file:///|' plugins/heddle-cni_bin.cdx.json >dist/heddle-cni.cdx.json && \
@@ -50,13 +50,13 @@ image: build ## The container image for Kubernetes, dist/heddle-image.tar (`ctr 
 
 release-deps: ## The programs with which `make release` packs both architectures, and `make publish` pushes them
 	@scripts/require.sh $(OTHER_CC):gcc-$(subst _,-,$(OTHER))-linux-gnu /usr/$(OTHER)-linux-gnu/include/stdio.h:libc6-dev-$(OTHER_DEBIAN)-cross \
-	 rpmbuild:rpm skopeo:skopeo
+	 rpmbuild:rpm gpg:gpg gpg-agent:gpg-agent skopeo:skopeo
 	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm
 
 CYCLONEDX := cargo-cyclonedx@0.5.10
 
 sbom-deps: compiler # Neither Debian nor conda-forge has the program.
-	@$(WITH_TOOLS) which cargo-cyclonedx >/dev/null || \
+	@command -v cargo-cyclonedx >/dev/null || \
 	 { cargo install --locked --debug --root $(TOOLS)/cyclonedx $(CYCLONEDX) && ln -s cyclonedx/bin/cargo-cyclonedx $(TOOLS); }
 
 check-tag: compiler ## Fails unless the tag TAG matches the version and the changelog, and the project has an address
@@ -67,7 +67,7 @@ check-registry: compiler
 
 # The check is first, because the builds take minutes.
 publish: check-registry release-deps sbom-deps release ## The same, and pushes the image and the chart to REGISTRY
-	$(WITH_TOOLS) cargo xtask publish
+	cargo xtask publish
 
 upload: compiler ## Makes the files in dist/release a release of the project's repository on GitHub (requires GH_TOKEN)
 	@scripts/require.sh gh:gh
@@ -81,12 +81,5 @@ test-publishing: machine-deps release-deps programs kubernetes other-architectur
 	@scripts/require.sh docker-registry:docker-registry nginx:nginx-light
 	@$(AS_ROOT) tests/fresh.sh publishing
 	$(LAB_RELEASE) cargo xtask release
-	@$(call run_tests,,--part publishing,$(LAB_PUBLISHING) RUST_TEST_THREADS=4)
-	$(SHIPPED) $(LAB_PUBLISHING) HEDDLE_K8S_BIN="$(K8S_BIN)" $(CARGO_TEST) --test kubernetes -- publishing
-
-lint-workflows: # actionlint also passes the commands of the workflows to shellcheck.
-	@if $(WITH_TOOLS) which actionlint >/dev/null; then $(WITH_TOOLS) actionlint; \
-	 else echo "skipped: the check of the workflows: actionlint is not installed"; fi
-
-lint-workflows-deps:
-	@scripts/conda-forge.sh $(TOOLS) actionlint
+	$(LAB_PUBLISHING) RUST_TEST_THREADS=4 $(call run_part,publishing)
+	$(LAB_PUBLISHING) $(call run_kubernetes,publishing)

@@ -11,6 +11,7 @@ pin() {
     case $1 in
     actionlint) echo 1.7.12-h8bc977c_0 1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209 ;;
     cargo-deny) echo 0.19.0-hb17b654_0 2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8 ;;
+    cargo-nextest) echo 0.9.132-hb17b654_0 a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1 ;;
     coredns) echo 1.8.4-ha8f183a_0 c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e ;;
     docker-compose) echo 5.5.1-hfc2019e_0 3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0 ;;
     go) echo 1.26.3-h282a287_0 55e33ea26cb7d52150b3fa7f8cab54a114ba26171d81fd62740c90ca20a86c73 ;;

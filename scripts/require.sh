@@ -3,8 +3,7 @@
 # Installs the Debian packages of the missing parts, which are programs or files. It names them first, and starts and enables no service.
 # With INSTALL_PACKAGES=no, and on other distributions, it only names the parts, and fails unless they are optional.
 set -eu
-policy=/usr/sbin/policy-rc.d
-preset=/run/systemd/system-preset/00-heddle-tests.preset
+scripts=$(dirname "$(realpath "$0")")
 
 main() {
     optional=
@@ -25,10 +24,8 @@ main() {
         give_up "run \`apt-get install$packages\` as root"
     fi
     echo "installing the packages$packages (INSTALL_PACKAGES=no switches this off)"
-    as_root=
-    [ "$(id -u)" = 0 ] || as_root="sudo -E"
     # shellcheck disable=SC2086 # One word for each package.
-    $as_root "$0" --as-root $packages || give_up "apt-get has failed: correct that, or run \`apt-get install$packages\`"
+    "$scripts/as-root.sh" "$0" --as-root $packages || give_up "apt-get has failed: correct that, or run \`apt-get install$packages\`"
 }
 
 give_up() {
@@ -37,25 +34,14 @@ give_up() {
     exit
 }
 
-# Packages ask policy-rc.d before they start a service (invoke-rc.d(8)), and the presets before they enable one (systemd.preset(5)).
+# The scripts of packages start and enable services by helpers on their PATH. Unlike a policy-rc.d,
+# stand-ins for these change no file of the machine, so an interruption leaves nothing to restore.
 install() {
-    trap restore EXIT
-    trap 'exit 1' HUP INT TERM
-    if [ -e $policy ] && ! grep -qs heddle $policy; then mv $policy $policy.heddle; fi
-    printf '#!/bin/sh\n# Only while heddle/scripts/require.sh installs packages.\nexit 101\n' >$policy
-    chmod 755 $policy
-    mkdir -p "${preset%/*}"
-    echo 'disable *' >$preset
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
     # Another source may be unreachable while Debian's is not.
     apt-get -qq update || true
-    apt-get -qq -o DPkg::Lock::Timeout=600 install --no-install-recommends --no-remove "$@" >/dev/null
-}
-
-restore() {
-    rm -f $policy $preset
-    if [ -e $policy.heddle ]; then mv $policy.heddle $policy; fi
-    rmdir "${preset%/*}" 2>/dev/null || true
+    apt-get -qq -o DPkg::Lock::Timeout=600 -o DPkg::Path="$scripts/no-services:/usr/sbin:/usr/bin:/sbin:/bin" \
+        install --no-install-recommends --no-remove "$@" >/dev/null
 }
 
 if [ "${1:-}" = --as-root ]; then shift && install "$@"; else main "$@"; fi

@@ -1,6 +1,6 @@
 //! Random sequences of calls, compared with a model: `host-local` alone, and alternating with the reference plugin on the same
 //! directory, as on a node that migrates from one to the other.
-#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
+#![allow(clippy::unwrap_used, clippy::panic)]
 
 mod common;
 
@@ -10,31 +10,43 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use common::{DataDir, Outcome, addresses, call};
-use libtest_mimic::{Arguments, Completion, Trial};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
+use trials::{Speed, trial};
 
 fn main() -> ExitCode {
-    let directory = std::env::var_os("CNI_REFERENCE_DIR").unwrap_or_else(|| "/usr/lib/cni".into());
-    let reference = PathBuf::from(directory).join("host-local");
-    let name = "calls_alternate_with_the_reference_plugin";
-    let alternating = move || {
-        if !reference.is_file() {
-            println!("\nskipped: {name}: {} does not exist", reference.display());
-            return Ok(Completion::ignored());
-        }
-        with_reference(&reference);
-        Ok(Completion::Completed)
-    };
+    let arguments = trials::arguments();
+    let missing =
+        || (!reference().is_file()).then(|| format!("{} does not exist", reference().display()));
     let trials = vec![
-        Trial::ignorable_test(name, alternating),
-        Trial::test("calls_match_the_model", || {
-            alone();
-            Ok(())
-        }),
+        trial(
+            &arguments,
+            "calls_alternate_with_the_reference_plugin",
+            Speed::Slow,
+            missing,
+            || {
+                with_reference(&reference());
+                Ok(())
+            },
+        ),
+        trial(
+            &arguments,
+            "calls_match_the_model",
+            Speed::Slow,
+            || None,
+            || {
+                alone();
+                Ok(())
+            },
+        ),
     ];
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+fn reference() -> PathBuf {
+    let directory = std::env::var_os("CNI_REFERENCE_DIR").unwrap_or_else(|| "/usr/lib/cni".into());
+    PathBuf::from(directory).join("host-local")
 }
 
 /// One call.

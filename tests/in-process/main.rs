@@ -4,15 +4,15 @@
 //! helpers it uses.
 #![allow(clippy::print_stdout, clippy::unwrap_used)]
 
-#[path = "../tests/overlay/drift/changes.rs"]
+#[path = "../suites/overlay/drift/changes.rs"]
 #[allow(dead_code, reason = "the suite uses the rest")]
 mod changes;
 mod encryption;
 mod etcd;
-#[path = "../tests/overlay/drift/listing.rs"]
+#[path = "../suites/overlay/drift/listing.rs"]
 mod listing;
 mod registrations;
-#[path = "../tests/compatibility/release.rs"]
+#[path = "../suites/compatibility/release.rs"]
 #[allow(dead_code, reason = "the suite uses the rest")]
 mod release;
 
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use lab::overlay::NEEDS;
 use lab::{Case, Need};
 
-fn main() -> ExitCode {
+fn main() -> lab::Result<ExitCode> {
     let with_etcd = |case: Case, program| {
         let programs = ["etcd", "etcdctl", program].map(Need::Program);
         case.needs(NEEDS).needs(programs)
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         "state::wireguard_key_opens",
         encryption::wireguard_key_opens,
     );
-    lab::main([
+    lab::main_of_additions([
         ("compatibility", vec![key]),
         (
             "etcd",

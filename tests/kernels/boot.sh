@@ -41,10 +41,10 @@ processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand,-cx16"
 if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
 # With fixed addresses, QEMU translates each program only once.
 parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
-case "$*" in
-*" without_ipv6::"*) parameters="$parameters ipv6.disable=1" ;;
+case ${HEDDLE_SUITES:-} in
+without_ipv6::*) parameters="$parameters ipv6.disable=1" ;;
 # Without mitigations, the eBPF verifier does not examine speculative paths.
-*" fast_path::"*) parameters="$parameters mitigations=auto" ;;
+fast_path::*) parameters="$parameters mitigations=auto" ;;
 esac
 # shellcheck disable=SC2086
 qemu-system-x86_64 -nodefaults -no-user-config -no-reboot -display none -serial stdio \

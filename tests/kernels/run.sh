@@ -1,7 +1,7 @@
 #!/bin/sh
 # `make test-kernels`: for each of Debian's kernels, runs the given command, which starts tests through tests/kernels/boot.sh.
 # Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers); SUITES or `suite::text`, each of which gets
-# its own machine, with a pattern as the last argument of the command; FOCUS, a part of the names of the cases.
+# its own machine, with a pattern in HEDDLE_SUITES; FOCUS, a part of the names of the cases.
 # With the first argument `--features`, only the cases that need a kernel feature run, and the table in docs/reference/kernels.md is updated if
 # all pass with all kernels.
 set -eu
@@ -49,7 +49,7 @@ run_suites() {
         # The cases of the first two need the whole processor, those of the third change the kernel.
         case ${suite%%::*} in encryption | relays | missing_modules) threads=1 ;; *) threads=2 ;; esac
         case $suite in *::*) pattern=$suite ;; *) pattern=$suite::$FOCUS ;; esac
-        "$@" --test-threads $threads "$pattern" || result=1
+        HEDDLE_SUITES=$pattern "$@" --test-threads $threads || result=1
     done
     return $result
 }

@@ -18,6 +18,11 @@ pub fn heddle() -> Result<PathBuf> {
     built("HEDDLE", "heddle")
 }
 
+/// The lab's `agnhost`, for the images of conformance tests.
+pub fn agnhost() -> Result<PathBuf> {
+    built("HEDDLE_AGNHOST", "agnhost")
+}
+
 /// The directory of the reference plugins: `$CNI_REFERENCE_DIR`, or that of Debian's package.
 pub fn reference_dir() -> PathBuf {
     env::var_os("CNI_REFERENCE_DIR")
@@ -96,5 +101,7 @@ fn built(variable: &str, name: &str) -> Result<PathBuf> {
     let executable = env::current_exe().context("cannot find the running executable")?;
     let mut directories = executable.ancestors().skip(1).take(2);
     let found = directories.find_map(|dir| Some(dir.join(name)).filter(|file| file.is_file()));
-    found.with_context(|| format!("{name} is not built: run `make programs` or set {variable}"))
+    found.with_context(|| {
+        format!("{name} is not built: run `cargo build --workspace` or set {variable}")
+    })
 }

@@ -17,14 +17,14 @@
 //!
 //! | modules | responsibility |
 //! |---|---|
-//! | `runner`, `need`, [`time_limit`], [`changes`] | test cases, their requirements and their duration, and those for a changed file |
+//! | `case`, `need`, `selection`, `harness`, `time_limit` | test cases, their requirements, and how they run |
 //! | `space` | namespaces, the files and programs in them, and those of failed cases |
 //! | `node`, `netns_state`, `processes`, `cgroups`, `memory_cgroup` | virtual nodes, their pods, PID namespaces and cgroups |
 //! | [`systemd`] | machines that boot Debian |
 //! | `network`, `fabric` | links and routes, the underlay |
 //! | `daemon`, `launcher`, `background` | programs and threads in the background |
 //! | `authority`, `browser` | certificates, Chromium |
-//! | [`find`], [`releases`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
+//! | `programs`, [`find`], [`releases`], [`conf`], `plugins` | programs under test, configurations, calls of plugins |
 //! | [`guide`], [`tutorial`], [`headline`] | the commands in the documentation, their output, and the figures in README |
 //! | [`chain`], [`whole_chain`], [`leases`] | a chained plugin, the chain of a cluster, many leases |
 //! | [`overlay`], `busy`, [`shipped`], [`drill`] | nodes with a daemon, their load, its capabilities, diagnosis of injected faults |
@@ -46,9 +46,9 @@ mod authority;
 mod background;
 mod browser;
 mod busy;
+mod case;
 mod cgroups;
 pub mod chain;
-pub mod changes;
 pub mod conf;
 mod daemon;
 pub mod docker;
@@ -58,6 +58,7 @@ mod fabric;
 pub mod failure;
 pub mod find;
 pub mod guide;
+mod harness;
 pub mod headline;
 pub mod inspect;
 pub mod ipvs;
@@ -75,19 +76,20 @@ mod plugins;
 pub mod podman;
 pub mod probe;
 mod processes;
+mod programs;
 pub mod publishing;
 mod random;
 pub mod releases;
 pub mod report;
 pub mod resolved;
-mod runner;
+mod selection;
 pub mod shipped;
 pub mod snapshot;
 pub mod soak;
 mod space;
 pub mod system_bus;
 pub mod systemd;
-pub mod time_limit;
+mod time_limit;
 pub mod tutorial;
 pub mod wait;
 pub mod whole_chain;
@@ -95,8 +97,10 @@ pub mod whole_chain;
 pub use authority::Authority;
 pub use background::repeat_during;
 pub use browser::Browser;
+pub use case::Case;
 pub use daemon::{Daemon, Work};
 pub use fabric::Fabric;
+pub use harness::{Fixture, Suite, main, main_in_order, main_of_additions};
 pub use launcher::launch_if_requested;
 pub use memory_cgroup::MemoryCgroup;
 pub use need::Need;
@@ -107,8 +111,8 @@ pub use plugins::{
     with_prev,
 };
 pub use processes::Processes;
+pub use programs::build_programs;
 pub use random::Random;
-pub use runner::{Case, Fixture, main, main_in_order, matches};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
 pub use xtask::oci;

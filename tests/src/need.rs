@@ -14,7 +14,7 @@ use crate::inspect::sh;
 use crate::network::has_ipv6;
 use crate::probe::sctp_socket;
 use crate::space::LOOPBACK;
-use crate::{MemoryCgroup, Result, Space, find, releases};
+use crate::{Disk, MemoryCgroup, Result, Space, find, releases};
 
 /// One requirement of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -106,7 +106,7 @@ impl Need {
 
     fn check(self) -> Option<String> {
         match self {
-            Need::Root => (!nix::unistd::geteuid().is_root()).then(|| "requires root".into()),
+            Need::Root => missing_privileges(),
             Need::HeddleCni => find::heddle_cni().err().map(|error| error.to_string()),
             Need::Heddle => find::heddle().err().map(|error| error.to_string()),
             Need::Shipped(name) => find::shipped(name).err().map(|error| error.to_string()),
@@ -203,6 +203,17 @@ impl Need {
             .err()
             .map(|error| format!("the kernel has no {feature} ({error:#})"))
     }
+}
+
+fn missing_privileges() -> Option<String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Some("requires root: run `make test`".into());
+    }
+    let error = Space::bare("probe").and_then(|_| Disk::new()).err()?;
+    Some(format!(
+        "requires CAP_SYS_ADMIN and CAP_NET_ADMIN: {}",
+        error.root_cause()
+    ))
 }
 
 fn link(space: &Space, kind: &str) -> Result {

@@ -136,6 +136,7 @@ mod tests {
         registers rule set table trace verdict";
 
     #[test]
+    #[ignore = "needs the kernel headers of Debian 12"]
     fn each_definition_of_the_installed_header_is_listed() {
         let header = std::fs::read_to_string("/usr/include/linux/netfilter/nf_tables.h").unwrap();
         let attributes = EXPRESSIONS

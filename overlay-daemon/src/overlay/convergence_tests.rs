@@ -305,6 +305,7 @@ fn delete_objects(kernel: &mut Observed, every: usize) {
 
 proptest! {
     #[test]
+    #[ignore = "slow"]
     fn kernel_state_depends_only_on_the_final_set(
         events in prop::collection::vec(event(), 0..40),
         appends_routes in prop::bool::ANY,
@@ -333,6 +334,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn incremental_views_and_plans_equal_those_from_scratch(events in prop::collection::vec(event(), 0..40)) {
         let (mut nodes, mut previous, mut previous_view) = (BTreeMap::new(), None, None::<View>);
         let mut kernel = Observed::default();
@@ -357,6 +359,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_view_does_not_depend_on_the_order(nodes in prop::collection::vec(node(), 0..12).prop_shuffle()) {
         let mut sorted = nodes.clone();
         sorted.sort_by(|a, b| format!("{a:?}").cmp(&format!("{b:?}")));

@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/admission-policy.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/admission-policy.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 # Restricts each daemon to its own Node (Kubernetes 1.30 or later): `kubectl apply -f conf/kubernetes/admission-policy.yaml`.
 #
 # The API server adds the name of the node to the credentials of a pod's service account token. With this policy, a token that was stolen

@@ -10,7 +10,7 @@ use std::env;
 use std::io::Write;
 use std::process::{Command, ExitCode, Stdio};
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Map, Value, json};
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
                 Trial::test("errors_are_equal", errors),
                 Trial::test("known_differences", known_differences),
             ];
-            libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+            libtest_mimic::run(&trials::arguments(), trials).exit_code()
         }
     }
 }

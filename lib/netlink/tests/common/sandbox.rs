@@ -3,27 +3,28 @@ use std::panic::resume_unwind;
 use std::process::{Command, ExitCode};
 use std::thread;
 
-use libtest_mimic::{Arguments, Completion, Trial};
 use netlink::netns::Netns;
 use nix::sched::{CloneFlags, unshare};
+use trials::{Speed, trial};
 
 /// A test: its name and its function.
 pub type Case = (&'static str, fn());
 
-/// Runs the cases with the arguments of `cargo test`. If namespaces or programs are missing, prints the reason and
-/// ignores all of them.
-pub fn main(cases: impl IntoIterator<Item = Case>, programs: &[&str]) -> ExitCode {
-    let arguments = Arguments::from_args();
-    let missing = missing(programs);
+/// Runs the cases with the arguments of `cargo test`. All need namespaces and `programs`; `lacks`
+/// says what else the machine lacks for the case of a name.
+pub fn main(
+    cases: impl IntoIterator<Item = Case>,
+    programs: &[&str],
+    lacks: fn(&str) -> Option<String>,
+) -> ExitCode {
+    let arguments = trials::arguments();
+    let missing_for_all = missing(programs);
     let trials = cases.into_iter().map(|(name, body)| {
-        let missing = missing.clone();
-        Trial::ignorable_test(name, move || {
-            if let Some(why) = missing {
-                println!("\nskipped: {name}: {why}");
-                return Ok(Completion::ignored());
-            }
+        let missing_for_all = missing_for_all.clone();
+        let missing = move || missing_for_all.clone().or_else(|| lacks(name));
+        trial(&arguments, name, Speed::Quick, missing, move || {
             in_new_netns(body);
-            Ok(Completion::Completed)
+            Ok(())
         })
     });
     libtest_mimic::run(&arguments, trials.collect()).exit_code()

@@ -171,5 +171,5 @@ fn main() -> ExitCode {
             new_ipv6_address_is_local_after_the_wait
         ),
     ];
-    sandbox::main(cases.concat(), &["ip", "bridge", "nft"])
+    sandbox::main(cases.concat(), &["ip", "bridge", "nft"], ipsec::lacks)
 }

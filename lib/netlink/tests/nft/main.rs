@@ -76,5 +76,5 @@ fn main() -> ExitCode {
             a_thousand_rules_and_chains_are_listed
         ),
     ];
-    sandbox::main(cases.concat(), &["nft"])
+    sandbox::main(cases.concat(), &["ip", "nft"], |_| None)
 }

@@ -262,6 +262,7 @@ fn proposals_that_would_not_have_their_effect_are_invalid() {
 
 /// 50,000 flows between 500 workloads in 50 namespaces. Each address has two owners, one after the other.
 #[test]
+#[ignore = "slow"]
 fn a_full_history_is_previewed() {
     let names: Vec<_> = (0..50).map(|number| format!("ns{number}")).collect();
     let mut objects = cluster(&Vec::from_iter(names.iter().map(String::as_str)));

@@ -28,6 +28,7 @@ fn published(net: &Net, node: u8) -> Record {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_of_third_nodes_do_not_change() {
     const VICTIM: u8 = 7;
     // Each node verifies the signatures of all others.

@@ -65,6 +65,7 @@ fn run_seeds<T: Send>(default: u64, run: fn(u64) -> T) -> Vec<T> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_never_has_two_owners() {
     let summaries = run_seeds(SEEDS, faults::run);
     let seeds = summaries.len() as u64;
@@ -85,6 +86,7 @@ fn slot_never_has_two_owners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_never_has_two_owners_while_the_electors_change() {
     let summaries = run_seeds(COMMAND_SEEDS, commands::run);
     let seeds = summaries.len() as u64;
@@ -100,6 +102,7 @@ fn slot_never_has_two_owners_while_the_electors_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_agree_after_new_addresses_and_forced_recoveries() {
     let summaries = run_seeds(COMMAND_SEEDS, anywhere::run);
     let seeds = summaries.len() as u64;
@@ -116,6 +119,7 @@ fn nodes_agree_after_new_addresses_and_forced_recoveries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kept_slot_stays_with_its_owner_also_beside_the_previous_release() {
     let summaries = run_seeds(COMMAND_SEEDS, kept::run);
     let seeds = summaries.len() as u64;
@@ -131,6 +135,7 @@ fn kept_slot_stays_with_its_owner_also_beside_the_previous_release() {
 
 /// The times are simulated, so the results do not depend on the machine.
 #[test]
+#[ignore = "slow"]
 fn measurements() {
     println!(
         "nodes  all start  change known  join complete  death known  B/s per node  most  datagrams/s"

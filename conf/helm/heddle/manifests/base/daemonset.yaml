@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/base/daemonset.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/base/daemonset.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

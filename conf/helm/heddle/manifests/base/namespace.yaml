@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/base/namespace.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/base/namespace.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 apiVersion: v1
 kind: Namespace
 metadata:

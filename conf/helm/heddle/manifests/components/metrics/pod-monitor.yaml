@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/components/metrics/pod-monitor.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/components/metrics/pod-monitor.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

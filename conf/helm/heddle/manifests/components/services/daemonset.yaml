@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/components/services/daemonset.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/components/services/daemonset.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 # A variable instead of a key in the ConfigMap, so that a node changes only when its pod is replaced.
 apiVersion: apps/v1
 kind: DaemonSet

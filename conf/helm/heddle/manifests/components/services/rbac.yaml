@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/components/services/rbac.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/components/services/rbac.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

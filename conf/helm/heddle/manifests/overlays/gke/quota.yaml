@@ -1,4 +1,4 @@
-# Generated from conf/kubernetes/overlays/gke/quota.yaml by `HEDDLE_WRITE_DOCS=1 make test SUITES=structure`.
+# Generated from conf/kubernetes/overlays/gke/quota.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
 # Outside of kube-system, GKE admits pods of a critical priority class only if there is a quota for it.
 apiVersion: v1
 kind: ResourceQuota

@@ -1,0 +1,48 @@
+# The tests in a new Debian, and on machines that boot one with systemd.
+.PHONY: fresh fresh-sid test-package test-systemd runtime-deps test-runtimes test-firewalls cargo-install machine-deps
+
+# Root has another home directory.
+export CARGO_HOME ?= $(HOME)/.cargo
+export RUSTUP_HOME ?= $(HOME)/.rustup
+PACKAGES := HEDDLE_RELEASE="$(CURDIR)/dist/release"
+
+fresh: machine-deps compiler ## README's first commands in a bare Debian 12; SUITES= runs all of `make test` there
+	cargo fetch --locked
+	@$(AS_ROOT) tests/visitor.sh bookworm
+
+fresh-sid: machine-deps compiler ## The same and `cargo test`, as an ordinary user of a bare Debian sid with sudo-rs
+	cargo fetch --locked
+	@$(AS_ROOT) tests/visitor.sh sid
+
+test-package: machine-deps packages cargo-install ## Packs the programs, then installs and removes them in a bare Debian 12, in each documented way
+	@$(AS_ROOT) tests/fresh.sh package
+
+test-systemd: machine-deps programs packages ## The packages on machines with systemd: a cluster from installation to removal, and the unit (CASE=name: one case)
+	@scripts/require.sh bird:bird2
+	@$(AS_ROOT) tests/fresh.sh systemd
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) RUST_TEST_THREADS=4 \
+	$(if $(CASE),HEDDLE_SUITES=systemd::$(CASE) $(LAB_TEST),$(call run_part,systemd))
+
+runtime-deps: machine-deps # The container runtimes of the machines with systemd.
+	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose traefik
+	@scripts/require.sh $(RUNTIME) dockerd:docker.io /usr/lib/postgresql/15/bin/postgres:postgresql-15
+	@scripts/unpack-deb.sh $(TOOLS) nginx /usr/sbin/nginx
+	@$(CURRENT_DOCKER)
+	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
+
+test-runtimes: runtime-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+	@$(AS_ROOT) tests/fresh.sh runtimes
+	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
+
+test-firewalls: runtime-deps programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
+	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman
+	@$(AS_ROOT) tests/fresh.sh firewalls
+	HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(call run_part,firewalls)
+
+# Without optimisation, so that most dependencies are already built.
+cargo-install: compiler # The programs of the last commit, as `cargo install` builds them for a user.
+	CARGO_BUILD_BUILD_DIR=$(OUTPUT) cargo install --locked --git file://$(CURDIR) --rev $$(git rev-parse HEAD) heddle heddle-cni \
+	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/cargo
+
+machine-deps: # For the tests in a new Debian.
+	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm

@@ -1,0 +1,253 @@
+//! Heddle on a real Kubernetes cluster: installation, pod networking, upgrades, outages, and removal.
+//!
+//! The cases are in groups, and each group starts its own cluster. A case runs alone as well as after any other one of its group:
+//! see [`fixture`].
+
+#![allow(
+    clippy::print_stdout,
+    reason = "the cases report measured times and rates"
+)]
+
+mod adoption;
+mod advice;
+mod allocation;
+mod api_server;
+mod bandwidth;
+mod cluster_policies;
+mod conformance;
+mod connectivity;
+mod credentials;
+mod diagnosis;
+mod dns;
+mod domain_names;
+mod fixture;
+mod flannel;
+mod helm;
+mod ingress;
+mod kubectl_plugin;
+mod load_balancers;
+mod manifests;
+mod nodes;
+mod operator;
+mod packet_loss;
+mod pod_churn;
+mod publishing;
+mod rbac;
+mod refusal;
+mod service_proxy;
+mod services;
+mod shared_cluster;
+mod takeover;
+mod tutorial;
+mod uninstall;
+mod upgrade;
+
+use std::process::ExitCode;
+
+use lab::kubernetes::NEEDS;
+use lab::{Case, Need, Result, cases};
+
+use crate::shared_cluster::{Setup, SharedCluster};
+
+const CHROMIUM: [Need; 1] = [Need::Program("chromium")];
+const COREDNS: [Need; 1] = [Need::KubernetesProgram("coredns")];
+const HELM: [Need; 1] = [Need::Program("helm")];
+const TRAEFIK: [Need; 1] = [Need::KubernetesProgram("traefik")];
+
+struct Group {
+    name: &'static str,
+    /// `None` if the cases start their clusters themselves.
+    start: Option<fixture::Start>,
+    cases: Vec<Case>,
+}
+
+fn main() -> Result<ExitCode> {
+    let groups = groups().into_iter().map(|group| (group.name, group.cases));
+    let exit_code = lab::main_in_order(groups, run_case);
+    fixture::stop();
+    exit_code
+}
+
+fn run_case(group: &str, body: fn() -> Result) -> Result {
+    let known = groups().into_iter().find(|known| known.name == group);
+    fixture::run_case(group, known.and_then(|group| group.start), body)
+}
+
+/// `.ci/run` has the first two groups, and `.ci/release` and `.ci/weekly` the others.
+fn groups() -> Vec<Group> {
+    vec![
+        Group {
+            name: "with_kube_proxy",
+            start: Some(|| SharedCluster::start(Setup::FlowHistory)),
+            cases: cases![
+                NEEDS;
+                connectivity::nodes_become_ready_after_apply,
+                connectivity::pods_reach_each_other_without_nat,
+                connectivity::exec_and_logs_work_on_every_node,
+                connectivity::traffic_to_the_outside_is_masqueraded,
+                connectivity::host_ports_reach_their_pod_until_it_is_deleted,
+                services::all_pods_respond,
+                services::cluster_ips_work_over_tcp_and_udp,
+                cluster_policies::administrators_deny_connections_in_all_namespaces,
+                kubectl_plugin::commands_run_on_the_right_nodes,
+                manifests::all_variants_are_consistent,
+            ],
+        },
+        Group {
+            name: "without_kube_proxy",
+            start: Some(|| SharedCluster::start(Setup::Services)),
+            cases: cases![
+                NEEDS.into_iter().chain(HELM);
+                services::all_types_work,
+                dns::names_resolve_on_every_node: COREDNS,
+                service_proxy::problem_is_an_event_and_a_finding_of_the_check,
+                service_proxy::rolling_update_of_backends_loses_nothing,
+            ],
+        },
+        Group {
+            name: "workloads",
+            start: Some(|| SharedCluster::start(Setup::FlowHistory)),
+            cases: cases![
+                NEEDS;
+                services::session_affinity_selects_one_pod,
+                services::external_traffic_policies_are_respected,
+                services::nftables_mode_is_supported,
+                dns::names_resolve_on_every_node: COREDNS,
+                ingress::rules_select_the_service: TRAEFIK,
+                connectivity::host_network_pods_are_connected,
+                connectivity::jobs_connect_as_their_first_instruction,
+                bandwidth::annotations_limit_the_bandwidth,
+                pod_churn::simultaneous_pods_get_distinct_addresses,
+                pod_churn::pods_deleted_during_a_runtime_outage_leave_nothing,
+                uninstall::cleanup_restores_every_node,
+            ],
+        },
+        Group {
+            name: "tools",
+            start: Some(|| SharedCluster::start(Setup::FlowHistory)),
+            cases: cases![
+                NEEDS;
+                advice::suggested_policies_allow_only_what_was_observed,
+                kubectl_plugin::map_in_a_browser_shows_the_refusing_policy: CHROMIUM,
+                kubectl_plugin::access_needs_only_a_kubeconfig_and_the_documented_roles,
+                kubectl_plugin::further_commands_and_forms_work,
+                diagnosis::doctor_reports_faults_of_the_cluster,
+            ],
+        },
+        Group {
+            name: "adoption",
+            start: Some(|| SharedCluster::start(Setup::Default)),
+            cases: cases![NEEDS; adoption::suggestions_for_a_running_cluster_break_nothing: COREDNS],
+        },
+        Group {
+            name: "domains",
+            start: Some(|| SharedCluster::start(Setup::Services)),
+            cases: cases![
+                NEEDS.into_iter().chain(domain_names::NEEDS);
+                domain_names::no_connection_after_an_answer_is_refused,
+                domain_names::answers::of_every_form_open_their_addresses: [Need::Program("dig")],
+                domain_names::changes::spare_what_is_still_allowed,
+            ],
+        },
+        Group {
+            name: "maintenance",
+            start: Some(|| SharedCluster::start(Setup::Default)),
+            cases: cases![
+                NEEDS;
+                upgrade::rolling_update_loses_no_packet,
+                nodes::condition_reports_an_unavailable_network,
+                nodes::node_without_a_daemon_stays_ready_but_gets_no_new_pods,
+                nodes::draining_a_node_changes_no_other_node,
+                api_server::idle_cluster_writes_no_node,
+                rbac::missing_permissions_are_logged,
+                rbac::stolen_token_changes_no_other_node,
+                helm::release_is_installed_changed_and_removed: HELM,
+            ],
+        },
+        Group {
+            name: "outages",
+            start: Some(|| SharedCluster::start(Setup::Default)),
+            cases: cases![
+                NEEDS;
+                api_server::rebooted_node_recovers_without_the_api_server,
+                nodes::node_can_return_with_another_cidr_and_address,
+                api_server::changes_are_followed_after_a_new_certificate_and_a_restored_backup,
+            ],
+        },
+        Group {
+            name: "replacement",
+            start: Some(takeover::start_cluster),
+            cases: cases![
+                NEEDS.into_iter().chain(takeover::NEEDS);
+                takeover::nodes_take_over_without_loss,
+                service_proxy::rebooted_node_needs_no_translation,
+                services::all_types_work,
+                dns::names_resolve_on_every_node: COREDNS,
+                ingress::rules_select_the_service: TRAEFIK,
+                service_proxy::network_tests_pass: conformance::NEEDS,
+                service_proxy::rolling_update_of_backends_loses_nothing,
+                takeover::rolling_update_of_heddle_loses_nothing,
+                takeover::nodes_return_to_kube_proxy_and_take_over_again_without_loss,
+            ],
+        },
+        Group {
+            name: "load_balancers",
+            start: Some(|| SharedCluster::start(Setup::LoadBalancers)),
+            cases: cases![
+                NEEDS.into_iter().chain(HELM);
+                load_balancers::all_nodes_reboot_without_the_api_server,
+                load_balancers::address_leaves_a_deleted_node,
+                load_balancers::pool_is_announced_to_bird_and_the_removal_leaves_nothing: [Need::Program("bird")],
+                load_balancers::controller_outlives_its_configured_server,
+            ],
+        },
+        Group {
+            name: "controller",
+            start: None,
+            cases: cases![NEEDS; allocation::addresses_stay_unique_while_the_leader_changes],
+        },
+        Group {
+            name: "credentials",
+            start: None,
+            cases: cases![NEEDS; credentials::daemons_follow_changes_while_their_certificates_are_renewed],
+        },
+        Group {
+            name: "migration",
+            start: None,
+            cases: cases![
+                NEEDS;
+                flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
+            ],
+        },
+        Group {
+            name: "tutorial",
+            start: None,
+            cases: cases![
+                lab::kubernetes::kubeadm::needs().chain(HELM);
+                tutorial::cluster_of_kubeadm_survives_the_takeover_and_reboots,
+            ],
+        },
+        Group {
+            name: "publishing",
+            start: None,
+            cases: cases![
+                NEEDS.into_iter().chain(lab::publishing::NEEDS);
+                publishing::helm_installs_from_the_registry,
+                publishing::kubectl_applies_the_url,
+            ],
+        },
+        Group {
+            name: "upstream",
+            start: Some(conformance::start_cluster),
+            cases: cases![NEEDS; conformance::network_tests_pass: conformance::NEEDS],
+        },
+        Group {
+            name: "upstream_policies",
+            start: Some(|| SharedCluster::start(Setup::FlowHistory)),
+            cases: cases![
+                NEEDS.into_iter().chain(conformance::NEEDS);
+                conformance::cluster_policies::all_tests_pass: conformance::cluster_policies::NEEDS,
+            ],
+        },
+    ]
+}

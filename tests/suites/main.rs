@@ -1,0 +1,113 @@
+//! The suites of the lab, in one executable. The name of a case starts with that of its suite.
+use std::process::ExitCode;
+
+mod aarch64;
+mod anywhere;
+mod bandwidth;
+mod bgp;
+mod bridge;
+mod chaos;
+mod compatibility;
+mod compose;
+mod dns;
+mod docker;
+mod doctor;
+mod domain_names;
+mod electors;
+mod encryption;
+mod etcd;
+mod examples;
+mod fast_path;
+mod firewall;
+mod flows;
+mod footprint;
+mod foreign_rules;
+mod helm;
+mod host;
+mod install;
+mod join;
+mod kubectl;
+mod lab;
+mod links;
+mod load_balancer;
+mod members;
+mod migration;
+mod missing_modules;
+mod multicast;
+mod names;
+mod netavark;
+mod network_policy;
+mod networks;
+mod nomad;
+mod overlay;
+mod plugins;
+mod podman;
+mod portmap;
+mod relays;
+mod runtimes;
+mod scenarios;
+mod services;
+mod status_page;
+mod symlinks;
+mod systemd;
+mod trace;
+mod tuning;
+mod without_ipv6;
+
+fn main() -> ::lab::Result<ExitCode> {
+    let suites = [
+        ("aarch64", aarch64::cases()),
+        ("anywhere", anywhere::cases()),
+        ("bandwidth", bandwidth::cases()),
+        ("bgp", bgp::cases()),
+        ("bridge", bridge::cases()),
+        ("chaos", chaos::cases()),
+        ("compatibility", compatibility::cases()),
+        ("compose", compose::cases()),
+        ("dns", dns::cases()),
+        ("docker", docker::cases()),
+        ("doctor", doctor::cases()),
+        ("domain_names", domain_names::cases()),
+        ("electors", electors::cases()),
+        ("encryption", encryption::cases()),
+        ("etcd", etcd::cases()),
+        ("examples", examples::cases()),
+        ("fast_path", fast_path::cases()),
+        ("firewall", firewall::cases()),
+        ("flows", flows::cases()),
+        ("footprint", footprint::cases()),
+        ("foreign_rules", foreign_rules::cases()),
+        ("helm", helm::cases()),
+        ("host", host::cases()),
+        ("install", install::cases()),
+        ("join", join::cases()),
+        ("kubectl", kubectl::cases()),
+        ("lab", lab::cases()),
+        ("links", links::cases()),
+        ("load_balancer", load_balancer::cases()),
+        ("members", members::cases()),
+        ("migration", migration::cases()),
+        ("missing_modules", missing_modules::cases()),
+        ("multicast", multicast::cases()),
+        ("names", names::cases()),
+        ("netavark", netavark::cases()),
+        ("network_policy", network_policy::cases()),
+        ("networks", networks::cases()),
+        ("nomad", nomad::cases()),
+        ("overlay", overlay::cases()),
+        ("plugins", plugins::cases()),
+        ("podman", podman::cases()),
+        ("portmap", portmap::cases()),
+        ("relays", relays::cases()),
+        ("runtimes", runtimes::cases()),
+        ("scenarios", scenarios::cases()),
+        ("services", services::cases()),
+        ("status_page", status_page::cases()),
+        ("symlinks", symlinks::cases()),
+        ("systemd", systemd::cases()),
+        ("trace", trace::cases()),
+        ("tuning", tuning::cases()),
+        ("without_ipv6", without_ipv6::cases()),
+    ];
+    ::lab::main(suites)
+}
