@@ -43,6 +43,8 @@ jobs:
           REGISTRY: ghcr.io/${{ github.repository_owner }}
           REGISTRY_USER: ${{ github.actor }}
           REGISTRY_PASSWORD: ${{ github.token }}
+          # Without this secret, the RPM packages are not signed.
+          RPM_SIGNING_KEY: ${{ secrets.RPM_SIGNING_KEY }}
       - run: make upload
         env:
           GH_TOKEN: ${{ github.token }}

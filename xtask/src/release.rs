@@ -2,6 +2,7 @@
 mod krew;
 mod kubernetes;
 mod packages;
+mod signature;
 
 use std::fs;
 use std::os::unix::fs::symlink;

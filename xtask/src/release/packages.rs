@@ -3,14 +3,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use super::KUBECTL_PLUGIN;
+use super::{KUBECTL_PLUGIN, signature};
 use crate::dist::{debian_name, shipped, shipped_for, workspace};
 use crate::shell::{Shell, copy, create_directory, write};
 use crate::{Result, VERSION};
 
 /// Without `__os_install_post`, which would change the programs. The other macros make the result reproducible.
-const RPM_MACROS: [&str; 7] = [
-    "_rpmfilename %{NAME}-%{VERSION}-%{RELEASE}.%{ARCH}.rpm",
+const RPM_MACROS: [&str; 6] = [
     "__os_install_post %{nil}",
     "_build_id_links none",
     "_binary_payload w7.xzdio",
@@ -25,7 +24,7 @@ pub(super) fn debian(shell: &Shell, architecture: &str, work: &Path, output: &Pa
     let packaging = workspace().join("packaging");
     let architecture = debian_name(architecture);
     let control = fs::read_to_string(packaging.join("control"))?
-        .replace("@VERSION@", VERSION)
+        .replace("@VERSION@", &package_version(VERSION))
         .replace("@ARCHITECTURE@", architecture)
         .replace("@SIZE@", &(size(&root)? / 1024).to_string());
     let metadata = root.join("DEBIAN");
@@ -52,8 +51,10 @@ pub(super) fn rpm(shell: &Shell, architecture: &str, work: &Path, output: &Path)
     }
     let root = work.join(format!("rpm-{architecture}"));
     tree(shell, architecture, &root, "site-functions")?;
+    let name = format!("heddle-{VERSION}-1.{architecture}.rpm");
     let places = [
-        format!("heddle_version {VERSION}"),
+        format!("heddle_version {}", package_version(VERSION)),
+        format!("_rpmfilename {name}"),
         format!("tree {}", root.display()),
         format!("scripts {}/packaging", workspace().display()),
         format!("_topdir {}/rpmbuild", work.display()),
@@ -65,7 +66,14 @@ pub(super) fn rpm(shell: &Shell, architecture: &str, work: &Path, output: &Path)
     for definition in places.iter().map(String::as_str).chain(RPM_MACROS) {
         rpmbuild.args(["--define", definition]);
     }
-    shell.run(rpmbuild.arg("packaging/heddle.spec")).map(drop)
+    shell.run(rpmbuild.arg("packaging/heddle.spec"))?;
+    signature::sign_rpm(shell, &output.join(name))
+}
+
+/// For dpkg and rpm, a hyphen starts the package's revision, and a tilde sorts before the release. The
+/// names of the files keep the hyphen, because GitHub renames a file with a tilde.
+fn package_version(version: &str) -> String {
+    version.replace('-', "~")
 }
 
 /// Creates the files of a package in `root`. The distributions have different directories for the completions of zsh.
@@ -113,4 +121,15 @@ fn size(path: &Path) -> Result<u64> {
         return Ok(path.symlink_metadata()?.len());
     }
     fs::read_dir(path)?.map(|entry| size(&entry?.path())).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidate_sorts_before_its_release() {
+        assert_eq!(package_version("0.4.0-rc.1"), "0.4.0~rc.1");
+        assert_eq!(package_version("0.4.0"), "0.4.0");
+    }
 }
