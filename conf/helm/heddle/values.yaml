@@ -1,7 +1,10 @@
 # The defaults result in the same objects as conf/kubernetes/base. distributions/ contains values for other distributions.
 
-# The image of the daemon and of the plugins.
-image: localhost/heddle:0.4.0
+# For `condition: heddle.enabled` in a chart that depends on this one.
+enabled: true
+
+# The image of the daemon and of the plugins, such as registry.example.org/heddle:TAG. Empty: the image of this chart's appVersion.
+image: ""
 imagePullPolicy: IfNotPresent
 # Secrets in the namespace heddle, for example [{name: registry}].
 imagePullSecrets: []

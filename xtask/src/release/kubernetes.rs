@@ -27,8 +27,10 @@ pub(super) fn chart(shell: &Shell, image: &str, work: &Path, output: &Path) -> R
     );
     let mut cp = shell.command("cp");
     shell.run(cp.args(["-RL", "conf/helm/heddle"]).arg(work))?;
-    let values = with_image("conf/helm/heddle/values.yaml", image)?;
-    write(&work.join("heddle/values.yaml"), values, 0o644)?;
+    // The chart takes the default repository of its image from this file.
+    let daemon_set = "heddle/manifests/base/daemonset.yaml";
+    let manifest = with_image(&format!("conf/helm/{daemon_set}"), image)?;
+    write(&work.join(daemon_set), manifest, 0o644)?;
     shell.pack(work, "heddle", work)?;
     Ok(fs::rename(work.join("heddle.tar.gz"), output.join(CHART))?)
 }

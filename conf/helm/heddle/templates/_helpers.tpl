@@ -26,3 +26,26 @@
 {{- toJson . }}
 {{- end }}
 {{- end }}
+
+{{/* The value `image`, or else the image of the manifests with the tag of appVersion. */}}
+{{- define "heddle.image" -}}
+{{- $pod := (.Files.Get "manifests/base/daemonset.yaml" | fromYaml).spec.template.spec }}
+{{- $repository := regexReplaceAll ":[^:]*$" (index $pod.containers 0).image "" }}
+{{- $image := .Values.image | default "" }}
+{{- /* --reuse-values keeps the defaults of the charts up to 0.3.0, which named an image, and lacked `enabled`. */}}
+{{- if and (not (hasKey .Values "enabled")) (has (trimPrefix $repository $image) (list ":0.1.0" ":0.2.0" ":0.3.0")) }}{{ $image = "" }}{{ end }}
+{{- $image | default (printf "%s:%s" $repository .Chart.AppVersion) }}
+{{- end }}
+
+{{/*
+Not empty if the Namespace belongs to the release. One that does must stay in it, or an upgrade would delete it. `helm template` sees no
+cluster, and cannot know. Otherwise, the chart creates the Namespace unless it exists, or is that of the release, which Helm creates.
+*/}}
+{{- define "heddle.ownsNamespace" -}}
+{{- $existing := lookup "v1" "Namespace" "" "heddle" }}
+{{- if $existing }}
+{{- $owner := $existing.metadata.annotations | default dict }}
+{{- if and (eq (get $owner "meta.helm.sh/release-name") .Release.Name) (eq (get $owner "meta.helm.sh/release-namespace") .Release.Namespace) }}true{{ end }}
+{{- else if or (ne .Release.Namespace "heddle") (not (lookup "v1" "Namespace" "" "kube-system")) }}true
+{{- end }}
+{{- end }}

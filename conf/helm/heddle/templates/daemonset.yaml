@@ -5,7 +5,7 @@
 {{- $install := index $pod.initContainers 0 }}
 {{- $daemon := index $pod.containers 0 }}
 {{- range $container := list $install $daemon }}
-{{- $_ := set $container "image" $.Values.image }}
+{{- $_ := set $container "image" (include "heddle.image" $) }}
 {{- with $.Values.imagePullPolicy }}{{ $_ := set $container "imagePullPolicy" . }}{{ end }}
 {{- end }}
 {{- $_ := set $daemon "resources" .Values.resources }}

@@ -14,7 +14,7 @@
 {{- with get $balancer $key }}{{ $_ := set $pod $key . }}{{ end }}
 {{- end }}
 {{- with $balancer.resources }}{{ $_ := set $controller "resources" . }}{{ end }}
-{{- $_ := set $controller "image" .Values.image }}
+{{- $_ := set $controller "image" (include "heddle.image" .) }}
 {{- with .Values.imagePullPolicy }}{{ $_ := set $controller "imagePullPolicy" . }}{{ end }}
 {{- with .Values.imagePullSecrets }}{{ $_ := set $pod "imagePullSecrets" . }}{{ end }}
 {{- /* They can contain the address of the API server, or a proxy. */}}
