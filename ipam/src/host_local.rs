@@ -35,7 +35,7 @@ pub struct HostLocal;
 
 impl Plugin for HostLocal {
     fn about(&self) -> &'static str {
-        "CNI host-local IPAM plugin of Heddle"
+        "CNI host-local plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

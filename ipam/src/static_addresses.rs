@@ -37,7 +37,7 @@ struct RawAddress {
 
 impl Plugin for Static {
     fn about(&self) -> &'static str {
-        "CNI static IPAM plugin of Heddle"
+        "CNI static plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -25,7 +25,7 @@ pub struct Bandwidth;
 
 impl Plugin for Bandwidth {
     fn about(&self) -> &'static str {
-        "CNI bandwidth plugin of Heddle"
+        "CNI bandwidth plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -44,7 +44,7 @@ const CONTAINER_INDEX: usize = 2;
 
 impl Plugin for Bridge {
     fn about(&self) -> &'static str {
-        "CNI bridge plugin of Heddle"
+        "CNI bridge plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

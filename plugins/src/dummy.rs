@@ -17,7 +17,7 @@ const KIND: &str = "dummy";
 
 impl Plugin for Dummy {
     fn about(&self) -> &'static str {
-        "CNI dummy plugin of Heddle"
+        "CNI dummy plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -30,7 +30,7 @@ pub struct Firewall;
 
 impl Plugin for Firewall {
     fn about(&self) -> &'static str {
-        "CNI firewall plugin of Heddle"
+        "CNI firewall plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -20,7 +20,7 @@ pub struct HostDevice;
 
 impl Plugin for HostDevice {
     fn about(&self) -> &'static str {
-        "CNI host-device plugin of Heddle"
+        "CNI host-device plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -3,8 +3,8 @@
 //! [`check`], [`del`], [`gc`] and [`status`] do nothing for a network without `ipam`. These functions read only
 //! `ipam.type`, so that DEL and GC work with a configuration that ADD would reject.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use cni::{AddResult, Call, Code, Error, Plugin, Result, delegate};
@@ -41,7 +41,7 @@ pub enum Ipam {
 
 impl Ipam {
     /// The plugin that `ipam.type` names; `None` if the network has no `ipam`. A bundled plugin is used if `CNI_PATH`
-    /// contains no executable of that name, or a link or launcher to this executable.
+    /// contains no executable of that name, or this executable or a copy of it.
     ///
     /// # Errors
     /// Code 7 if the plugin is neither bundled nor in `CNI_PATH`, or is not an IPAM plugin.
@@ -226,13 +226,19 @@ fn bundled(name: &str) -> Option<&'static dyn Plugin> {
     }
 }
 
-/// Whether `path` is this program, or a link or launcher to it. False if that cannot be determined: the file is then
+/// Whether `path` is this program, or a copy of it. False if that cannot be determined: the file is then
 /// executed, which is only slower.
 fn is_this_executable(path: &Path) -> bool {
-    let program = cni::launcher::program(path);
-    let path = program.as_deref().unwrap_or(path);
-    match (fs::metadata(path), fs::metadata("/proc/self/exe")) {
-        (Ok(found), Ok(own)) => (found.dev(), found.ino()) == (own.dev(), own.ino()),
+    match (outline(path), outline(Path::new("/proc/self/exe"))) {
+        (Ok(found), Ok(own)) => found == own,
         _ => false,
     }
+}
+
+/// The size of a program and its ELF headers, which have the entry point and the size of each segment.
+fn outline(program: &Path) -> io::Result<(u64, [u8; 1024])> {
+    let mut file = File::open(program)?;
+    let mut headers = [0; 1024];
+    file.read_exact(&mut headers)?;
+    Ok((file.metadata()?.len(), headers))
 }

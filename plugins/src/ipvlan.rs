@@ -23,7 +23,7 @@ const MODES: [(&str, IpvlanMode); 3] = [
 
 impl Plugin for Ipvlan {
     fn about(&self) -> &'static str {
-        "CNI ipvlan plugin of Heddle"
+        "CNI ipvlan plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -77,18 +77,20 @@ use std::process::ExitCode;
 
 use cni::{Plugin, netavark};
 
+use self::reuse::vanished::AfterCleanup;
+
 /// The plugins by `type`. Each is also available as `heddle-<type>`.
 const PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("bandwidth", &bandwidth::Bandwidth),
     ("bridge", &bridge::Bridge),
     ("dummy", &dummy::Dummy),
-    ("firewall", &firewall::Firewall),
+    ("firewall", &AfterCleanup(firewall::Firewall)),
     ("host-device", &host_device::HostDevice),
     ("host-local", &::ipam::HostLocal),
     ("ipvlan", &ipvlan::Ipvlan),
     ("loopback", &loopback::Loopback),
     ("macvlan", &macvlan::Macvlan),
-    ("portmap", &portmap::Portmap),
+    ("portmap", &AfterCleanup(portmap::Portmap)),
     ("ptp", &ptp::Ptp),
     ("sbr", &sbr::Sbr),
     ("static", &::ipam::Static),

@@ -14,7 +14,7 @@ pub struct Loopback;
 
 impl Plugin for Loopback {
     fn about(&self) -> &'static str {
-        "CNI loopback plugin of Heddle"
+        "CNI loopback plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

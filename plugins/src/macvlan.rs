@@ -68,7 +68,7 @@ impl MacvlanConf {
 
 impl Plugin for Macvlan {
     fn about(&self) -> &'static str {
-        "CNI macvlan plugin of Heddle"
+        "CNI macvlan plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

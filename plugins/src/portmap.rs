@@ -7,6 +7,7 @@ mod condition;
 mod conf;
 mod conntrack;
 mod description;
+mod ipvs;
 mod localhost;
 mod plan;
 mod reference;
@@ -17,6 +18,7 @@ use cni::{AddResult, Call, Code, Plugin, Result};
 use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 
 pub use self::description::describe;
+pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
 use crate::error::Failures;
 use crate::features;
@@ -31,7 +33,7 @@ pub struct Portmap;
 
 impl Plugin for Portmap {
     fn about(&self) -> &'static str {
-        "CNI portmap plugin of Heddle"
+        "CNI portmap plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

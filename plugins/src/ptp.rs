@@ -32,7 +32,7 @@ const CONTAINER_INDEX: usize = 1;
 
 impl Plugin for Ptp {
     fn about(&self) -> &'static str {
-        "CNI ptp plugin of Heddle"
+        "CNI ptp plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

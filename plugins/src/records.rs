@@ -1,10 +1,10 @@
-//! The record of each ADD that has written rules, from which [`crate::repair`] computes them again. No other command reads a record, and
-//! records end with the boot, as the rules do.
+//! The record of each ADD that has written rules, from which [`crate::repair`] computes them again. Records
+//! end with the boot, as the rules do.
 //!
 //! ADD saves the record before it writes the rules, and DEL removes it first. A rule of a running plugin therefore always has a record.
 //!
 //! The file name is the attachment's label with `:` for `/`, a dot, and the [`RulePlugin`]. The content is a JSON
-//! object with `containerId`, `ifname`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in
+//! object with `containerId`, `ifname`, `netns`, `args` (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in
 //! version 1.1.0 of CNI).
 //!
 //! An attachment's *label* is `heddle/<network>/<container id>/<ifname>`, which is also the comment of its rules and
@@ -69,6 +69,7 @@ pub struct AddRecord {
 struct Content<'a> {
     container_id: &'a str,
     ifname: &'a str,
+    netns: Option<&'a str>,
     args: &'a str,
     conf: &'a Value,
     result: &'a Value,
@@ -92,6 +93,7 @@ fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
     let content = Content {
         container_id: &call.attachment.container_id,
         ifname: &call.attachment.ifname,
+        netns: call.netns.as_deref().and_then(Path::to_str),
         args: call.args.raw(),
         conf: call.conf.raw(),
         result: &result,
@@ -198,7 +200,37 @@ impl AddRecord {
         let args = CniArgs::new(text("args"));
         let result = AddResult::from_json(&content["result"], Version::LATEST)?;
         let conf = content.get_mut("conf").map(Value::take).unwrap_or_default();
-        Call::recorded(attachment, args, conf, result).map(Some)
+        let mut call = Call::recorded(attachment, args, conf, result)?;
+        call.netns = content["netns"].as_str().map(PathBuf::from);
+        Ok(Some(call))
+    }
+
+    /// Whether the pod had a veth pair of ours, which `links` lack. An unreadable record proves nothing.
+    pub fn has_lost_its_link(&self, links: &[Link]) -> bool {
+        if has_link(&self.owner, links) {
+            return false;
+        }
+        matches!(self.read(), Ok(Some(call)) if has_own_veth(&call) && !has_host_links(&call, links))
+    }
+
+    /// Whether the pod has ended without DEL. With another program's link, only the loss of its namespace
+    /// proves that, which the daemon cannot see from its container.
+    pub fn has_vanished(&self, links: &[Link]) -> bool {
+        if has_link(&self.owner, links) {
+            return false;
+        }
+        let Ok(Some(call)) = self.read() else {
+            return false;
+        };
+        if has_own_veth(&call) {
+            return !has_host_links(&call, links);
+        }
+        let has_veth = host_link_names(&call)
+            .any(|name| links.iter().any(|link| link.name == name && is_veth(link)));
+        !has_veth
+            && call
+                .netns
+                .is_some_and(|path| matches!(path.try_exists(), Ok(false)))
     }
 
     fn path(&self) -> PathBuf {
@@ -206,19 +238,24 @@ impl AddRecord {
     }
 }
 
-/// Whether the attachment with this label may exist: it has a record, or a host link. An attachment of a release without records that has
+/// Whether the attachment with this label may exist: it has a current record, or a host link. An attachment of a release without records that has
 /// another program's link is known only to the runtime, so its cache is the last resort.
 ///
 /// # Errors
 /// The kernel's error.
 pub fn is_known(label: &str) -> Result<bool> {
-    if RulePlugin::ALL
+    let record = |kind| AddRecord {
+        owner: label.to_owned(),
+        kind,
+    };
+    let record = RulePlugin::ALL
+        .map(record)
         .into_iter()
-        .any(|kind| path(label, kind).exists())
-    {
-        return Ok(true);
-    }
+        .find(|record| record.path().exists());
     let links = host_links()?;
+    if let Some(record) = record {
+        return Ok(!record.has_vanished(&links));
+    }
     if has_link(label, &links) {
         return Ok(true);
     }
@@ -240,21 +277,37 @@ pub fn host_links() -> Result<Vec<Link>> {
 
 /// Whether the attachment with this label has a host link of ours.
 pub fn has_link(label: &str, links: &[Link]) -> bool {
-    let mut aliases = links.iter().filter_map(|link| link.alias.as_deref());
+    // The `ifb` of the plugin `bandwidth` has the label too, but outlasts the pod.
+    let mut aliases = links
+        .iter()
+        .filter(|link| is_veth(link))
+        .filter_map(|link| link.alias.as_deref());
     aliases.any(|alias| identity::same_attachment(alias, label))
 }
 
 /// Whether the links on the host that the result of a recorded call names exist. The links are gone if the pod has
 /// ended without DEL, and in another network namespace that shares the directory.
 pub fn has_host_links(call: &Call, links: &[Link]) -> bool {
-    let interfaces = call
-        .conf
+    host_link_names(call).all(|name| links.iter().any(|link| link.name == name))
+}
+
+/// Whether the previous result of a call names a veth pair of our `bridge` or `ptp`.
+pub fn has_own_veth(call: &Call) -> bool {
+    let own = identity::host_link_name(&call.attachment);
+    host_link_names(call).any(|name| name == own)
+}
+
+fn host_link_names(call: &Call) -> impl Iterator<Item = &str> {
+    call.conf
         .prev_result
         .iter()
-        .flat_map(|result| &result.interfaces);
-    interfaces
+        .flat_map(|result| &result.interfaces)
         .filter(|interface| interface.sandbox.as_deref().is_none_or(str::is_empty))
-        .all(|interface| links.iter().any(|link| link.name == interface.name))
+        .map(|interface| interface.name.as_str())
+}
+
+fn is_veth(link: &Link) -> bool {
+    link.kind.as_deref() == Some("veth")
 }
 
 /// The file of a record. The name can be converted back, because no part of a label contains a colon.

@@ -20,6 +20,7 @@ use netlink::nft::{Handle, Table, Transaction};
 
 use crate::contents::Contents;
 use crate::error::{Failures, kernel};
+pub use crate::portmap::exempt_ipvs_services;
 use crate::records::{self, AddRecord, RulePlugin, has_link};
 use crate::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
 use crate::{bridge, firewall, portmap, ptp, rules, source_check};
@@ -87,6 +88,7 @@ pub fn tables() -> Result<Outcome> {
                 .push(format!("nftables table {family} {}", table.name));
         }
     }
+    exempt_ipvs_services()?;
     Ok(outcome)
 }
 
@@ -160,8 +162,10 @@ struct Attachments {
 impl Attachments {
     /// Reads the host's links, the records, and the runtime's cache.
     fn read() -> Result<Self> {
+        // ADD creates the link before the record, so in this order no new pod seems to have vanished.
+        let mut records = records::list()?;
         let links = records::host_links()?;
-        let records = records::list()?;
+        records.retain(|record| !record.has_lost_its_link(&links));
         let mut labels: HashSet<String> =
             records.iter().map(|record| record.owner.clone()).collect();
         let mut cached = Vec::new();

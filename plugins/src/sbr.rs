@@ -34,7 +34,7 @@ pub struct Sbr;
 
 impl Plugin for Sbr {
     fn about(&self) -> &'static str {
-        "CNI sbr plugin of Heddle"
+        "CNI sbr plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -73,7 +73,7 @@ impl TapConf {
 
 impl Plugin for Tap {
     fn about(&self) -> &'static str {
-        "CNI tap plugin of Heddle"
+        "CNI tap plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -21,7 +21,7 @@ pub struct Tuning;
 
 impl Plugin for Tuning {
     fn about(&self) -> &'static str {
-        "CNI tuning plugin of Heddle"
+        "CNI tuning plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

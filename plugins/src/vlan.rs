@@ -23,7 +23,7 @@ struct Raw {
 
 impl Plugin for Vlan {
     fn about(&self) -> &'static str {
-        "CNI vlan plugin of Heddle"
+        "CNI vlan plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

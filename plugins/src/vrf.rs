@@ -63,7 +63,7 @@ impl Conf {
 
 impl Plugin for Vrf {
     fn about(&self) -> &'static str {
-        "CNI vrf plugin of Heddle"
+        "CNI vrf plugin"
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {

@@ -3,7 +3,9 @@
 mod networks;
 mod robustness;
 mod sctp;
+mod services;
 mod traffic;
+mod vanished;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -28,6 +30,12 @@ pub fn cases() -> Vec<Case> {
         traffic::connection_to_the_ipv6_loopback_address_is_refused,
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
+        services::translated_ones_come_first,
+        services::address_of_kube_ipvs0_is_exempt,
+        services::those_of_ipvs_come_first: lab::ipvs::NEEDS,
+        vanished::next_owner_of_the_address_inherits_nothing,
+        vanished::port_is_free_for_a_new_pod,
+        vanished::pod_of_another_plugin_is_noticed: [Need::Reference("bridge")],
         sctp::associations_reach_the_pod: [Need::Sctp],
         robustness::add_without_ports_changes_nothing: [Need::Program("strace")],
         robustness::invalid_configurations_are_rejected,

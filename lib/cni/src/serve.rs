@@ -218,6 +218,8 @@ fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
 
 /// The reply without a command: information for the user, and success (reference: `pkg/skel`).
 fn about_reply(plugin: &dyn Plugin) -> Reply {
+    /// The release of the reference plugins whose keys ours have. nerdctl and Nomad decide by it what they use.
+    const VERSION: &str = "v1.10.0+heddle";
     let versions: Vec<_> = plugin
         .versions()
         .iter()
@@ -225,7 +227,7 @@ fn about_reply(plugin: &dyn Plugin) -> Reply {
         .collect();
     Reply {
         stderr: format!(
-            "{}\nCNI protocol versions supported: {}\n",
+            "{} {VERSION}\nCNI protocol versions supported: {}\n",
             plugin.about(),
             versions.join(", ")
         ),

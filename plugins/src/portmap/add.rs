@@ -13,10 +13,10 @@ use std::collections::HashSet;
 use cni::{Call, Code, Error, Result, identity};
 use netlink::nft::{Element, Expr, Handle, Key, Transaction, Value};
 
-use super::localhost;
 use super::plan::{HostPort, Plan};
 use super::remove::remove_owned;
 use super::table::{self, Location, MASQUERADE, PORT_MAPS, PREROUTING};
+use super::{ipvs, localhost};
 use crate::error::kernel;
 use crate::shared_table::TABLE;
 use crate::{records, rules};
@@ -37,7 +37,7 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
             fill(nft, transaction, plan, &standby)
         });
         match added {
-            Ok(FillOutcome::Added) => return Ok(()),
+            Ok(FillOutcome::Added) => return ipvs::exempt_after_add(&mut nft),
             Ok(FillOutcome::Exists) => {}
             // A host port is taken: by a container that is gone, by another network of this container, by an earlier
             // ADD of this attachment, or by another container, for which `standby_entries` fails.
@@ -59,7 +59,8 @@ pub fn add(call: &Call, plan: &Plan) -> Result<()> {
     ))
 }
 
-/// Removes the mappings of containers that have one of the host ports, but do not exist: a saved ruleset has brought them back.
+/// Removes the mappings of containers that have one of the host ports, but do not exist: they have ended
+/// without DEL, or a saved ruleset has brought their mappings back.
 fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut known = HashSet::new();
     for entry in &plan.entries {
@@ -105,11 +106,11 @@ fn fill(
             }
         }
         if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
-            table::upgrade(transaction, &prerouting, &output);
+            table::upgrade(transaction, &prerouting, &output, plan.order);
         }
     } else {
         transaction.require_generation(generation);
-        table::create(transaction);
+        table::create(transaction, plan.order);
     }
     if let Some(bit) = plan.mark_bit {
         let name = table::masquerade_chain(bit);

@@ -9,7 +9,7 @@ use netlink::nft::{Element, Handle, Value};
 
 use super::add::{location, standby_entries};
 use super::plan::{HostPort, Plan};
-use super::table::{self, Location, MASQUERADE, PREROUTING};
+use super::table::{self, Location, MASQUERADE};
 use crate::error::kernel;
 use crate::interface::check::check_failed;
 use crate::rules;
@@ -77,15 +77,8 @@ fn check_entry(
 /// Checks that each chain which the plan needs has at least the expected number of rules.
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut expected = Vec::new();
-    for (name, _, rules) in table::fixed_chains() {
-        // An older release may have written these two chains.
-        let may_be_older = [PREROUTING, table::OUTPUT].contains(&name);
-        let count = if may_be_older {
-            table::EARLIER_RULES
-        } else {
-            rules.len()
-        };
-        expected.push((name.to_owned(), count));
+    for (name, _, rules) in table::fixed_chains(plan.order) {
+        expected.push((name.to_owned(), table::least_rules(name, rules.len())));
     }
     let policies = plan.policies.iter();
     expected.extend(policies.map(|policy| (policy.chain.clone(), policy.rules.len())));

@@ -6,22 +6,37 @@ use cni::{Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Op};
 
-/// Parses the conditions of one address family. A packet must match all of them. `None` if there are none.
+/// Each value of a set becomes a rule, and several sets multiply.
+const MAX_RULES: usize = 256;
+
+/// A packet meets the conditions if it matches no exclusion, and one of the alternatives.
+#[derive(Debug)]
+pub struct Conditions {
+    pub exclusions: Vec<Expr>,
+    pub alternatives: Vec<Expr>,
+}
+
+/// Parses the conditions of one address family. `None` if there are none.
 ///
 /// # Errors
 /// Code 7 with the supported syntax for anything else.
-pub fn parse(key: &str, arguments: &[String], family: IpFamily) -> Result<Option<Expr>> {
-    let mut tokens = arguments.iter().flat_map(|text| text.split_whitespace());
-    let parser = Parser { key, family };
-    let mut conditions: Option<Expr> = None;
-    while let Some(token) = tokens.next() {
-        let condition = parser.condition(token, &mut tokens)?;
-        conditions = Some(match conditions {
-            Some(previous) => previous.then(condition),
-            None => condition,
-        });
+pub fn parse(key: &str, arguments: &[String], family: IpFamily) -> Result<Option<Conditions>> {
+    let text = arguments.join(" ").replace('{', " { ").replace('}', " } ");
+    if text.trim().is_empty() {
+        return Ok(None);
     }
-    Ok(conditions)
+    let mut tokens = text.split_whitespace();
+    let parser = Parser { key, family };
+    let mut conditions = Conditions {
+        exclusions: Vec::new(),
+        alternatives: vec![Expr::default()],
+    };
+    while let Some(token) = tokens.next() {
+        let (field, op, first) = parser.condition(token, &mut tokens)?;
+        let values = parser.values(first, &mut tokens)?;
+        parser.add(&mut conditions, field, op, &values)?;
+    }
+    Ok(Some(conditions))
 }
 
 struct Parser<'a> {
@@ -30,24 +45,75 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Parses one condition, which starts with `token`.
+    /// Parses the condition that starts with `token`: its field, its operator, and the next token.
     fn condition<'t>(
         &self,
         token: &'t str,
         rest: &mut impl Iterator<Item = &'t str>,
-    ) -> Result<Expr> {
+    ) -> Result<(&'t str, Op, &'t str)> {
         // iptables negates before the option, nft between field and value.
         if token == "!" {
             let option = self.next(rest)?;
             let field = iptables_field(option).ok_or_else(|| self.error(option))?;
-            return self.expression(field, Op::NotEqual, self.next(rest)?);
+            return Ok((field, Op::NotEqual, self.next(rest)?));
         }
         if let Some(field) = iptables_field(token) {
-            return self.expression(field, Op::Equal, self.next(rest)?);
+            return Ok((field, Op::Equal, self.next(rest)?));
         }
         let field = self.nft_field(token, rest)?;
         let (op, value) = self.comparison(rest)?;
-        self.expression(field, op, value)
+        Ok((field, op, value))
+    }
+
+    /// Parses a value, nft's set `{ a, b }`, or iptables' list `a,b`.
+    fn values<'t>(
+        &self,
+        first: &'t str,
+        rest: &mut impl Iterator<Item = &'t str>,
+    ) -> Result<Vec<&'t str>> {
+        if first != "{" {
+            return Ok(first.split(',').collect());
+        }
+        let mut values = Vec::new();
+        loop {
+            match self.next(rest)? {
+                "}" if values.is_empty() => return Err(self.error("}")),
+                "}" => return Ok(values),
+                token => values.extend(token.split(',').filter(|value| !value.is_empty())),
+            }
+        }
+    }
+
+    fn add(&self, conditions: &mut Conditions, field: &str, op: Op, values: &[&str]) -> Result<()> {
+        if op == Op::NotEqual && values.len() > 1 {
+            self.limit(conditions.exclusions.len() + values.len())?;
+            for value in values {
+                conditions
+                    .exclusions
+                    .push(self.expression(field, Op::Equal, value)?);
+            }
+            return Ok(());
+        }
+        self.limit(conditions.alternatives.len() * values.len())?;
+        for earlier in std::mem::take(&mut conditions.alternatives) {
+            for value in values {
+                let comparison = self.expression(field, op, value)?;
+                conditions
+                    .alternatives
+                    .push(earlier.clone().then(comparison));
+            }
+        }
+        Ok(())
+    }
+
+    fn limit(&self, rules: usize) -> Result<()> {
+        if rules <= MAX_RULES {
+            return Ok(());
+        }
+        Err(Error::invalid_config(format!(
+            "the sets in key {:?} have {rules} values or combinations of them: use at most {MAX_RULES}",
+            self.key
+        )))
     }
 
     /// Parses the field of a condition in the syntax of nft, such as `ip saddr`, and returns its last word.
@@ -136,7 +202,7 @@ impl Parser<'_> {
         Error::invalid_config(format!(
             "syntax error in key {:?} at {position:?}: supported are the nft expressions \
              \"{family} saddr [!=] ADDRESS[/LENGTH]\", \"{family} daddr [!=] ADDRESS[/LENGTH]\", \
-             \"iifname [!=] NAME\", \"th sport [!=] PORT\" and \"mark [!=] NUMBER\"",
+             \"iifname [!=] NAME\", \"th sport [!=] PORT\" and \"mark [!=] NUMBER\", also with a set \"{{ A, B }}\"",
             self.key
         ))
     }
@@ -183,7 +249,9 @@ mod tests {
     fn syntax_errors_name_the_position_and_the_supported_syntax() {
         for (text, position) in [
             ("ip saddr", "the end"),
-            ("ip saddr { 10.0.0.1, 10.0.0.2 }", "{"),
+            ("ip saddr { 10.0.0.1, 10.0.0.2", "the end"),
+            ("ip saddr { }", "}"),
+            ("ip saddr @named", "@named"),
             ("ip saddr fd00::/8", "fd00::/8"),
             ("ip6 saddr fd00::/8", "ip6 saddr"),
             ("-m set --match-set x src", "-m"),
@@ -203,7 +271,19 @@ mod tests {
         }
     }
 
-    fn parse_text(text: &str, family: IpFamily) -> Result<Option<Expr>> {
+    #[test]
+    fn sets_multiply_up_to_the_limit() {
+        let text = "ip daddr != {10.0.0.1,10.0.0.2} mark { 1, 2, 3 } -s 10.1.0.0/16,10.2.0.0/16";
+        let conditions = parse_text(text, IpFamily::Ipv4).unwrap().unwrap();
+        assert_eq!(
+            (conditions.exclusions.len(), conditions.alternatives.len()),
+            (2, 6)
+        );
+        let error = parse_text(&"mark { 1, 2 } ".repeat(64), IpFamily::Ipv4).unwrap_err();
+        assert!(error.msg.contains("at most 256"), "{error}");
+    }
+
+    fn parse_text(text: &str, family: IpFamily) -> Result<Option<Conditions>> {
         let arguments: Vec<String> = text.split(' ').map(str::to_owned).collect();
         parse("conditionsV4", &arguments, family)
     }

@@ -4,10 +4,9 @@ use std::net::IpAddr;
 
 use base::{IpFamily, Protocol};
 use cni::{Call, Error, Result};
-use netlink::nft::Expr;
 use serde::Deserialize;
 
-use super::condition;
+use super::condition::{self, Conditions};
 
 /// Default of `markMasqBit`, as in the reference: mark 0x2000.
 pub const DEFAULT_MARK_BIT: u8 = 13;
@@ -24,7 +23,7 @@ pub struct PortmapConf {
     /// Ports that the node itself uses, such as those of the daemon.
     pub reserved_ports: Vec<(Protocol, u16)>,
     /// Conditions for packets to which the mappings apply, for IPv4 and IPv6.
-    conditions: [Option<Expr>; 2],
+    conditions: [Option<Conditions>; 2],
 }
 
 /// A port mapping.
@@ -109,7 +108,7 @@ impl PortmapConf {
     }
 
     /// The conditions for the packets of an address family; `None` if the mappings apply to all of them.
-    pub fn conditions(&self, family: IpFamily) -> Option<&Expr> {
+    pub fn conditions(&self, family: IpFamily) -> Option<&Conditions> {
         let [ipv4, ipv6] = &self.conditions;
         family.choose(ipv4, ipv6).as_ref()
     }

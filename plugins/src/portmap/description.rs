@@ -39,7 +39,9 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
         entries.push(entry);
     }
     // All shared sets and chains are defined once, under the name of this one.
-    contents.define(PREROUTING, table::create);
+    contents.define(PREROUTING, |transaction| {
+        table::create(transaction, plan.order)
+    });
     if let Some(bit) = plan.mark_bit {
         contents.define(&table::masquerade_chain(bit), |transaction| {
             add_masquerade_chain(transaction, bit)

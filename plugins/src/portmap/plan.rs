@@ -14,7 +14,7 @@ use netlink::nft::{Expr, Op};
 use netlink::{Handle, Link};
 
 use super::conf::{Mapping, PortmapConf, mappings};
-use super::table::{self, Location, PortMaps};
+use super::table::{self, Location, Order, PortMaps};
 use crate::error::kernel;
 use crate::interface::check::attachment_ips;
 use crate::rules;
@@ -32,6 +32,8 @@ pub struct Plan {
     pub mark_bit: Option<u8>,
     /// The link through which the host reaches the pod, if host ports on 127.0.0.1 are enabled.
     pub localhost_link: Option<String>,
+    /// The place of all mappings among the NAT rules of this host.
+    pub order: Order,
 }
 
 /// One host port.
@@ -113,6 +115,7 @@ impl Plan {
             policies,
             mark_bit: conf.snat.then_some(conf.mark_bit),
             localhost_link,
+            order: order(call).map_err(kernel)?,
         }))
     }
 
@@ -121,6 +124,15 @@ impl Plan {
         let mut policies = self.policies.iter();
         policies.find(|policy| policy.family == maps.service.family)
     }
+}
+
+/// Docker publishes the ports of our driver's containers through `docker_gwbridge`.
+fn order(call: &Call) -> netlink::Result<Order> {
+    let is_of_kubernetes = call.args.value("K8S_POD_UID").is_some();
+    if !is_of_kubernetes && Handle::new()?.link("docker_gwbridge")?.is_some() {
+        return Ok(Order::BeforeDocker);
+    }
+    Ok(Order::Last)
 }
 
 /// Fails with code 7 if a mapping has a host port that the node itself uses.
@@ -231,12 +243,17 @@ fn policy(
         link.map(|link| Expr::input_interface(link, Op::Equal).then(mark()))
     };
     let mut rules = Vec::new();
-    if let Some(condition) = conf.conditions(family) {
-        if let Some(rule) = mark_rule {
-            rules.push(condition.clone().then(rule));
+    if let Some(conditions) = conf.conditions(family) {
+        // `accept` ends the base chain before the translation, and a return continues with it.
+        for exclusion in &conditions.exclusions {
+            rules.push(exclusion.clone().then(Expr::accept()));
         }
-        // A return continues with the translation; the final `accept` ends the base chain before it.
-        rules.push(condition.clone().then(Expr::return_from_chain()));
+        for alternative in &conditions.alternatives {
+            if let Some(rule) = &mark_rule {
+                rules.push(alternative.clone().then(rule.clone()));
+            }
+            rules.push(alternative.clone().then(Expr::return_from_chain()));
+        }
         rules.push(Expr::accept());
     } else {
         // Without conditions and without a mark, the chain would be empty.

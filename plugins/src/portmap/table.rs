@@ -26,7 +26,7 @@ pub const PREROUTING: &str = "hostports_prerouting";
 /// Base chain for packets of the host itself.
 pub const OUTPUT: &str = "hostports_output";
 /// The number of rules that older releases have written to [`OUTPUT`], and at least to [`PREROUTING`].
-pub const EARLIER_RULES: usize = 1;
+const EARLIER_RULES: usize = 1;
 /// The chain with the lookups.
 pub const LOOKUPS: &str = "hostports";
 /// Base chain that masquerades marked packets: it jumps to one chain for each mark bit in use.
@@ -36,9 +36,27 @@ pub const LOCALNET_LINKS: &str = "hostport_devices";
 
 const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
-/// Added to the priority of destination NAT, so that the mappings precede Docker's rules for the same ports. Of chains with equal priority,
-/// the newer one would win.
-const BEFORE_IPTABLES: i32 = -1;
+/// Sets of the addresses and ports that IPVS serves, for IPv4 and IPv6: see [`super::ipvs`].
+pub const IPVS_SERVICES: [&str; 2] = ["hostport_services4", "hostport_services6"];
+
+/// Whether the mappings precede the NAT rules of other programs. Of chains with equal priority, the
+/// newer one would win.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Docker has rules for the ports of our driver's containers, which lead to an unplugged link.
+    BeforeDocker,
+    /// As with the reference plugin, kube-proxy's Services come first.
+    Last,
+}
+
+impl Order {
+    fn of(self, hook: Hook) -> Hook {
+        match self {
+            Self::BeforeDocker => hook.shifted(-1),
+            Self::Last => hook.shifted(1),
+        }
+    }
+}
 
 /// The maps for the host ports of one address family, either on all addresses of the host or on a given one.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,7 +165,7 @@ pub fn masquerade_rules(bit: u8) -> Vec<Expr> {
 }
 
 /// Creates the table with all sets, maps and fixed chains.
-pub fn create(transaction: &mut Transaction) {
+pub fn create(transaction: &mut Transaction, order: Order) {
     transaction.add_table();
     for maps in &PORT_MAPS {
         let ServiceKey { family, by_address } = maps.service;
@@ -170,7 +188,8 @@ pub fn create(transaction: &mut Transaction) {
         transaction.add_set(maps.hairpins, key_with_link);
     }
     transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
-    for (name, hook, rules) in fixed_chains() {
+    add_ipvs_sets(transaction);
+    for (name, hook, rules) in fixed_chains(order) {
         transaction.add_chain(&Chain { name, hook });
         for rule in rules {
             transaction.add_rule(name, rule, None);
@@ -178,22 +197,51 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
-/// Replaces [`PREROUTING`] and [`OUTPUT`] if an older release has created them. The kernel cannot change the priority of a chain.
-pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
+fn add_ipvs_sets(transaction: &mut Transaction) {
+    let [ipv4, ipv6] = IPVS_SERVICES;
+    transaction.add_set(ipv4, Type::Ipv4Service);
+    transaction.add_set(ipv6, Type::Ipv6Service);
+}
+
+/// Rewrites the chains if they lack rules, or have another priority, which the kernel cannot change.
+pub fn upgrade(
+    transaction: &mut Transaction,
+    prerouting: &ChainInfo,
+    output: &ChainInfo,
+    order: Order,
+) {
     // The use count of a base chain is the number of its rules.
-    let is_current = prerouting.uses.min(output.uses) as usize > EARLIER_RULES;
-    if is_current {
+    let has_rules = prerouting.uses.min(output.uses) as usize > EARLIER_RULES;
+    if has_rules && has_order(prerouting, order) {
         return;
     }
-    for (name, hook, rules) in fixed_chains() {
-        if [PREROUTING, OUTPUT].contains(&name) {
-            transaction.flush_chain(name);
+    add_ipvs_sets(transaction);
+    for (name, hook, rules) in fixed_chains(order) {
+        if ![LOOKUPS, PREROUTING, OUTPUT].contains(&name) {
+            continue;
+        }
+        transaction.flush_chain(name);
+        if hook.is_some() {
             transaction.delete_chain(name);
             transaction.add_chain(&Chain { name, hook });
-            for rule in rules {
-                transaction.add_rule(name, rule, None);
-            }
         }
+        for rule in rules {
+            transaction.add_rule(name, rule, None);
+        }
+    }
+}
+
+/// Whether the chain [`PREROUTING`] has the priority for `order`.
+pub fn has_order(prerouting: &ChainInfo, order: Order) -> bool {
+    prerouting.priority == order.of(Hook::DNAT_PREROUTING).priority()
+}
+
+/// The number of rules that a fixed chain has with every release, if it has `current` ones today.
+pub fn least_rules(chain: &str, current: usize) -> usize {
+    match chain {
+        PREROUTING | OUTPUT => EARLIER_RULES,
+        LOOKUPS => current - IPVS_SERVICES.len(),
+        _ => current,
     }
 }
 
@@ -204,6 +252,11 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
+    // The table of an earlier release lacks these sets, and deleting a missing one would fail.
+    if chains.iter().any(|chain| chain.name == LOOKUPS) {
+        add_ipvs_sets(transaction);
+    }
+    sets.extend(IPVS_SERVICES);
     let part = TablePart {
         chains: &[PREROUTING, OUTPUT, MASQUERADE, LOCALNET_GUARD, LOOKUPS],
         prefix: CHAIN_PREFIX,
@@ -214,7 +267,11 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
 }
 
 /// The chains that do not depend on the mappings: name, hook and rules.
-pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
+pub fn fixed_chains(order: Order) -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
+    let services = IpFamily::ALL
+        .into_iter()
+        .zip(IPVS_SERVICES)
+        .map(|(family, set)| Expr::service_in_set(family, set).then(Expr::accept()));
     let lookups = PORT_MAPS.iter().flat_map(|maps| {
         [
             Expr::service_vmap(maps.service, maps.policies),
@@ -235,17 +292,13 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
             .then(Expr::drop_packet())
     });
     [
-        (LOOKUPS, None, lookups.collect()),
+        (LOOKUPS, None, services.chain(lookups).collect()),
         (
             PREROUTING,
-            Some(Hook::DNAT_PREROUTING.shifted(BEFORE_IPTABLES)),
+            Some(order.of(Hook::DNAT_PREROUTING)),
             prerouting_rules(),
         ),
-        (
-            OUTPUT,
-            Some(Hook::DNAT_OUTPUT.shifted(BEFORE_IPTABLES)),
-            output_rules(),
-        ),
+        (OUTPUT, Some(order.of(Hook::DNAT_OUTPUT)), output_rules()),
         (
             MASQUERADE,
             Some(Hook::EARLY_SNAT_POSTROUTING),

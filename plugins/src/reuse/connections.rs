@@ -19,6 +19,7 @@ use netlink::nft::{Family, Key, Table};
 use netlink::{conntrack, sysctl};
 
 use super::address_flags::{AddressFlags, TAG};
+use super::vanished;
 use crate::error::kernel;
 use crate::ipam::Ipam;
 use crate::lock::{self, Lock};
@@ -65,6 +66,8 @@ fn walk(
         None
     };
     let update = flags.and_then(|flags| Some((flags, ::ipam::leased_addresses(call).ok()?)));
+    // The address of a vanished pod becomes clean only here, so no other ADD has to look for rules.
+    vanished::remove_rules(call);
     let tracked = delete_entries(addresses).map_err(kernel)?;
     if let Some((flags, leased)) = update {
         // Without the flags, the next call walks again.

@@ -150,6 +150,8 @@ pub fn conditions_filter_connections() -> Result {
     for condition in [
         json!(["ip", "saddr", "!=", "192.0.2.2/32"]),
         json!(["!", "-s", "192.0.2.2/32"]),
+        json!(["ip", "saddr", "!=", "{ 198.51.100.0/24, 192.0.2.2 }"]),
+        json!(["ip saddr {198.51.100.7,192.0.2.1}"]),
     ] {
         let conf = portmap(
             &[(8080, 80, "tcp", "")],
@@ -297,7 +299,9 @@ pub fn connection_to_the_ipv6_loopback_address_is_refused() -> Result {
     chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
     ensure_fails(source_seen(node, loopback), Failure::Refused)?;
 
-    // A later chain with the usual priority, such as that of Docker, does not take the port.
+    // A later chain of Docker does not take the port.
+    sh(node, "ip link add docker_gwbridge type bridge")?;
+    chain.add(&conf, &pod)?;
     let script =
         "nft 'add table ip other; add chain ip other output { type nat hook output priority -100; }
          add rule ip other output tcp dport 8080 redirect to :9'";

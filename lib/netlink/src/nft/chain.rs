@@ -37,6 +37,8 @@ pub struct ChainInfo {
     pub uses: u32,
     /// Whether the chain is a base chain.
     pub base: bool,
+    /// The priority of a base chain, otherwise 0.
+    pub priority: i32,
     /// Whether the policy is `drop`.
     pub drops: bool,
 }
@@ -149,6 +151,11 @@ impl Hook {
             ..self
         }
     }
+
+    /// Chains with lower numbers are evaluated first.
+    pub const fn priority(self) -> i32 {
+        self.priority
+    }
 }
 
 impl Chain<'_> {
@@ -213,7 +220,14 @@ pub(crate) fn parse(table: Table, payload: &[u8]) -> Result<Option<ChainInfo>> {
             ChainAttribute::Table(name) => in_table = name == table.name,
             ChainAttribute::Name(name) => chain.name = name,
             ChainAttribute::Use(uses) => chain.uses = uses,
-            ChainAttribute::Hook(_) => chain.base = true,
+            ChainAttribute::Hook(attributes) => {
+                chain.base = true;
+                for attribute in attributes {
+                    if let nftables::Hook::Priority(priority) = attribute {
+                        chain.priority = priority.cast_signed();
+                    }
+                }
+            }
             ChainAttribute::Policy(policy) => chain.drops = policy == NF_DROP,
             _ => {}
         }

@@ -33,6 +33,7 @@ fn make() -> Handle {
 fn info(name: &str, uses: u32, base: bool) -> ChainInfo {
     ChainInfo {
         drops: false,
+        priority: 0,
         name: name.into(),
         uses,
         base,

@@ -99,7 +99,7 @@ fn usage_information_is_printed_without_a_command() {
         let reply = serve(&TestPlugin::default(), &environment(env), b"");
         assert_eq!(
             reply.stderr,
-            "CNI test plugin\nCNI protocol versions supported: 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0\n"
+            "CNI test plugin v1.10.0+heddle\nCNI protocol versions supported: 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0\n"
         );
         assert!(reply.success && reply.stdout.is_empty());
     }

@@ -1,0 +1,174 @@
+//! Exempts the Services of kube-proxy's mode `ipvs` from the host ports.
+//!
+//! In that mode, the addresses of Services are local, on the link `kube-ipvs0`, and IPVS takes their
+//! packets only after destination NAT. kube-proxy's `ACCEPT` in iptables protects them from the
+//! reference plugin, but ends no chain of another table. So two sets have the Services whose port
+//! is also a host port. Each ADD updates them, and the daemon follows later Services.
+
+use std::collections::HashSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+
+use base::{IpFamily, Protocol};
+use cni::{Result, files};
+use netlink::nft::{Element, Handle, Key};
+
+use super::table::{self, IPVS_SERVICES, Order, PORT_MAPS, PREROUTING};
+use crate::error::kernel;
+use crate::lock::io_error;
+use crate::rules;
+use crate::shared_table::TABLE;
+
+const LINK: &str = "kube-ipvs0";
+const IPVS_TABLE: &str = "/proc/thread-self/net/ip_vs";
+
+/// The number of a protocol, and a port.
+type Port = (u8, u16);
+type Service = (IpAddr, Port);
+
+/// Exempts the current Services of IPVS from the host ports. Nothing is written if they are exempt.
+///
+/// # Errors
+/// The kernel's error.
+pub fn exempt_ipvs_services() -> Result<()> {
+    let addresses = service_addresses().map_err(kernel)?;
+    update_sets(&mut rules::open()?, &addresses)
+}
+
+/// The same for ADD, which on a node without IPVS need not look for former Services.
+pub(super) fn exempt_after_add(nft: &mut Handle) -> Result<()> {
+    let addresses = service_addresses().map_err(kernel)?;
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    update_sets(nft, &addresses)
+}
+
+fn update_sets(nft: &mut Handle, addresses: &[IpAddr]) -> Result<()> {
+    let prerouting = nft.chain(TABLE, PREROUTING).map_err(kernel)?;
+    if !prerouting.is_some_and(|chain| table::has_order(&chain, Order::Last)) {
+        return Ok(());
+    }
+    let listed = if addresses.is_empty() {
+        Vec::new()
+    } else {
+        listed_services()?
+    };
+    nft.commit_with_retry(TABLE, |nft, transaction| {
+        let generation = nft.generation()?;
+        let ports = if addresses.is_empty() {
+            HashSet::new()
+        } else {
+            host_ports(nft)?
+        };
+        let exempt = exempt(addresses, &listed, &ports);
+        for (family, set) in IpFamily::ALL.into_iter().zip(IPVS_SERVICES) {
+            let wanted: HashSet<Key> = exempt
+                .iter()
+                .filter(|(address, _)| IpFamily::of(*address) == family)
+                .map(|&(address, (protocol, port))| Key::service_at(address, protocol, port))
+                .collect();
+            let existing = nft
+                .elements(TABLE, set)?
+                .into_iter()
+                .map(|element| element.key)
+                .collect();
+            transaction.delete_elements(set, &difference(&existing, &wanted));
+            transaction.add_elements(set, &difference(&wanted, &existing));
+        }
+        transaction.require_generation(generation);
+        Ok(())
+    })
+    .map_err(kernel)
+}
+
+fn service_addresses() -> netlink::Result<Vec<IpAddr>> {
+    let mut host = netlink::Handle::new()?;
+    let Some(link) = host.link(LINK)? else {
+        return Ok(Vec::new());
+    };
+    let addresses = host.addresses(Some(link.index))?;
+    Ok(addresses
+        .iter()
+        .map(|address| address.network.ip())
+        .collect())
+}
+
+fn listed_services() -> Result<Vec<Service>> {
+    match std::fs::read_to_string(IPVS_TABLE) {
+        Ok(text) => Ok(text.lines().filter_map(parse_service).collect()),
+        Err(error) if files::is_missing(&error) => Ok(Vec::new()),
+        Err(error) => Err(io_error("read", Path::new(IPVS_TABLE), &error)),
+    }
+}
+
+/// Parses `TCP  0A600001:01BB rr` (`ip_vs_info_seq_show`, net/netfilter/ipvs/ip_vs_ctl.c).
+fn parse_service(line: &str) -> Option<Service> {
+    let mut words = line.split_whitespace();
+    let protocol = match words.next()? {
+        "TCP" => Protocol::Tcp,
+        "UDP" => Protocol::Udp,
+        "SCTP" => Protocol::Sctp,
+        _ => return None,
+    };
+    let (address, port) = words.next()?.rsplit_once(':')?;
+    let address = match address.strip_prefix('[') {
+        Some(ipv6) => ipv6.strip_suffix(']')?.parse().ok()?,
+        None => Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?).into(),
+    };
+    Some((
+        address,
+        (protocol.number(), u16::from_str_radix(port, 16).ok()?),
+    ))
+}
+
+fn host_ports(nft: &mut Handle) -> netlink::Result<HashSet<Port>> {
+    let mut ports = HashSet::new();
+    for maps in &PORT_MAPS {
+        let elements = nft.elements(TABLE, maps.targets)?;
+        let keys = elements
+            .iter()
+            .filter_map(|element| element.key.as_service());
+        ports.extend(keys.map(|(_, protocol, port)| (protocol, port)));
+    }
+    Ok(ports)
+}
+
+/// The `listed` Services that have one of the `ports`. An address for which IPVS lists none is exempt
+/// with all ports, since those of its Service are unknown.
+fn exempt(addresses: &[IpAddr], listed: &[Service], ports: &HashSet<Port>) -> Vec<Service> {
+    let mut exempt = listed.to_vec();
+    exempt.retain(|(_, port)| ports.contains(port));
+    let known: HashSet<_> = listed.iter().map(|(address, _)| address).collect();
+    for address in addresses.iter().filter(|address| !known.contains(address)) {
+        exempt.extend(ports.iter().map(|port| (*address, *port)));
+    }
+    exempt
+}
+
+fn difference(keys: &HashSet<Key>, others: &HashSet<Key>) -> Vec<Element> {
+    keys.difference(others)
+        .cloned()
+        .map(Element::from)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_services_with_a_host_port_are_exempt() {
+        let table = "Prot LocalAddress:Port Scheduler Flags
+TCP  C000020B:01BB rr
+  -> 0A200102:01BB      Masq    1      0          0
+UDP  0A60000A:01BB rr
+TCP  [fd96:0000:0000:0000:0000:0000:0000:0001]:01BB rr
+FWM  00000001 rr";
+        let listed: Vec<_> = table.lines().filter_map(parse_service).collect();
+        let addresses = ["10.96.0.10", "10.96.0.9"].map(|text| text.parse().unwrap());
+        let expected =
+            ["192.0.2.11", "fd96::1", "10.96.0.9"].map(|text| (text.parse().unwrap(), (6, 443)));
+        assert_eq!(exempt(&addresses, &listed, &[(6, 443)].into()), expected);
+    }
+}
