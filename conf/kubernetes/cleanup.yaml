@@ -1,11 +1,15 @@
 # Removes Heddle from a node: kernel objects, files and conflist of the daemon, then the plugins. Delete the pods that use
-# the network first, then run this Job once for each node:
+# the network first, then run this Job once for each node. If a node refuses, correct the cause and repeat all commands.
 #
 #   setting() { kubectl -n heddle get daemonset heddle -o "jsonpath={.spec.template.spec.$1}"; }
-#   image=$(setting 'containers[0].image')
-#   plugins=$(setting 'volumes[?(@.name=="cni-bin")].hostPath.path')
-#   conf=$(setting 'volumes[?(@.name=="cni-conf")].hostPath.path')
-#   kubectl -n heddle delete daemonset heddle
+#   if [ -n "$(kubectl -n heddle get daemonset heddle --ignore-not-found -o name)" ]; then
+#     kubectl -n heddle annotate --overwrite configmap heddle "image=$(setting 'containers[0].image')" \
+#       "plugins=$(setting 'volumes[?(@.name=="cni-bin")].hostPath.path')" "conf=$(setting 'volumes[?(@.name=="cni-conf")].hostPath.path')"
+#     kubectl -n heddle delete daemonset heddle
+#   fi
+#   saved() { kubectl -n heddle get configmap heddle -o "jsonpath={.metadata.annotations.$1}"; }
+#   image=$(saved image) plugins=$(saved plugins) conf=$(saved conf)
+#   kubectl -n heddle delete jobs -l app.kubernetes.io/name=heddle-cleanup
 #   for node in $(kubectl get nodes -o name); do
 #     sed "s|THIS_NODE|${node#node/}|g; s|image: .*|image: $image|; s|BIN_DIR|$plugins|g; s|CONF_DIR|$conf|g" conf/kubernetes/cleanup.yaml |
 #       kubectl create -f -
@@ -18,7 +22,7 @@
 #   done
 #   kubectl delete --ignore-not-found -k conf/kubernetes/base
 #
-# With Helm, the last command is `helm uninstall heddle`.
+# With Helm, the last command is `helm uninstall heddle`, with the `--namespace` of the installation.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -61,7 +61,7 @@ fn start(cluster: &mut Cluster) -> Result {
 }
 
 /// Adds a pod whose port 80 is published at `port`.
-fn publishing_pod(member: &Member, name: &str, port: u16) -> Result<Placed> {
+pub fn publishing_pod(member: &Member, name: &str, port: u16) -> Result<Placed> {
     let pod = member.node.pod(name)?;
     let mappings =
         json!({"portMappings": [{"hostPort": port, "containerPort": 80, "protocol": "tcp"}]});

@@ -28,6 +28,7 @@ mod install;
 mod join;
 mod kubectl;
 mod lab;
+mod leftovers;
 mod links;
 mod load_balancer;
 mod members;
@@ -83,6 +84,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("join", join::cases()),
         ("kubectl", kubectl::cases()),
         ("lab", lab::cases()),
+        ("leftovers", leftovers::cases()),
         ("links", links::cases()),
         ("load_balancer", load_balancer::cases()),
         ("members", members::cases()),

@@ -286,11 +286,3 @@ pub fn interface_to(route: &mut Handle, address: IpAddr) -> Option<String> {
     let link = route.link_by_index(found.dev).ok().flatten()?;
     Some(link.name)
 }
-
-/// The sysctl that applies the rules of netfilter to bridged packets.
-pub fn bridge_netfilter(dst: IpAddr) -> &'static str {
-    match dst {
-        IpAddr::V4(_) => "net/bridge/bridge-nf-call-iptables",
-        IpAddr::V6(_) => "net/bridge/bridge-nf-call-ip6tables",
-    }
-}

@@ -12,7 +12,6 @@ use super::options::Options;
 use super::plan::{Content, plugin_files};
 use super::program::{self, Program};
 use super::runtimes::{Directories, find_in_path, resolve};
-use super::standard_names;
 
 /// The directory of the manifest, and of the plugins that the driver for podman runs.
 pub const DIR: &str = "/usr/local/libexec/heddle";
@@ -39,12 +38,12 @@ pub fn install(program: &Program, options: &Options, report: Report) -> Result<(
         ..Directories::default()
     };
     let network = netavark::network_file(options.conflist.as_deref());
-    let launcher = standard_names::launcher_in(&directories.bin);
     let mut files = Vec::new();
     // podman's driver is a link to `heddle-cni`, which needs the plugins beside it and a file for the network.
     if Podman::find().is_some_and(|podman| podman.needs_driver()) {
         directories.reasons.push("podman 5");
-        files = plugin_files(&directories.bin, program, launcher.as_deref());
+        // No other installer writes to this directory, so links suffice.
+        files = plugin_files(&directories.bin, program, &Content::Link(program::NAME));
         let driver = resolve(NETAVARK_DIR.as_ref())?.join(netavark::DRIVER);
         files.push((driver, Content::Link(NETAVARK_TARGET)));
         files.push((podman_network(), Content::file(&network, 0o644)));

@@ -76,9 +76,6 @@ pub enum Error {
     /// There is no `heddle-cni` in the plugin directories.
     #[error("heddle-cni is not installed in any known directory: run `heddle install`")]
     NotInstalled,
-    /// A repair needs the content of the program.
-    #[error("this host has no intact copy of the installed heddle-cni")]
-    NoIntactCopy,
     /// A bridge or a setting of the plugins cannot be removed.
     #[error("{0}: run the removal again as root")]
     Node(#[from] netlink::Error),

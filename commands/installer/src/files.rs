@@ -150,16 +150,6 @@ impl StagedFile {
     pub fn publish(self) -> Result<()> {
         fs::rename(&self.temporary, &self.path).map_err(Error::file("write", &self.path))
     }
-
-    /// Gives the file its final name, unless another program has just created a file with that name.
-    pub fn publish_if_absent(self) -> Result<()> {
-        match fs::hard_link(&self.temporary, &self.path) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                Err(Error::file("write", &self.path)(error))
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
 impl Drop for StagedFile {

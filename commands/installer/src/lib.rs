@@ -7,15 +7,14 @@
 //!
 //! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
 //! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
-//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
+//! such as `bridge`, is a copy of the program: other installers write to these names, and `cp` follows links.
 //!
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
 //! - `runtimes`: finds the directories of the runtimes on this machine
 //! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
-//! - `standard_names`: the files that other installers may overwrite
-//! - [`upkeep`]: finds and repairs later damage, for the daemon and `heddle doctor`
+//! - [`upkeep`]: finds later damage, for `heddle doctor`
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
 //! - `node`: what else `--uninstall` restores on the node
@@ -38,7 +37,6 @@ mod program;
 mod remove;
 mod runtimes;
 mod signals;
-mod standard_names;
 pub mod upkeep;
 
 use std::fs;
@@ -74,8 +72,7 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
             directories.bin.clone(),
             directories.reasons.clone(),
         ));
-        let launcher = launcher(&directories.bin, options);
-        let files = wanted_files(&directories, &program, launcher.as_deref());
+        let files = wanted_files(&directories, &program);
         apply::install(&directories, &files, options, report)?;
         if let Some(conf) = &directories.conf {
             report_preceding_conf(conf, report);
@@ -129,24 +126,12 @@ pub fn is_installed(dir: &Path) -> bool {
     dir.join(manifest::NAME).exists()
 }
 
-/// The content of the files with standard names in `bin`; `None` if they have to be copies of the program.
-///
-/// A launcher contains the path of the program, which must be valid for the runtime. Only `--bin-dir` can name the
-/// directory by another path than the runtime does.
-fn launcher(bin: &Path, options: &Options) -> Option<String> {
-    if options.bin_dir.is_some() && standard_names::may_have_another_path(bin) {
-        return None;
-    }
-    standard_names::launcher_in(bin)
-}
-
 /// The files of the program, and with `--with-conf` the example configuration.
 fn wanted_files<'a>(
     directories: &Directories,
     program: &'a Program,
-    launcher: Option<&'a str>,
 ) -> Vec<(PathBuf, Content<'a>)> {
-    let mut files = plan::plugin_files(&directories.bin, program, launcher);
+    let mut files = plan::plugin_files(&directories.bin, program, &Content::copy_of(program));
     if let Some(conf) = &directories.conf {
         let content = Content::file(EXAMPLE_CONFLIST.as_bytes(), 0o644);
         files.push((conf.join(CONFLIST_NAME), content));

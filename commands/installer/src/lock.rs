@@ -50,7 +50,7 @@ impl DirectoryLock {
     ///
     /// # Errors
     /// [`Error::Locked`] if another process holds the lock.
-    pub fn try_new(dir: &Path) -> Result<Option<Self>> {
+    fn try_new(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(NAME);
         loop {
             // The flags keep a symbolic link or a FIFO with this name from redirecting or blocking the call.

@@ -71,8 +71,6 @@ pub struct Manifest {
     path: PathBuf,
     exists: bool,
     entries: BTreeSet<ManifestEntry>,
-    /// See [`Self::recorded_dirs`].
-    recorded_dirs: BTreeSet<PathBuf>,
 }
 
 impl Manifest {
@@ -92,17 +90,11 @@ impl Manifest {
             path,
             exists: text.is_some(),
             entries: entries.into_iter().collect(),
-            recorded_dirs,
         })
     }
 
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// The paths under which the installations knew the manifest's directory. A container may mount it elsewhere.
-    pub fn recorded_dirs(&self) -> &BTreeSet<PathBuf> {
-        &self.recorded_dirs
     }
 
     /// Whether the file existed when it was read.

@@ -1,8 +1,4 @@
 //! The changes that an installation has to make. Files of other programs are not changed, except with `--replace`.
-//!
-//! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
-//! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
-//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -47,6 +43,13 @@ impl<'a> Content<'a> {
         }
     }
 
+    pub fn copy_of(program: &'a Program) -> Self {
+        Self::Standard {
+            bytes: &program.bytes,
+            digest: files::digest(&program.bytes),
+        }
+    }
+
     /// Whether this is `heddle` or `heddle-cni`.
     pub fn is_program(&self) -> bool {
         matches!(self, Self::File { mode, .. } if mode & OWNER_EXECUTE != 0)
@@ -73,7 +76,7 @@ impl<'a> Content<'a> {
             // Releases before 0.3.0 installed links, and their manifest may be lost.
             Self::Standard { .. } => *state == FileState::Present(program::link()),
         };
-        is_ours || manifest.installed(state, path)
+        is_ours || manifest.installed(state, path) || is_launcher(path)
     }
 
     /// Whether a path has this content. Files are compared byte by byte: that is much faster than a checksum, and each
@@ -95,6 +98,12 @@ impl<'a> Content<'a> {
             Self::Link(target) => Fingerprint::Link((*target).to_owned()),
         }
     }
+}
+
+/// Whether a file has the one line `#!DIRECTORY/heddle-cni`, as the standard names of 0.3.0 have.
+fn is_launcher(path: &Path) -> bool {
+    let launcher = format!("#!{}\n", path.with_file_name(program::NAME).display());
+    files::has_content(path, launcher.as_bytes())
 }
 
 /// One file operation of an installation.
@@ -152,21 +161,17 @@ impl Step<'_> {
     }
 }
 
-/// The program and two names for each plugin, in the directory `bin`. Without a `launcher`, the standard names are copies of the program.
+/// The program and two names for each plugin, in the directory `bin`. `standard` is the content
+/// of the standard names.
 pub fn plugin_files<'a>(
     bin: &Path,
     program: &'a Program,
-    launcher: Option<&'a str>,
+    standard: &Content<'a>,
 ) -> Vec<(PathBuf, Content<'a>)> {
     let mut files = vec![(
         bin.join(program::NAME),
         Content::file(&program.bytes, program::MODE),
     )];
-    let standard_bytes = launcher.map_or(&program.bytes[..], str::as_bytes);
-    let standard = Content::Standard {
-        bytes: standard_bytes,
-        digest: files::digest(standard_bytes),
-    };
     for name in &program.plugins {
         let prefixed = format!("{}{name}", program::PREFIX);
         files.push((bin.join(prefixed), Content::Link(program::NAME)));

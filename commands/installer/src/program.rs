@@ -62,7 +62,7 @@ pub fn link() -> Fingerprint {
 }
 
 /// `heddle-cni` in the directory of the running program.
-pub fn default_path() -> PathBuf {
+fn default_path() -> PathBuf {
     match env::current_exe() {
         Ok(running) => running.with_file_name(NAME),
         // Without /proc, the current directory is the best guess. The callers check the file.

@@ -1,25 +1,16 @@
-//! Compares the plugins with the manifest of their directory, and restores those that another program has removed or changed.
-//!
-//! A repair writes only what the manifest lists, and runs no program. A standard name that another installer has taken over stays as it is.
-//!
-//! The manifest is the file in a plugin directory that lists what installations have put there. Each plugin has two
-//! names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the program `heddle-cni`. The standard one,
-//! such as `bridge`, is a copy of the program or a launcher: a file with the one line `#!PROGRAM`.
+//! Compares the plugins with the manifest of their directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cni::files::{Limit, read_up_to};
-
-use super::error::{Error, Result};
-use super::files::{self, FileState, Fingerprint, StagedFile};
-use super::lock::DirectoryLock;
+use super::error::Result;
+use super::files::FileState;
 use super::manifest::Manifest;
 use super::options::Options;
 use super::plan::OWNER_EXECUTE;
-use super::{drivers, program, runtimes, standard_names};
+use super::{drivers, program, runtimes};
 
 /// What to do about damage on a node of Kubernetes.
 pub const REMEDY_ON_KUBERNETES: &str =
@@ -101,36 +92,7 @@ pub fn identify(bin: &Path) -> Result<()> {
 /// # Errors
 /// If a file cannot be read.
 pub fn examine(bin: &Path) -> Result<Vec<Damage>> {
-    damage_in(bin, &Manifest::read(bin)?)
-}
-
-/// Restores the damaged files, and returns them. The source of the program is the `heddle-cni` beside the running program.
-///
-/// # Errors
-/// The first error; [`Error::Locked`] during an installation.
-pub fn repair(bin: &Path) -> Result<Vec<Damage>> {
-    let _lock = DirectoryLock::try_new(bin)?;
-    let manifest = Manifest::read(bin)?;
-    let damaged = damage_in(bin, &manifest)?;
-    for damage in &damaged {
-        let path = &damage.path;
-        files::remove_temporary(path);
-        // The three cases are the program, a prefixed name and a standard name.
-        if path.ends_with(program::NAME) {
-            let bytes = intact_program(&program::default_path(), path, &manifest)?;
-            StagedFile::file(path, &bytes, program::MODE)?.publish()?;
-        } else if damage.is_essential() {
-            StagedFile::symlink(path, program::NAME)?.publish()?;
-        } else {
-            let bytes = standard_content(bin, path, &manifest)?;
-            StagedFile::file(path, &bytes, program::MODE)?.publish_if_absent()?;
-        }
-    }
-    Ok(damaged)
-}
-
-/// The damaged plugin files of a directory: first the program, then its prefixed names, then the standard names.
-fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
+    let manifest = &Manifest::read(bin)?;
     let mut damaged = Vec::new();
     // The directory of the daemon's program has a manifest too, but no plugins.
     if !manifest.lists(&program_in(bin)) {
@@ -144,7 +106,6 @@ fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
             damaged.push(Damage { path, kind });
         }
     }
-    // A repair follows this order, and may copy the program to the standard names.
     damaged.sort_by_key(|damage| {
         if damage.path.ends_with(program::NAME) {
             0
@@ -161,8 +122,6 @@ fn damage_in(bin: &Path, manifest: &Manifest) -> Result<Vec<Damage>> {
 /// installer may take it over.
 fn damage_of(path: &Path, manifest: &Manifest) -> Result<Option<DamageKind>> {
     if !is_prefixed(path) {
-        // Only regular files count: the links of releases before 0.3.0 must not come back. A name that cannot be
-        // examined counts as missing, which is safe because its repair replaces no file.
         let is_missing = manifest.lists_regular(path) && path.symlink_metadata().is_err();
         return Ok(is_missing.then_some(DamageKind::Missing));
     }
@@ -188,35 +147,4 @@ fn is_prefixed(path: &Path) -> bool {
 fn is_executable(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|metadata| metadata.permissions().mode() & OWNER_EXECUTE != 0)
-}
-
-/// The content that the manifest lists for the path `installed`: that of `source`, or else of `installed` itself.
-fn intact_program(source: &Path, installed: &Path, manifest: &Manifest) -> Result<Vec<u8>> {
-    for candidate in [source, installed] {
-        // A file that cannot be read is no intact copy.
-        let Ok(bytes) = read_up_to(candidate, Limit::Large) else {
-            continue;
-        };
-        if lists_content(manifest, installed, &bytes) {
-            return Ok(bytes);
-        }
-    }
-    Err(Error::NoIntactCopy)
-}
-
-/// The content with which a standard name is restored: the launcher that an installation wrote, or else a copy of the program.
-fn standard_content(bin: &Path, path: &Path, manifest: &Manifest) -> Result<Vec<u8>> {
-    // A launcher has the path under which the installation knew the directory, which need not be `bin`.
-    let dirs = manifest.recorded_dirs().iter();
-    let mut launchers = dirs.filter_map(|dir| standard_names::launcher_in(dir));
-    if let Some(launcher) = launchers.find(|text| lists_content(manifest, path, text.as_bytes())) {
-        return Ok(launcher.into_bytes());
-    }
-    intact_program(&program_in(bin), path, manifest)
-}
-
-/// Whether an installation wrote a file with these bytes to this path.
-fn lists_content(manifest: &Manifest, path: &Path, bytes: &[u8]) -> bool {
-    let state = FileState::Present(Fingerprint::File(files::digest(bytes)));
-    manifest.installed(&state, path)
 }

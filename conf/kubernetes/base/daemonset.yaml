@@ -102,8 +102,8 @@ spec:
             - {name: plugin-records, mountPath: /run/heddle-cni, readOnly: true}
             - {name: runtime-cache, mountPath: /var/lib/cni/results, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
-            # To restore plugins that another program removes or overwrites. The daemon expects this path, whichever the node has.
-            - {name: cni-bin, mountPath: /opt/cni/bin}
+            # For `heddle doctor`, which expects this path, whichever the node has.
+            - {name: cni-bin, mountPath: /opt/cni/bin, readOnly: true}
             - {name: sysctl, mountPath: /host/proc/sys/net}
             - {name: api-access, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       volumes:

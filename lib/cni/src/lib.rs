@@ -29,7 +29,6 @@
 //! Shared:
 //! - `error`: [`Error`] and its codes
 //! - [`networks`]: the networks of a container; [`admission`], [`daemon`]: requests to the daemon
-//! - [`launcher`]: the files with the standard names of the plugins
 //! - `version`: versions of the protocol
 //! - `names`, `cidr`: validation of names and addresses
 //! - `go_json`: deserialization by the rules of Go
@@ -54,7 +53,6 @@ mod gained_keys;
 mod go_json;
 pub mod identity;
 pub mod in_place;
-pub mod launcher;
 mod names;
 pub mod netavark;
 pub mod networks;

@@ -50,3 +50,11 @@ fn has_value(tree: &Tree<&Path>, key: &str, expected: &str) -> bool {
         }
     }
 }
+
+/// The sysctl that applies the rules of netfilter to bridged packets.
+pub fn bridge_netfilter(dst: IpAddr) -> &'static str {
+    match dst {
+        IpAddr::V4(_) => "net/bridge/bridge-nf-call-iptables",
+        IpAddr::V6(_) => "net/bridge/bridge-nf-call-ip6tables",
+    }
+}

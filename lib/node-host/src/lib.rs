@@ -1,5 +1,6 @@
 //! What the daemon and the commands both read from this host: from its kernel, and from the files of the plugins and the runtimes.
 
+pub mod conflists;
 pub mod forwarding;
 pub mod leases;
 mod links;

@@ -5,22 +5,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, Durability};
-use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::{Handle, Link, features, link};
-use node_api::config::{Config, FastPath, IngressPolicy, SOCKET, SourceExemption};
+use netlink::sysctl;
+use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
 use node_api::{Problem, gateway, same_family};
-use node_host::is_pod_port;
+use node_host::conflists::routes_via_gateway;
+use node_host::forwarding::bridge_netfilter;
 use serde_json::{Value, json};
-use tracing::{debug, warn};
+use tracing::debug;
 
-use super::foreign_plugins;
 use super::status_file::StatusFile;
+use super::{bridge, foreign_plugins};
 
 const TEMPORARY_DIRECTORY: &str = ".heddle";
-/// The number of pods that a message lists.
-const LISTED_PODS: usize = 5;
 
 /// The conflist of this node.
 #[derive(Clone, Debug)]
@@ -43,6 +41,7 @@ pub struct Conflist {
     reserved_ports: Vec<String>,
     has_fast_path: bool,
     has_services: bool,
+    is_on_kubernetes: bool,
     has_multicast: bool,
     /// The domain of the names of containers, if the daemon resolves them.
     names_domain: Option<String>,
@@ -73,6 +72,7 @@ impl Conflist {
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
             has_services: config.services,
+            is_on_kubernetes: config.membership == MembershipKind::Kubernetes,
             has_multicast: config.multicast,
             names_domain: config.names.then(|| config.names_domain.clone()),
             stores_names: config.names || (config.flow_history && !config.network_policy),
@@ -139,50 +139,33 @@ impl Conflist {
         Ok(())
     }
 
-    /// Deletes the bridge if the conflist has other pod CIDRs than these.
+    /// Deletes the bridge if it was made for other pod CIDRs than these.
     ///
     /// # Errors
     /// If the bridge still has pods.
     pub(super) fn delete_outdated_bridge(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
-        if self.has_other_cidrs(pod_cidrs) {
-            self.delete_bridge(&self.cidrs_of(&self.stored()), pod_cidrs)?;
+        let mut old = self.cidrs_of(&self.stored());
+        if old.is_empty() {
+            // `kubeadm reset` advises deleting the conflist.
+            old = bridge::subnets(&self.bridge)?;
+            if old.iter().any(|cidr| pod_cidrs.contains(cidr)) && bridge::has_pods(&self.bridge)? {
+                return Ok(());
+            }
+        }
+        if replaces(pod_cidrs, &old) {
+            bridge::delete(&self.bridge, &old, pod_cidrs)?;
         }
         Ok(())
     }
 
     /// Whether one of these pod CIDRs replaces one of the file. Running pods are not affected by a family that is added or removed.
     pub(super) fn has_other_cidrs(&self, pod_cidrs: &[IpNetwork]) -> bool {
-        let is_replaced =
-            |old: &IpNetwork| same_family(pod_cidrs, *old).is_some_and(|new| new != *old);
-        self.cidrs_of(&self.stored()).iter().any(is_replaced)
+        replaces(pod_cidrs, &self.cidrs_of(&self.stored()))
     }
 
     /// The content of the file; `null` if it is missing or unusable.
     fn stored(&self) -> Value {
         read(&self.path()).unwrap_or_default()
-    }
-
-    /// Logs a warning if the kernel cannot do the source check. Runtimes discard the warnings of plugins, so the
-    /// daemon logs this one. The test of the kernel blocks for an RCU grace period.
-    pub(super) fn warn_without_bridge_filter(&self) {
-        if !self.source_check {
-            return;
-        }
-        match features::has_bridge_filter() {
-            Ok(false) => {}
-            Ok(true) => return,
-            Err(error) => {
-                debug!(%error, "cannot find out whether the kernel supports the source check");
-                return;
-            }
-        }
-        let feature = features::BRIDGE_FILTER.name;
-        match self.source_check_required_by {
-            Some(key) => warn!(
-                "no pod can start: \"{key}\" requires the source check, but the kernel has no {feature}"
-            ),
-            None => warn!("the source check is off, because the kernel has no {feature}"),
-        }
     }
 
     /// Replaces the file atomically.
@@ -234,7 +217,7 @@ impl Conflist {
     /// The conflist for these pod CIDRs and this MTU. The foreign plugins of the `old` conflist stay at the end.
     fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Value {
         let mut plugins = vec![
-            self.bridge_plugin(pod_cidrs, mtu),
+            self.bridge_plugin(pod_cidrs, mtu, old),
             json!({
                 "type": "heddle-portmap",
                 "capabilities": {"portMappings": true},
@@ -265,7 +248,7 @@ impl Conflist {
     }
 
     /// The configuration of `heddle-bridge`, the first plugin of the list.
-    fn bridge_plugin(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> Value {
+    fn bridge_plugin(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Value {
         // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
         let mut plugin = json!({
             "type": "heddle-bridge",
@@ -305,11 +288,25 @@ impl Conflist {
         // `policySocket` implies `subnetViaGateway`.
         if let Some(socket) = &self.policy_socket {
             plugin["policySocket"] = json!(socket);
-        } else if self.has_services {
+        } else if self.has_services || self.routes_for_kube_proxy(pod_cidrs, old) {
             // Replies from an endpoint on the same bridge have to pass NAT.
             plugin["subnetViaGateway"] = json!(true);
         }
         plugin
+    }
+
+    /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged ones.
+    ///
+    /// This never begins beside running pods. Netfilter would see only one direction of their connections
+    /// with new pods, and kube-proxy drops such packets as invalid.
+    fn routes_for_kube_proxy(&self, pod_cidrs: &[IpNetwork], old: &Value) -> bool {
+        let is_filtered = |cidr: &IpNetwork| {
+            sysctl::get(bridge_netfilter(cidr.ip())).is_ok_and(|value| value == "1")
+        };
+        if !self.is_on_kubernetes || pod_cidrs.iter().all(is_filtered) {
+            return false;
+        }
+        routes_via_gateway(old) || matches!(bridge::has_pods(&self.bridge), Ok(false))
     }
 
     /// The configuration of `heddle-host-local`, which assigns the addresses of these pod CIDRs.
@@ -350,40 +347,11 @@ impl Conflist {
         // The daemon writes only valid subnets, so any other is not one of its pod CIDRs.
         subnets.filter_map(|subnet| subnet.parse().ok()).collect()
     }
-
-    /// Deletes the bridge with its old gateway address, unless it has pods. The plugin creates a new one.
-    fn delete_bridge(&self, old: &[IpNetwork], new: &[IpNetwork]) -> Result<(), Problem> {
-        let mut handle = Handle::new()?;
-        let Some(bridge) = handle.link(&self.bridge)? else {
-            return Ok(());
-        };
-        let links = handle.links()?;
-        let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
-        let pods: Vec<String> = ports.map(pod_name).collect();
-        if !pods.is_empty() {
-            let cause = format!(
-                "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
-                old.iter().join(", "),
-                new.iter().join(", "),
-                pods.len(),
-                pods.iter().take(LISTED_PODS).join(", ")
-            );
-            let remedy = "delete these pods, on Kubernetes also those of DaemonSets, which draining leaves; `heddle pods` shows their names. New pods wait until then";
-            return Err(Problem::new("conflist", cause).with_remedy(remedy));
-        }
-        match handle.execute(vec![link::delete(bridge.index)]) {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        }
-    }
 }
 
-/// The container id in the alias of the host end of a veth pair, or else the name of that link.
-fn pod_name(host_end: &Link) -> String {
-    match host_end.alias.as_deref().and_then(identity::parse_label) {
-        Some((_, attachment)) => attachment.container_id,
-        None => host_end.name.clone(),
-    }
+fn replaces(new: &[IpNetwork], old: &[IpNetwork]) -> bool {
+    old.iter()
+        .any(|old| same_family(new, *old).is_some_and(|new| new != *old))
 }
 
 /// The content of a conflist; `None` if the file is missing, or as useless to a runtime as a missing one.

@@ -1,10 +1,12 @@
-//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the files, leases, rules and calls of the plugins.
+//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the leases, rules and calls of the plugins.
 
+mod bridge;
 mod cleanup;
 pub mod conflist;
 mod foreign_plugins;
+mod leftovers;
+mod obstacles;
 pub(crate) mod plugin_calls;
-mod plugin_files;
 mod plugin_rules;
 mod status_file;
 mod writer;
@@ -16,14 +18,14 @@ use axum::routing::get;
 use axum::{Json, Router, extract};
 use netlink::nft::Table;
 use node_api::Problem;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use node_host::leases::leases;
 use node_host::source_check;
 use tracing::debug;
 
+use self::obstacles::Obstacles;
 use self::plugin_calls::CallDurations;
-use self::plugin_files::PluginFiles;
 use self::plugin_rules::PluginRules;
 use self::status_file::StatusFile;
 use self::writer::ConflistState;
@@ -31,7 +33,7 @@ use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 
-produces!(Cni: ConflistState, CallDurations, PluginFiles, PluginRules, crate::fast_path::PluginChain);
+produces!(Cni: ConflistState, CallDurations, Obstacles, PluginRules, crate::fast_path::PluginChain);
 
 /// The entry point.
 #[derive(Debug)]
@@ -42,11 +44,14 @@ impl Feature for Cni {
         let config = context.config.clone();
         let state = context.state.clone();
         context.track::<ConflistState>();
-        context.track::<PluginFiles>();
+        context.track::<Obstacles>();
         context.track::<PluginRules>();
-        plugin_rules::start(&state)?;
+        plugin_rules::start(&config, &state)?;
         context.spawn_endless(writer::run(config.clone(), state.clone()));
-        context.spawn_endless(plugin_files::run(config.clone(), state.clone()));
+        if config.membership == MembershipKind::Kubernetes {
+            context.spawn_endless(plugin_rules::follow_ipvs());
+        }
+        obstacles::start(context)?;
         context.spawn_endless(plugin_calls::run(config, state.shared()));
         Ok(())
     }
@@ -62,8 +67,12 @@ impl Feature for Cni {
             conditions.wait(Impact::NoAddresses);
         }
         conditions.fail(Impact::NoAddresses, conflist.path.err());
-        let files = state.watch::<PluginFiles>().borrow().clone();
-        conditions.fail(Impact::NoNewPods, files.problems);
+        let obstacles = state.watch::<Obstacles>().borrow().clone();
+        if obstacles.is_pending {
+            conditions.wait(Impact::NoNewPods);
+        }
+        conditions.fail(Impact::NoNewPods, obstacles.problems);
+        conditions.warn(obstacles.warnings);
         let rules = state.watch::<PluginRules>().borrow().clone();
         if rules.is_pending {
             conditions.wait(Impact::NoAddresses);

@@ -2,14 +2,20 @@
 //!
 //! A thread runs the plugins' own repair at the start, and whenever another program has changed one of their tables or the host's firewall.
 
+use std::convert::Infallible;
+use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use async_util::ticks;
+use cni::runtime::CACHE_DIR;
 use cni_plugins::repair::{self, Outcome};
 use netlink::nft::{Family, Table};
+use node_api::config::Config;
 use node_api::status::{About, Warning};
 use node_api::{Problem, Severity};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::core::{State, publish};
@@ -30,6 +36,9 @@ const FIREWALL_DELAY: Duration = Duration::from_secs(1);
 /// The delay after the first failure, which doubles with each further one.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// IPVS has no events for its Services.
+const IPVS_INTERVAL: Duration = Duration::from_secs(2);
+const RECORDS: &str = "/run/heddle-cni";
 /// More pods would displace the other warnings.
 const MAX_WARNINGS: usize = 5;
 
@@ -39,6 +48,8 @@ pub struct PluginRules {
     /// Whether the first repair is running.
     pub is_pending: bool,
     failures: Vec<String>,
+    /// Whether the daemon runs in a pod without the mounts for a repair.
+    lacks_mounts: bool,
 }
 
 /// What another program has changed. The repair for `Tables` includes that for `HostFirewall`, so the minimum of
@@ -51,14 +62,23 @@ enum Change {
 
 impl PluginRules {
     pub fn warnings(&self) -> impl Iterator<Item = Warning> {
-        self.failures.iter().take(MAX_WARNINGS).map(|failure| {
+        let mounts = self.lacks_mounts.then(|| {
+            Warning::new(
+                ABOUT,
+                Severity::Warning,
+                format!("the daemon's pod does not mount {RECORDS} and {CACHE_DIR}, so it cannot restore host ports and the source check after a reload of the firewall"),
+                "apply this release's manifests or chart, or add both mounts to your own",
+            )
+        });
+        let failures = self.failures.iter().take(MAX_WARNINGS).map(|failure| {
             Warning::new(
                 ABOUT,
                 Severity::Error,
                 format!("cannot restore the rules of a container: {failure}"),
                 "create the container again; the daemon also keeps trying",
             )
-        })
+        });
+        failures.chain(mounts)
     }
 }
 
@@ -67,7 +87,7 @@ impl PluginRules {
 ///
 /// # Errors
 /// If a socket or the thread cannot be created.
-pub fn start(state: &State) -> Result<(), Problem> {
+pub fn start(config: &Config, state: &State) -> Result<(), Problem> {
     let monitor = state.shared::<Monitor>();
     let (sender, changes) = mpsc::channel();
     let report = |change: Change| {
@@ -85,7 +105,10 @@ pub fn start(state: &State) -> Result<(), Problem> {
         monitor.watch_chain(table, chain, report(Change::HostFirewall))?;
     }
     let output = state.output::<PluginRules>();
-    output.send_modify(|rules| rules.is_pending = true);
+    output.send_modify(|rules| {
+        rules.is_pending = true;
+        rules.lacks_mounts = config.is_in_pod() && !Path::new(RECORDS).exists();
+    });
     let paths = state.shared::<RecordedPaths>();
     base::spawn_thread("plugin-rules", move || run(&changes, &paths, &output)).map_err(
         |error| {
@@ -96,6 +119,26 @@ pub fn start(state: &State) -> Result<(), Problem> {
         },
     )?;
     Ok(())
+}
+
+/// Keeps the Services of kube-proxy's mode `ipvs` exempt from host ports.
+pub async fn follow_ipvs() -> Infallible {
+    let mut interval = ticks::every(IPVS_INTERVAL);
+    let mut last_failure = None;
+    loop {
+        interval.tick().await;
+        let failure = match spawn_blocking(repair::exempt_ipvs_services).await {
+            Ok(result) => result.err().map(|error| error.to_string()),
+            Err(panic) => Some(panic.to_string()),
+        };
+        if failure.is_some() && failure != last_failure {
+            warn!(
+                failure,
+                "host ports may take the connections of new Services"
+            );
+        }
+        last_failure = failure;
+    }
 }
 
 /// Repairs at once, and then after each change. A failed repair is repeated completely, with exponential
@@ -111,12 +154,14 @@ fn run(changes: &Receiver<Change>, paths: &RecordedPaths, output: &watch::Sender
                 warn!(failure, "cannot restore the rules of a container");
             }
         }
+        let lacks_mounts = output.borrow().lacks_mounts;
         let has_failed = !failures.is_empty();
         publish(
             output,
             PluginRules {
                 is_pending: false,
                 failures,
+                lacks_mounts,
             },
         );
         let next = if has_failed {

@@ -96,7 +96,6 @@ impl FileWriter {
     async fn run(mut self) -> Infallible {
         let mut interval = ticks::every(CHECK_INTERVAL);
         let mut previous = None;
-        let mut has_tested_kernel = false;
         loop {
             tokio::select! {
                 Ok(()) = self.membership.changed() => {}
@@ -109,13 +108,6 @@ impl FileWriter {
             let inputs = self.read_inputs();
             if previous.as_ref() == Some(&inputs) {
                 continue;
-            }
-            // The test blocks, so it runs on another thread, and only once. It logs its own result, so nothing waits
-            // for it.
-            if inputs.mtu.is_some() && !has_tested_kernel {
-                has_tested_kernel = true;
-                let conflist = self.conflist.clone();
-                spawn_blocking(move || conflist.warn_without_bridge_filter());
             }
             let path = self.update_conflist(&inputs).await;
             let is_determined = inputs.is_known;

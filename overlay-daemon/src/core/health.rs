@@ -62,15 +62,6 @@ impl HealthTracker {
         self.health.clone()
     }
 
-    /// The last health of a daemon that exits. What keeps new pods from starting counts at once, because nobody can report it later.
-    pub fn finish(&mut self, conditions: &Conditions) -> Health {
-        let mut problems = conditions.problems.iter();
-        if let Some(last) = problems.rfind(|condition| condition.impact == Impact::NoNewPods) {
-            self.health.new_pods = Verdict::Failing(last.clone());
-        }
-        self.health.clone()
-    }
-
     /// When the health can change without a change of the conditions.
     pub fn next_change(&self, now: Instant) -> Option<Instant> {
         self.due.values().copied().filter(|due| *due > now).min()
@@ -98,11 +89,26 @@ impl HealthTracker {
             .filter(|condition| self.due[&condition.impact] <= now)
             .min_by_key(|condition| delay(condition.impact));
         match due {
-            Some(condition) => Verdict::Failing(condition.clone()),
+            Some(condition) => Verdict::Failing(with_cause(condition, conditions)),
             None if relevant().next().is_some() => previous.clone(),
             None => Verdict::Ok,
         }
     }
+}
+
+/// A problem without a remedy, such as a missing conflist, usually follows from one that has a remedy.
+/// Other programs get only one message, so it includes that problem.
+fn with_cause(condition: &Condition, conditions: &Conditions) -> Condition {
+    let mut condition = condition.clone();
+    if condition.problem.remedy.is_none()
+        && let Some(cause) = conditions
+            .problems()
+            .find(|problem| problem.remedy.is_some())
+    {
+        condition.problem.cause += &format!("; {}: {}", cause.subject, cause.cause);
+        condition.problem.remedy.clone_from(&cause.remedy);
+    }
+    condition
 }
 
 /// How long a problem with this impact must last before it counts.
@@ -172,14 +178,5 @@ mod tests {
         };
         let health = HealthTracker::default().update(&conditions, Instant::now());
         assert_eq!(health, expected);
-    }
-
-    #[test]
-    fn an_exit_reports_at_once_that_no_pod_can_start_but_no_short_fault() {
-        let mut tracker = HealthTracker::default();
-        let healthy = tracker.update(&Conditions::default(), Instant::now());
-        assert_eq!(tracker.finish(&with(Impact::NoTraffic)), healthy);
-        let health = tracker.finish(&with(Impact::NoNewPods));
-        assert_eq!(failing(&health), [true, false, false]);
     }
 }

@@ -159,7 +159,6 @@ impl State {
     /// Notifies the guards, and waits until all have been dropped.
     pub(super) async fn exit(&self, exit: Exit) {
         self.0.exit.send_replace(Some(exit));
-        self.update_health();
         self.0.exit.closed().await;
     }
 
@@ -179,11 +178,7 @@ impl State {
         let conditions = self.conditions();
         let now = Instant::now();
         let mut tracker = self.0.health.lock();
-        let health = if self.is_stopping() {
-            tracker.finish(&conditions)
-        } else {
-            tracker.update(&conditions, now)
-        };
+        let health = tracker.update(&conditions, now);
         super::publish(&self.output::<Health>(), health);
         tracker.next_change(now)
     }

@@ -10,6 +10,7 @@
 
 mod api;
 mod cluster_cidrs;
+mod daemon_set;
 pub mod facts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;

@@ -3,8 +3,9 @@
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 use node_api::Problem;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::names::PROTOCOL;
+use node_api::state_files::NODE;
 use tracing::debug;
 
 use super::underlay::Underlay;
@@ -23,7 +24,15 @@ pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
             Vec::new()
         }
     };
-    let foreign = foreign_routes(&mut handle, config).map_err(Problem::from)?;
+    // Only a new cluster of hosts can choose another range. Elsewhere, `doctor` and on Kubernetes the
+    // conditions name the routes that do harm.
+    let is_member =
+        config.membership == MembershipKind::Kubernetes || NODE.path(&config.state_dir).exists();
+    let foreign = if is_member {
+        Vec::new()
+    } else {
+        foreign_routes(&mut handle, config).map_err(Problem::from)?
+    };
     if let Err(problem) = config.validate_for_host(&endpoints, &foreign) {
         // A stored range of an earlier cluster would otherwise prevent every start.
         config.forget_discovered_cidrs();

@@ -12,6 +12,7 @@ use netlink::sysctl::Tree;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::{DEVICES, TUNNELS, is_overlay_device};
+use node_host::conflists::{self, routes_via_gateway};
 use node_host::forwarding::{global_key, interface_key};
 use tracing::warn;
 
@@ -62,7 +63,9 @@ pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
     ];
     // IPv6 has no such switch. Where all traffic between local pods is routed, only the limit for the whole host remains.
     let has_ipv6_pods = ranges.iter().any(IpNetwork::is_ipv6);
-    let routes_local_pods = config.network_policy || config.services;
+    let routes_local_pods = config.network_policy
+        || config.services
+        || routes_via_gateway(&conflists::read(&config.conflist_path()));
     if routes_local_pods && has_ipv6_pods {
         keys.push("net/ipv6/icmp/ratelimit".to_owned());
     }

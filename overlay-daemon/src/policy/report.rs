@@ -17,10 +17,6 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     };
     let problem = |cause: &str| Problem::new("NetworkPolicy", cause);
     conditions.fail(Impact::NoNewPods, policies.problem.as_deref().map(problem));
-    if state.is_stopping() {
-        let stopped = problem("the daemon has stopped, and no pod starts without it");
-        conditions.fail(Impact::NoNewPods, [stopped.with_remedy("start it again")]);
-    }
     conditions.warn(warnings(policies));
 }
 

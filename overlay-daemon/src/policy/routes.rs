@@ -8,6 +8,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router, extract};
 use flows::{Objects, Pod};
 use k8s_client::Resource;
+use node_api::same_family;
 use policy::Lookups;
 use policy::description::Description;
 
@@ -40,11 +41,23 @@ async fn admit(
 ) -> Result<StatusCode, Rejection> {
     let off =
         "NetworkPolicy: the policies for the pod are not in force: \"network_policy\" is false";
+    let addresses = request.pod.addresses.clone();
     enforcer(&state)
         .ok_or_else(|| unavailable(off.to_owned()))?
         .admit(request)
         .await
         .map_err(|problem| unavailable(problem.to_string()))?;
+    // k3s' scripts leave the conflist, with which the pods of the next cluster wait for the first daemon.
+    let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
+    for address in addresses {
+        if let Some(cidr) = same_family(&cidrs, address.into())
+            && !cidr.contains(address)
+        {
+            return Err(unavailable(format!(
+                "{address} is from an outdated conflist: this node's pod CIDR is {cidr}"
+            )));
+        }
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

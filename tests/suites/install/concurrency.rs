@@ -28,7 +28,7 @@ pub fn upgrade_does_not_disturb_a_running_plugin() -> Result {
     let mut conf = wait::until(TIMEOUT, "named pipe of the plugin", || {
         node.run(|| Ok(fs::OpenOptions::new().write(true).open("/run/conf")?))
     })?;
-    let program = format!("{BIN_DIR}/heddle-cni");
+    let program = format!("{BIN_DIR}/bridge");
     // An attempt to open the program for writing would make its start fail, so the wait only reads.
     let installed = node.run(|| fs::metadata(&program))?;
     wait::until(TIMEOUT, "running plugin", || {

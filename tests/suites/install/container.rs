@@ -69,7 +69,6 @@ pub fn two_containers_can_install_at_the_same_time() -> Result {
             temporary_files(&node)?
         );
         ensure!(is_linked(&node, "heddle-bridge"));
-        // A launcher would have the path of the container.
         ensure!(node.run(|| fs::read(format!("{BIN_DIR}/loopback")))? == installed);
     }
     // An installation from a container can be removed on the node.

@@ -24,12 +24,12 @@ pub fn full_or_read_only_disk_leaves_the_old_state() -> Result {
         expect_error(&node, "--with-conf", 1, message)?;
         expect_files(&node, &before)?;
     }
-    // Enough space for one version only.
+    // Enough space for one version only: the program, and a copy for each plugin.
     let node = new_machine()?;
     let size = node
         .run(|| fs::metadata(format!("{ARCHIVE_DIR}/dist/heddle-cni")))?
         .len();
-    mount_tmpfs(&node, BIN_DIR, &format!("size={}k", size * 5 / 4 / 1024))?;
+    mount_tmpfs(&node, BIN_DIR, &format!("size={}k", size * 20 / 1024))?;
     run_ok(&node, "")?;
     change_shipped_version(&node)?;
     let without_manifest = |node: &Node| -> Result<Vec<String>> {

@@ -192,14 +192,16 @@ pub fn read(node: &Node, file: &str) -> Result<String> {
         .with_context(|| file.to_owned())
 }
 
-/// Whether the plugin `name` runs `heddle-cni`: as a link if it has the prefix, otherwise as a launcher.
+/// Whether the plugin `name` runs `heddle-cni`: as a link if it has the prefix, otherwise as a copy.
 pub fn is_linked(node: &Node, name: &str) -> bool {
     let file = format!("{BIN_DIR}/{name}");
     if name.starts_with("heddle-") {
         let target = node.run(|| fs::read_link(file));
         target.is_ok_and(|target| target.as_os_str() == "heddle-cni")
     } else {
-        read(node, &file).is_ok_and(|text| text == format!("#!{BIN_DIR}/heddle-cni\n"))
+        let [copy, program] =
+            [file, format!("{BIN_DIR}/heddle-cni")].map(|file| node.run(|| fs::read(file)).ok());
+        copy.is_some() && copy == program
     }
 }
 

@@ -14,10 +14,10 @@ pub fn new_version_replaces_the_old_one() -> Result {
     change_shipped_version(&node)?;
     let output = run_ok(&node, "--with-conf")?;
     ensure!(
-        output.contains("installed /opt/cni/bin/heddle-cni\n") && !output.contains("linked"),
+        output.contains("installed /opt/cni/bin/heddle-cni\n") && !output.contains("heddle-bridge"),
         "{output}"
     );
-    ensure!(is_installed(&node)?);
+    ensure!(is_installed(&node)? && is_linked(&node, "bridge"));
     run_ok(&node, "--uninstall")?;
     expect_files(&node, &empty)
 }

@@ -13,6 +13,7 @@ use crate::packet_loss::expect_no_loss;
 use crate::refusal::expect_refused;
 use crate::shared_cluster::{NEXT_IMAGE, SharedCluster, TIMEOUT};
 use crate::uninstall::{delete_manifests, uninstall};
+use crate::upgrade::network_conditions;
 
 /// The address of n1 and the default port of the metrics.
 const METRICS_ADDRESS: &str = "192.0.1.11:7949";
@@ -73,6 +74,11 @@ fn release(cluster: &mut SharedCluster) -> Result {
     ensure!(response.contains("\nheddle_ready 1\n"), "{response}");
     change(cluster, &["rollback", "heddle", "1"])?;
     expect_no_metrics(cluster).context("the metrics are still on")?;
+
+    let conditions = network_conditions(cluster)?;
+    helm(&cluster.kubectl(), &["uninstall", "heddle", "--wait"])?;
+    assert_eq!(network_conditions(cluster)?, conditions);
+    cluster.install_by(|kubectl| helm(kubectl, &["install", "heddle", chart]))?;
 
     uninstall(cluster, |kubectl| {
         helm(kubectl, &["uninstall", "heddle", "--wait"])

@@ -13,6 +13,7 @@ mod advice;
 mod allocation;
 mod api_server;
 mod bandwidth;
+mod chart;
 mod cluster_policies;
 mod conformance;
 mod connectivity;
@@ -34,6 +35,7 @@ mod pod_churn;
 mod publishing;
 mod rbac;
 mod refusal;
+mod reset;
 mod service_proxy;
 mod services;
 mod shared_cluster;
@@ -225,6 +227,23 @@ fn groups() -> Vec<Group> {
             cases: cases![
                 lab::kubernetes::kubeadm::needs().chain(HELM);
                 tutorial::cluster_of_kubeadm_survives_the_takeover_and_reboots,
+            ],
+        },
+        Group {
+            name: "reset",
+            start: None,
+            cases: cases![
+                lab::kubernetes::kubeadm::needs().chain(HELM);
+                reset::nodes_with_a_past_need_no_reboot,
+            ],
+        },
+        Group {
+            name: "chart",
+            start: None,
+            cases: cases![
+                NEEDS.into_iter().chain(HELM);
+                chart::namespace_may_exist_or_be_created_by_helm,
+                chart::upgrade_keeps_the_namespace_and_replaces_the_image: [Need::Program("git")],
             ],
         },
         Group {

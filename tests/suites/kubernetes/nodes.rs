@@ -56,9 +56,12 @@ pub fn node_without_a_daemon_stays_ready_but_gets_no_new_pods() -> Result {
     fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
         let pods = cluster.web_pods()?;
-        kubectl.run("-n heddle delete daemonset heddle --cascade=orphan")?;
+        let select = |hostname: Option<&str>| {
+            let patch = json!({"spec": {"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": hostname}}}}});
+            kubectl.run(&format!("-n heddle patch daemonset heddle -p {patch}"))
+        };
+        select(Some("n1"))?;
         let observed = (|| -> Result {
-            kubectl.run("-n heddle delete pods --field-selector spec.nodeName=n3")?;
             let node = kubectl.wait_for(TIMEOUT, "node n3", |node| {
                 let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
                 taints.any(|taint| taint["key"] == "node.kubernetes.io/network-unavailable")
@@ -71,7 +74,9 @@ pub fn node_without_a_daemon_stays_ready_but_gets_no_new_pods() -> Result {
             );
             ping(&pods[0].space, pods[2].ip).map(drop)
         })();
-        observed.and(cluster.install_heddle())
+        select(None)?;
+        cluster.wait_for_rollout()?;
+        observed.and(cluster.wait_until_ready())
     })
 }
 

@@ -158,12 +158,23 @@ fn take_over(machines: &Machines) -> Result {
     wait_until_healthy(machines)
 }
 
-/// The daemon restores the plugins from its image, without a restart.
+/// `doctor` names the damage, and the next pod of the daemon installs the plugins again.
 fn overwrite_plugins(machines: &Machines) -> Result {
     let node = machines.nodes[2].processes();
     let checksums = "cd /opt/cni/bin; sha256sum *";
     let intact = node.sh(checksums)?;
     node.sh("cd /opt/cni/bin; rm *; cp /usr/bin/true heddle-cni")?;
+    let kubectl = machines.kubectl();
+    let pod = kubectl.run("-n heddle get pods --field-selector spec.nodeName=n3 -o name")?;
+    let findings = kubectl.output(&format!(
+        "-n heddle exec {} -- /heddle doctor --json",
+        pod.trim()
+    ))?;
+    ensure!(
+        findings.stdout.contains("delete Heddle's pod"),
+        "{findings:?}"
+    );
+    kubectl.run(&format!("-n heddle delete {}", pod.trim()))?;
     Kubectl::retry(TIMEOUT, "restored plugins", || {
         let now = node.sh(checksums)?;
         ensure!(now == intact, "{now}");
@@ -220,11 +231,11 @@ fn expect_one_lease_for_each_pod(node: &Worker) -> Result {
     Ok(())
 }
 
-fn checkout() -> Result<String> {
+pub fn checkout() -> Result<String> {
     Ok(find::workspace().canonicalize()?.display().to_string())
 }
 
-fn diagnostics(machines: &Machines) -> String {
+pub fn diagnostics(machines: &Machines) -> String {
     let script = "kubectl get nodes,pods -A -o wide || true
                   kubectl get events -A --field-selector type=Warning | tail -n 20
                   tail -n 5 /var/log/pods/*/*/*.log";

@@ -1,7 +1,6 @@
 //! The removal of Heddle with `conf/kubernetes/cleanup.yaml`.
-use std::cell::Cell;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use lab::kubernetes::{Kubectl, Worker};
@@ -34,21 +33,17 @@ pub fn uninstall(
 ) -> Result {
     let kubectl = cluster.kubectl();
     let pods = cluster.web_pods()?;
-    let variables = Cell::default();
     expect_no_loss(&pods[0], &[&pods[1], &pods[2]], || {
-        let print = "echo \"image=$image plugins=$plugins conf=$conf\"";
-        let script = format!(
-            "{}\n{print}",
-            documented("setting()", "kubectl -n heddle delete")?
-        );
-        let output = kubectl.script(&script).ok()?;
-        variables.set(output.lines().last().unwrap_or_default().to_owned());
+        start_cleanup_jobs(&kubectl)?;
         Kubectl::retry(TIMEOUT, "end of the daemons", || {
             let remaining = kubectl.list("-n heddle pods -l app.kubernetes.io/name=heddle")?;
             ensure!(remaining.is_empty(), "{} pods remain", remaining.len());
             Ok(())
         })?;
-        std::thread::sleep(Duration::from_secs(3));
+        // The nodes still have pods, so they refuse this first attempt.
+        kubectl.wait_for(TIMEOUT, "-n heddle jobs", |jobs| {
+            jobs["items"][0]["status"]["failed"].is_number()
+        })?;
         Ok(())
     })?;
     // `kubectl delete` returns before the nodes have removed pods without a grace period.
@@ -65,7 +60,7 @@ pub fn uninstall(
         }
         Ok(())
     })?;
-    let logs = run_cleanup_jobs(&kubectl, &variables.take())?;
+    let logs = run_cleanup_jobs(&kubectl)?;
     clean_nodes(&kubectl)?;
     delete_objects(&kubectl)?;
     expect_initial_state(&cluster.kubernetes.workers, &cluster.initial_state).with_context(|| logs)
@@ -83,16 +78,21 @@ fn documented(first: &str, last: &str) -> Result<String> {
     Ok(lines[..=end.with_context(|| format!("no {first} … {last} in cleanup.yaml"))?].join("\n"))
 }
 
-/// Runs one job on each node, and returns their logs. `variables` assigns what the first commands have read from the DaemonSet.
-fn run_cleanup_jobs(kubectl: &Kubectl, variables: &str) -> Result<String> {
-    let start = Instant::now();
+/// Deletes the DaemonSet, and starts one job on each node.
+fn start_cleanup_jobs(kubectl: &Kubectl) -> Result {
     let checkout = find::workspace().canonicalize()?;
     let script = format!(
-        "cd {}\n{variables}\n{}",
+        "cd {}\n{}",
         checkout.display(),
-        documented("for node", "done")?
+        documented("setting()", "done")?
     );
-    kubectl.script(&script).ok()?;
+    kubectl.script(&script).ok().map(drop)
+}
+
+/// Returns the logs of the jobs.
+fn run_cleanup_jobs(kubectl: &Kubectl) -> Result<String> {
+    let start = Instant::now();
+    start_cleanup_jobs(kubectl)?;
     let label = "-l app.kubernetes.io/name=heddle-cleanup";
     let succeeded = kubectl.wait_for(TIMEOUT, &format!("-n heddle jobs {label}"), |jobs| {
         let jobs = jobs["items"].as_array().into_iter().flatten();

@@ -6,7 +6,7 @@ use lab::Result;
 use crate::fixture;
 use crate::packet_loss::expect_no_loss;
 use crate::services::set_proxy_mode;
-use crate::shared_cluster::NEXT_IMAGE;
+use crate::shared_cluster::{NEXT_IMAGE, SharedCluster};
 
 /// Updates to another version with kube-proxy in nftables mode, and back in iptables mode.
 pub fn rolling_update_loses_no_packet() -> Result {
@@ -21,12 +21,13 @@ fn update(proxy_mode: &str, image: &str) -> Result {
         let pods = cluster.web_pods()?;
         expect_no_loss(&pods[0], &[&pods[1], &pods[2]], || {
             let start = Instant::now();
+            let conditions = network_conditions(cluster)?;
             cluster.kubectl().run(&format!(
                 "-n heddle set image daemonset heddle heddle={image} install={image}"
             ))?;
             cluster.wait_for_rollout()?;
-            // Each old daemon has set NetworkUnavailable, which its successor has to reset.
             cluster.wait_until_ready()?;
+            assert_eq!(network_conditions(cluster)?, conditions);
             println!(
                 "updated to {image} in {:.1} s, with kube-proxy in {proxy_mode} mode",
                 start.elapsed().as_secs_f64()
@@ -34,4 +35,12 @@ fn update(proxy_mode: &str, image: &str) -> Result {
             Ok(())
         })
     })
+}
+
+/// Each write of a condition changes its times.
+pub fn network_conditions(cluster: &SharedCluster) -> Result<String> {
+    let path = r#"{.items[*].status.conditions[?(@.type=="NetworkUnavailable")]}"#;
+    cluster
+        .kubectl()
+        .run(&format!("get nodes -o jsonpath={path}"))
 }

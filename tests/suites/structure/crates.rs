@@ -82,8 +82,8 @@ fn is_allowed(user: &str, used: &str, is_own: bool) -> bool {
         "kubectl-plugin" if used == "commands/cli-common" => true,
         // The diagnosis reads the objects of the daemon through `overlay_daemon::inspect`.
         "commands/diagnosis" if used == "overlay-daemon" => true,
-        // The daemon repairs the rules of running pods and the files of the plugins with the code that has written them.
-        "overlay-daemon" if used == "plugins" || used == "commands/installer" => true,
+        // The daemon repairs the rules of running pods with the code that has written them.
+        "overlay-daemon" if used == "plugins" => true,
         "ipam" | "plugins" => is_library,
         _ if user.starts_with("lib/") => is_library,
         _ if user.starts_with("logic/") => is_logic || PURE_LIBRARIES.contains(&used),

@@ -10,18 +10,16 @@
 //! | Istio otherwise, Linkerd | none: they append their plugin to the existing files | `cni/pkg/install`; `internal/cni` |
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::Path;
 
 use cni::files;
 use itertools::Itertools;
+use node_host::conflists::{self, plugins, read};
 use serde_json::Value;
 
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// The extensions of network configurations.
-const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
 const WAITING: &str = "heddle status shows what the conflist waits for";
 /// The plugins of Multus.
 const MULTUS: [&str; 2] = ["multus", "multus-shim"];
@@ -34,23 +32,6 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
     let problem = problem_in(&config.cni_conf_dir, &config.conflist_path());
     Some(problem.into_iter().collect())
-}
-
-/// The files that runtimes read, in no particular order. A directory that does not exist has none.
-pub fn network_configurations(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(directory) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
-    };
-    let mut paths = Vec::new();
-    for entry in entries {
-        let path = entry?.path();
-        if has_extension(&path) {
-            paths.push(path);
-        }
-    }
-    Ok(paths)
 }
 
 /// An error if a network configuration begins with a byte order mark.
@@ -70,7 +51,7 @@ pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
 
 /// Why a runtime with this directory of configurations does not use `own`, the path of our conflist; `None` if it does.
 fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
-    let paths = match network_configurations(directory) {
+    let paths = match conflists::paths(directory) {
         Ok(paths) => paths,
         Err(error) => return Some(NodeProblem::unknown(directory.display().to_string(), error)),
     };
@@ -227,27 +208,6 @@ fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
 fn multus_in(configuration: &Value) -> Option<&Value> {
     let first = plugins(configuration).next()?;
     MULTUS.contains(&first["type"].as_str()?).then_some(first)
-}
-
-/// The entries of a list, or the configuration of a single plugin.
-fn plugins(configuration: &Value) -> impl Iterator<Item = &Value> {
-    match configuration["plugins"].as_array() {
-        Some(list) => list.iter(),
-        None => std::slice::from_ref(configuration).iter(),
-    }
-}
-
-/// The content of a network configuration, or `null` if it is missing, unreadable or malformed. No problem is hidden by
-/// that: `null` is no copy of our conflist, so the callers report that the runtime does not use Heddle.
-fn read(path: &Path) -> Value {
-    let text = files::read(path).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
-}
-
-/// Whether the file has one of the [`EXTENSIONS`].
-fn has_extension(path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str());
-    extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
 }
 
 #[cfg(test)]

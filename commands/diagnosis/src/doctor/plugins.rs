@@ -10,9 +10,10 @@ use std::path::Path;
 
 use cni::files;
 use installer::upkeep::{self, Damage};
+use node_host::conflists;
 use serde_json::Value;
 
-use super::conflist::{byte_order_mark, network_configurations};
+use super::conflist::byte_order_mark;
 use super::context::Context;
 use super::problem::NodeProblem;
 
@@ -56,7 +57,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     // Nomad has a directory of its own.
     let directories = BTreeSet::from([&conf_dir, &context.config.cni_conf_dir]);
     for directory in directories {
-        match network_configurations(directory) {
+        match conflists::paths(directory) {
             Ok(paths) => {
                 for path in paths {
                     problems.extend(byte_order_mark(&path).or_else(|| syntax_error(&path)));

@@ -3,6 +3,7 @@
 use ipnetwork::IpNetwork;
 use netlink::nft::Family;
 use node_api::config::MembershipKind;
+use node_host::forwarding::bridge_netfilter;
 use node_host::tables::SERVICES_TABLE;
 use overlay_daemon::inspect::InstalledTable;
 
@@ -10,7 +11,6 @@ use super::context::Context;
 use super::kube_proxy::{self, CHAIN, ProxyInventory};
 use super::problem::NodeProblem;
 use super::{daemon, heartbeats, pods};
-use crate::packet_filter::bridge_netfilter;
 
 const UNREACHABLE: &str = "so Services are unreachable from this node";
 

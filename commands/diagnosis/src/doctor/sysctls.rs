@@ -6,9 +6,11 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Table};
 use node_api::names::{DEVICES, TUNNELS};
+use node_host::conflists;
 use node_host::forwarding::{disabled_by, global_key};
 
 use super::context::Context;
+use super::pods;
 use super::problem::NodeProblem;
 
 /// The value of `rp_filter` for the strict filter. 2 is the loose one.
@@ -101,6 +103,10 @@ fn bridge_netfilter(context: &mut Context) -> Option<NodeProblem> {
     if context.implements_services() {
         return None;
     }
+    let conflist = conflists::read(&context.config.conflist_path());
+    if conflists::routes_via_gateway(&conflist) && pods::bypassing_gateway(context).is_empty() {
+        return None;
+    }
     let nat = Table {
         family: Family::Ipv4,
         name: "nat",
@@ -119,7 +125,7 @@ fn bridge_netfilter(context: &mut Context) -> Option<NodeProblem> {
         None => Some(NodeProblem::error(
             "br_netfilter",
             "the module is not loaded, so pods cannot reach a Service whose backend is on the same node",
-            "modprobe br_netfilter",
+            "modprobe br_netfilter; or reboot this node, after which its pods do not need the module",
         )),
         Some(_) => None,
     }

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 
 use netlink::Link;
 use netlink::sysctl::Tree;
+use node_host::forwarding::bridge_netfilter;
 
 use super::lookup::TraceEnd;
 use super::result::{Hop, ProxyMode};
 use super::tracer::{Step, Tracer};
-use crate::packet_filter::bridge_netfilter;
 
 /// Where the bridge passes a frame.
 pub enum BridgeExit {

@@ -358,6 +358,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Whether the daemon reaches the API server as a pod does, by its service account.
+    pub fn is_in_pod(&self) -> bool {
+        self.membership == MembershipKind::Kubernetes && self.kubeconfig.is_none()
+    }
+
     /// The UDP ports of the WireGuard devices; none if encryption is off.
     pub fn wireguard_ports(&self) -> Vec<u16> {
         match self.encryption {

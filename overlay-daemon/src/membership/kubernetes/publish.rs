@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::api::{
     CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
 };
-use super::node_set;
+use super::{daemon_set, node_set};
 use crate::core::conditions::Impact;
 use crate::core::health::{Health, Verdict};
 use crate::core::{self, State};
@@ -40,6 +40,8 @@ type Annotations = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Published {
     annotations: Annotations,
+    /// The labels, by which the DaemonSet selects the Node.
+    labels: policy::Labels,
     /// Status and message of the condition.
     condition: Option<(String, String)>,
     version: Option<u64>,
@@ -50,6 +52,7 @@ impl Published {
         let condition = node_set::condition(object);
         Self {
             annotations: object.metadata.annotations.clone(),
+            labels: object.metadata.labels.clone(),
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
             // A Node from the journal has no version.
             version: object.metadata.resource_version.parse().ok(),
@@ -94,7 +97,7 @@ pub(super) async fn run(
         never = publisher.follow(&error) => match never {},
     }
     // Only once, so that this daemon never overwrites what its successor has answered.
-    if state.is_stopping() {
+    if state.is_stopping() && config.network_policy && config.is_in_pod() {
         match timeout(EXIT_TIMEOUT, publisher.write_last_condition()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!("{error}"),
@@ -170,15 +173,23 @@ impl Publisher<'_> {
         }
     }
 
-    /// At the exit: writes the condition only if it marks the network as unavailable.
+    /// At the exit: keeps the scheduler away if no daemon will follow, since no pod starts without one.
+    ///
+    /// After a rollout or a removal, the condition stays as it is. The node's packets pass, and MetalLB
+    /// would withdraw its addresses.
     async fn write_last_condition(&mut self) -> Result<(), ApiError> {
-        let published = self.inputs.published.borrow().clone();
-        match (published, self.wanted_condition()) {
-            (Some(published), Some(condition)) if condition.status == "True" => {
-                self.write_condition(&published, condition).await
-            }
-            _ => Ok(()),
+        let Some(published) = self.inputs.published.borrow().clone() else {
+            return Ok(());
+        };
+        if !daemon_set::excludes(self.client, &self.config.node_name, &published.labels).await? {
+            return Ok(());
         }
+        let condition = NodeCondition {
+            status: "True",
+            reason: "HeddleIsStopped",
+            message: "the DaemonSet excludes this node, and with \"network_policy\" no pod starts without the daemon: start it again".into(),
+        };
+        self.write_condition(&published, condition).await
     }
 
     /// Patches the annotations, unless the Node has the wanted values.
@@ -241,7 +252,6 @@ impl Publisher<'_> {
                 "HeddleIsUp",
                 "Heddle carries this node's pod traffic".into(),
             ),
-            Some((_, why)) if self.state.is_stopping() => ("True", "HeddleIsStopped", why),
             Some((Impact::NoTraffic, why)) => ("True", "HeddleIsBroken", why),
             Some((_, why)) => ("True", "HeddleIsWaiting", why),
         };

@@ -4,6 +4,7 @@ use netlink::Handle;
 use netlink::netlink_problem;
 use nix::errno::Errno;
 use node_api::Problem;
+use node_api::names::DEVICES;
 use tracing::info;
 
 use super::vxlan_port::VxlanPort;
@@ -41,6 +42,7 @@ pub(super) fn execute(
 pub(super) fn diagnose(
     error: &netlink::Error,
     changes: &[Change],
+    desired: &Desired,
     port: &mut VxlanPort,
 ) -> Option<Problem> {
     let creates_device = |change| matches!(change, &Change::CreateDevice(_));
@@ -48,11 +50,29 @@ pub(super) fn diagnose(
         // The kernel deleted the object together with one that it depended on, such as a route with its nexthop.
         _ if error.is_not_found() => None,
         Some(Errno::EEXIST) if changes.iter().any(creates_device) => {
-            let remedy = "another VXLAN device uses this VNI: remove it, or set \"vni\" to another one on all nodes";
+            let name = rival_device(desired).unwrap_or_else(|| "NAME".to_owned());
+            let remedy = format!(
+                "another VXLAN device uses this VNI: remove it with `ip link delete {name}`, or set \"vni\" to another one on all nodes"
+            );
             Some(Problem::new("kernel", error).with_remedy(remedy))
         }
         // The device opens its port when it is set up.
         Some(Errno::EADDRINUSE) => Some(port.replace()),
         _ => Some(netlink_problem(error)),
     }
+}
+
+/// The name of another program's VXLAN device with our VNI and port, such as flannel's.
+fn rival_device(desired: &Desired) -> Option<String> {
+    let own = desired.devices.first()?.info;
+    // The name only completes the message of another error.
+    let links = Handle::new().and_then(|mut handle| handle.links()).ok()?;
+    links
+        .into_iter()
+        .filter(|link| {
+            link.vxlan
+                .is_some_and(|other| other.vni == own.vni && other.port == own.port)
+        })
+        .map(|link| link.name)
+        .find(|name| !DEVICES.contains(&name.as_str()))
 }

@@ -466,7 +466,7 @@ impl KernelHost {
             self.reporter.count_writes(change.kind(), 1);
         }
         if let Err(error) = &result {
-            let problem = changes::diagnose(error, changes, &mut self.vxlan_port);
+            let problem = changes::diagnose(error, changes, desired, &mut self.vxlan_port);
             self.reporter.problems.extend(problem);
         }
         result.is_ok()

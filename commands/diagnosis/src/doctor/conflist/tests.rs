@@ -1,6 +1,8 @@
 //! The files of Multus, Istio and Linkerd, imitated from their sources.
 #![allow(clippy::unwrap_used)]
 
+use std::fs;
+
 use serde_json::json;
 
 use super::*;

@@ -41,6 +41,7 @@ rules:
     resources: [services]
     verbs: [list, watch]
   # Only while `heddle policy suggest` runs: the selectors of workloads, the ports behind Ingresses, and the addresses of the API servers.
+  # A stopping daemon also reads whether its DaemonSet still selects the node.
   - apiGroups: [apps]
     resources: [deployments, statefulsets, daemonsets]
     verbs: [list]

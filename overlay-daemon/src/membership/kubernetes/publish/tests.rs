@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_client::testing::{Exchange, Server};
+use node_api::config::MembershipKind;
 
 use super::*;
 use crate::core::SharedLayer;
@@ -15,7 +16,7 @@ const STOPPED: &str = "policies: the daemon has stopped";
 const UP: &str = "Heddle carries this node's pod traffic";
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Reports a failed write as the membership source does, and a stop as the enforcement of policies does.
+/// Reports a failed write as the membership source does.
 #[derive(Debug)]
 struct Reporter;
 
@@ -27,10 +28,6 @@ impl Feature for Reporter {
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
         let error = state.output::<Option<ApiError>>().borrow().clone();
         conditions.fail(Impact::NoAddresses, error.map(|error| error.problem));
-        let stopped = state
-            .is_stopping()
-            .then(|| Problem::new("policies", "the daemon has stopped"));
-        conditions.fail(Impact::NoNewPods, stopped);
     }
 }
 
@@ -42,9 +39,9 @@ struct Daemon {
 
 impl Daemon {
     /// `condition` is the status and message on the Node.
-    fn start(features: &'static [&'static dyn Feature], condition: (&str, &str)) -> Self {
+    fn start(condition: (&str, &str)) -> Self {
         let (server, client) = Server::http2();
-        let mut context = Context::new(Config::default(), features);
+        let mut context = Context::new(Config::default(), &[&Reporter]);
         context.track::<Option<ApiError>>();
         let published = watch::Sender::default();
         let state = context.state.clone();
@@ -55,7 +52,12 @@ impl Daemon {
             published: published.subscribe(),
         };
         context.spawn_endless(async move {
-            run(&client, &state, &Config::default(), inputs, state.output()).await
+            let config = Config {
+                membership: MembershipKind::Kubernetes,
+                network_policy: true,
+                ..Config::default()
+            };
+            run(&client, &state, &config, inputs, state.output()).await
         });
         let daemon = Self {
             context,
@@ -89,36 +91,60 @@ async fn expect_patch(server: &mut Server, reason: &str) -> Exchange {
     request
 }
 
+async fn answer_with_daemon_sets(server: &mut Server, pods: &[Value]) {
+    let daemon_set = |pod| json!({"metadata": {"name": "heddle", "namespace": "heddle"}, "spec": {"template": {"spec": pod}}});
+    let items: Vec<_> = pods.iter().map(daemon_set).collect();
+    server
+        .request()
+        .await
+        .json(&json!({"metadata": {"resourceVersion": "1"}, "items": items}));
+}
+
 fn accept(request: Exchange, version: u64) {
     request.json(&json!({"metadata": {"resourceVersion": version.to_string()}}));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_exit_waits_for_the_last_condition_for_a_second_at_most() {
-    let mut daemon = Daemon::start(&[&Reporter], ("False", UP));
+    let mut daemon = Daemon::start(("False", UP));
     daemon.expect_silence().await;
     let start = Instant::now();
-    let patch = expect_patch(&mut daemon.server, "HeddleIsStopped");
+    let patch = async {
+        answer_with_daemon_sets(
+            &mut daemon.server,
+            &[json!({"nodeSelector": {"other": "nodes"}})],
+        )
+        .await;
+        expect_patch(&mut daemon.server, "HeddleIsStopped").await
+    };
     let ((), _unanswered) = tokio::join!(daemon.context.exit(Exit::Stop), patch);
     assert!((EXIT_TIMEOUT..2 * EXIT_TIMEOUT).contains(&start.elapsed()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exit_that_changes_nothing_is_not_delayed() {
-    let with_policies: &[&dyn Feature] = &[&Reporter];
-    for (features, exit) in [(with_policies, Exit::Reload), (&[], Exit::Stop)] {
-        let mut daemon = Daemon::start(features, ("False", UP));
+async fn a_rollout_and_a_removal_leave_the_condition() {
+    for pods in [vec![json!({})], vec![]] {
+        let mut daemon = Daemon::start(("False", UP));
         daemon.expect_silence().await;
-        let start = Instant::now();
-        daemon.context.exit(exit).await;
-        assert_eq!(start.elapsed(), Duration::ZERO);
+        let answer = answer_with_daemon_sets(&mut daemon.server, &pods);
+        tokio::join!(daemon.context.exit(Exit::Stop), answer);
         assert!(daemon.server.request_within(PAUSE).await.is_none());
     }
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reload_is_not_delayed() {
+    let mut daemon = Daemon::start(("False", UP));
+    daemon.expect_silence().await;
+    let start = Instant::now();
+    daemon.context.exit(Exit::Reload).await;
+    assert_eq!(start.elapsed(), Duration::ZERO);
+    assert!(daemon.server.request_within(PAUSE).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_daemon_corrects_a_late_write_of_its_predecessor() {
-    let mut daemon = Daemon::start(&[&Reporter], ("True", STOPPED));
+    let mut daemon = Daemon::start(("True", STOPPED));
     accept(expect_patch(&mut daemon.server, "HeddleIsUp").await, 5);
     daemon.report(("True", STOPPED), 4);
     daemon.expect_silence().await;
@@ -129,7 +155,7 @@ async fn a_new_daemon_corrects_a_late_write_of_its_predecessor() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_write_is_not_published_as_a_problem() {
-    let mut daemon = Daemon::start(&[&Reporter], ("True", STOPPED));
+    let mut daemon = Daemon::start(("True", STOPPED));
     expect_patch(&mut daemon.server, "HeddleIsUp")
         .await
         .refuse(403);

@@ -1,0 +1,53 @@
+//! The network configurations that a runtime reads. It uses the one whose name sorts first (libcni, `ConfFiles`).
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use cni::files;
+use serde_json::Value;
+
+/// The extensions of network configurations.
+const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
+
+/// The files that runtimes read, in no particular order. A directory that does not exist has none.
+pub fn paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if has_extension(&path) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// Whether the pods of the daemon's conflist reach each other through the gateway.
+pub fn routes_via_gateway(conflist: &Value) -> bool {
+    let bridge = &conflist["plugins"][0];
+    bridge["subnetViaGateway"] == true || bridge["policySocket"].is_string()
+}
+
+/// The entries of a list, or the configuration of a single plugin.
+pub fn plugins(configuration: &Value) -> impl Iterator<Item = &Value> {
+    match configuration["plugins"].as_array() {
+        Some(list) => list.iter(),
+        None => std::slice::from_ref(configuration).iter(),
+    }
+}
+
+/// The content of a network configuration, or `null` if it is missing, unreadable or malformed.
+pub fn read(path: &Path) -> Value {
+    let text = files::read(path).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// Whether the file has one of the [`EXTENSIONS`].
+fn has_extension(path: &Path) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
+}

@@ -1,0 +1,77 @@
+//! The bridge of the pods, which the plugin creates, and which outlasts a reset of the node.
+
+use cni::identity;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use netlink::{Handle, Link, link};
+use node_api::Problem;
+use node_api::names::BRIDGE_ALIAS;
+use node_host::is_pod_port;
+
+/// The number of pods that a message lists.
+const LISTED_PODS: usize = 5;
+
+/// The subnets of the gateway addresses, if our plugin has created the bridge.
+pub(super) fn subnets(name: &str) -> netlink::Result<Vec<IpNetwork>> {
+    let mut handle = Handle::new()?;
+    let Some(bridge) = handle
+        .link(name)?
+        .filter(|link| link.alias.as_deref() == Some(BRIDGE_ALIAS))
+    else {
+        return Ok(Vec::new());
+    };
+    let subnet_of_gateway = |address: IpNetwork| {
+        let subnet = IpNetwork::new(address.network(), address.prefix()).ok()?;
+        (node_api::gateway(subnet) == address.ip()).then_some(subnet)
+    };
+    let addresses = handle.addresses(Some(bridge.index))?;
+    Ok(addresses
+        .iter()
+        .filter_map(|address| subnet_of_gateway(address.network))
+        .collect())
+}
+
+pub(super) fn has_pods(name: &str) -> netlink::Result<bool> {
+    let mut handle = Handle::new()?;
+    let Some(bridge) = handle.link(name)? else {
+        return Ok(false);
+    };
+    Ok(handle
+        .links()?
+        .iter()
+        .any(|link| is_pod_port(link, bridge.index)))
+}
+
+/// Deletes the bridge with its old gateway address, unless it has pods. The plugin creates a new one.
+pub(super) fn delete(name: &str, old: &[IpNetwork], new: &[IpNetwork]) -> Result<(), Problem> {
+    let mut handle = Handle::new()?;
+    let Some(bridge) = handle.link(name)? else {
+        return Ok(());
+    };
+    let links = handle.links()?;
+    let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
+    let pods: Vec<String> = ports.map(pod_name).collect();
+    if !pods.is_empty() {
+        let cause = format!(
+            "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
+            old.iter().join(", "),
+            new.iter().join(", "),
+            pods.len(),
+            pods.iter().take(LISTED_PODS).join(", ")
+        );
+        let remedy = "delete these pods, on Kubernetes also those of DaemonSets, which draining leaves; `heddle pods` shows their names. New pods wait until then";
+        return Err(Problem::new("conflist", cause).with_remedy(remedy));
+    }
+    match handle.execute(vec![link::delete(bridge.index)]) {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The container id in the alias of the host end of a veth pair, or else the name of that link.
+fn pod_name(host_end: &Link) -> String {
+    match host_end.alias.as_deref().and_then(identity::parse_label) {
+        Some((_, attachment)) => attachment.container_id,
+        None => host_end.name.clone(),
+    }
+}

@@ -1,0 +1,198 @@
+//! Finds what another pod network has left on a node of Kubernetes. It is not ours to delete, so each
+//! finding names the command that does.
+
+use ipnetwork::IpNetwork;
+use netlink::route::MAIN_TABLE;
+use netlink::{Handle, RouteFilter};
+use node_api::config::Config;
+use node_api::names::PROTOCOL;
+use node_api::{Problem, Severity, contains};
+use node_host::conflists;
+
+use crate::membership::Membership;
+
+/// The starts of the names of links that only other pod networks create.
+const LINKS: [&str; 7] = [
+    "cni0",
+    "flannel",
+    "vxlan.calico",
+    "vxlan-v6.calico",
+    "cilium_host",
+    "kube-bridge",
+    "weave",
+];
+/// The routing protocols of Calico: BIRD and Felix.
+const CALICO_PROTOCOLS: [u8; 2] = [12, 80];
+/// The plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
+const PLUGINS: [&str; 8] = [
+    "antrea",
+    "bridge",
+    "calico",
+    "cilium-cni",
+    "flannel",
+    "kube-ovn",
+    "ptp",
+    "weave-net",
+];
+/// The metric of the kernel's route to an IPv6 subnet. That for IPv4 is 0.
+const IPV6_SUBNET_METRIC: u32 = 256;
+
+/// The conflist of another network, if the runtime prefers it to ours. During a migration, it should.
+pub(super) fn preceding_conflist(config: &Config) -> Option<Problem> {
+    // If the directory is unusable, so is our conflist, which is reported.
+    let first = conflists::paths(&config.cni_conf_dir)
+        .ok()?
+        .into_iter()
+        .min()?;
+    if first >= config.conflist_path() || !config.previous_devices.is_empty() {
+        return None;
+    }
+    let content = conflists::read(&first);
+    let plugin = conflists::plugins(&content).next()?["type"].as_str()?;
+    let file = first.display();
+    PLUGINS.contains(&plugin).then(|| {
+        let cause = format!(
+            "its name sorts first, so the runtime starts pods with {plugin} instead of Heddle"
+        );
+        Problem::new(&file, cause)
+            .with_remedy(format!("run `mv {file} {file}.disabled` on this node"))
+    })
+}
+
+/// Another program's route in the main table.
+#[derive(Debug)]
+pub(super) struct ForeignRoute {
+    destination: IpNetwork,
+    metric: u32,
+    protocol: Option<u8>,
+    /// `None` for a route that rejects packets.
+    link: Option<String>,
+}
+
+/// The routes of other programs into the cluster CIDRs, except through the bridge and `previous_devices`.
+pub(super) fn routes(config: &Config) -> netlink::Result<Vec<ForeignRoute>> {
+    let is_relevant = |destination: IpNetwork, protocol: Option<u8>| {
+        protocol != Some(PROTOCOL)
+            && config
+                .cluster_cidrs
+                .iter()
+                .any(|range| contains(*range, destination))
+    };
+    let mut handle = Handle::new()?;
+    let mut found = Vec::new();
+    let main = RouteFilter {
+        table: Some(MAIN_TABLE),
+        ..RouteFilter::default()
+    };
+    for route in handle.routes(main)? {
+        if is_relevant(route.dst, route.protocol)
+            && let Some(index) = route.dev
+            && let Some(link) = handle.link_by_index(index)?
+            && !is_expected(&link.name, config)
+        {
+            found.push(ForeignRoute {
+                destination: route.dst,
+                metric: route.priority.unwrap_or_default(),
+                protocol: route.protocol,
+                link: Some(link.name),
+            });
+        }
+    }
+    for route in handle.reject_routes()? {
+        if route.table == MAIN_TABLE && is_relevant(route.dst, Some(route.protocol)) {
+            found.push(ForeignRoute {
+                destination: route.dst,
+                metric: route.priority,
+                protocol: Some(route.protocol),
+                link: None,
+            });
+        }
+    }
+    Ok(found)
+}
+
+/// The kernel adds routes for the addresses of our own links.
+fn is_expected(link: &str, config: &Config) -> bool {
+    link == config.bridge
+        || link.contains(".heddle")
+        || config.previous_devices.iter().any(|name| name == link)
+}
+
+impl ForeignRoute {
+    /// Whose packets the route takes; `None` if nobody's. The node is not ready if its own pods are
+    /// affected, or if the route is a leftover. Other routes, such as a VPN's, may exist on all nodes, which
+    /// must not all become unready when a new node gets that range.
+    pub fn effect(&self, membership: &Membership) -> Option<(Severity, Problem)> {
+        let is_leftover = self.leftover_link().is_some()
+            || self
+                .protocol
+                .is_some_and(|number| CALICO_PROTOCOLS.contains(&number));
+        let severity = |is_fatal| {
+            if is_fatal {
+                Severity::Error
+            } else {
+                Severity::Warning
+            }
+        };
+        if membership
+            .own_cidrs
+            .iter()
+            .any(|cidr| self.hides_bridge(*cidr))
+        {
+            let is_for_one_address = self.destination == IpNetwork::from(self.destination.ip());
+            return Some((
+                severity(is_leftover || !is_for_one_address),
+                self.problem("this node"),
+            ));
+        }
+        let peer = membership
+            .nodes
+            .iter()
+            .find(|node| node.pod_cidrs.iter().any(|cidr| self.diverts(*cidr)))?;
+        Some((severity(is_leftover), self.problem(&peer.name)))
+    }
+
+    fn hides_bridge(&self, cidr: IpNetwork) -> bool {
+        let metric_of_bridge = if cidr.is_ipv4() {
+            0
+        } else {
+            IPV6_SUBNET_METRIC
+        };
+        contains(cidr, self.destination)
+            && (self.destination != cidr || self.metric <= metric_of_bridge)
+    }
+
+    /// A route to the whole CIDR of a peer may be the right one, from a routing daemon.
+    fn diverts(&self, cidr: IpNetwork) -> bool {
+        contains(cidr, self.destination)
+            && (self.destination != cidr || self.leftover_link().is_some())
+    }
+
+    fn leftover_link(&self) -> Option<&str> {
+        self.link
+            .as_deref()
+            .filter(|name| LINKS.iter().any(|start| name.starts_with(start)))
+    }
+
+    fn problem(&self, node: &str) -> Problem {
+        let route = match &self.link {
+            Some(link) => format!("{} dev {link}", self.destination),
+            None => format!(
+                "{} proto {}",
+                self.destination,
+                self.protocol.unwrap_or_default()
+            ),
+        };
+        let command = match self.leftover_link() {
+            Some(link) => format!("ip link delete {link}"),
+            None => format!("ip route delete {route}"),
+        };
+        Problem::new(
+            format!("route {route}"),
+            format!("another program's route takes the packets for pods of {node}"),
+        )
+        .with_remedy(format!(
+            "if an earlier pod network has left it, run `{command}` on this node"
+        ))
+    }
+}

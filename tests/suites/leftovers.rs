@@ -1,0 +1,193 @@
+//! Nodes of Kubernetes that are not clean: pods work, or the node names the cause and a remedy that works.
+use anyhow::{Context, ensure};
+use lab::inspect::{ruleset, sh};
+use lab::kubernetes::{FakeApiServer, FakeObjects, new_node};
+use lab::overlay::{Cluster, NEEDS, NODES};
+use lab::probe::{TcpEcho, exchange, ping};
+use lab::{Case, Need, Result, cases, wait};
+use serde_json::json;
+
+use crate::host::publishing_pod;
+
+pub fn cases() -> Vec<Case> {
+    cases![
+        NEEDS;
+        those_of_flannel_are_named,
+        those_of_calico_are_named,
+        those_of_cilium_are_named,
+        neighbours_and_later_routes_leave_the_node_ready,
+        own_objects_do_not_hinder_other_pod_cidrs,
+        missing_pod_cidr_is_in_the_condition,
+        later_service_of_ipvs_is_exempt_from_host_ports,
+        services_work_without_br_netfilter: [Need::Program("iptables")],
+    ]
+}
+
+/// `script` has run on n1 before the daemons start.
+fn started_after(script: &str) -> Result<(Cluster, FakeApiServer)> {
+    let (mut cluster, server) = Cluster::on_kubernetes("", &FakeObjects::default(), |_| ())?;
+    sh(cluster.members[0].node.space(), script)?;
+    cluster.start()?;
+    Ok((cluster, server))
+}
+
+fn expect_condition(server: &FakeApiServer, status: &str, text: &str) -> Result {
+    wait::until(wait::TIMEOUT, text, || {
+        let condition = server.patched_condition("n1");
+        ensure!(
+            condition["status"] == status && condition["message"].to_string().contains(text),
+            "{condition}"
+        );
+        Ok(())
+    })
+}
+
+fn expect_connected_pods(cluster: &Cluster) -> Result {
+    cluster.ready()?;
+    let pods = cluster.pods()?;
+    for address in pods.iter().flat_map(|pod| &pod.addresses) {
+        ping(pods[0].pod.space(), *address)?;
+    }
+    Ok(())
+}
+
+/// n1 is unready until each of the `commands`, which its status names, has run.
+fn expect_remedies(leftovers: &str, commands: &[&str]) -> Result {
+    let (cluster, server) = started_after(leftovers)?;
+    let member = &cluster.members[0];
+    expect_condition(&server, "True", commands[0])?;
+    for command in commands {
+        member.wait_for(command, |status| {
+            status["ready"] == false
+                && status["problems"]
+                    .to_string()
+                    .contains(&format!("`{command}`"))
+        })?;
+        sh(member.node.space(), command)?;
+    }
+    expect_condition(&server, "False", "")?;
+    expect_connected_pods(&cluster)
+}
+
+fn those_of_flannel_are_named() -> Result {
+    expect_remedies(
+        "ip link add cni0 up type bridge; ip address add 10.32.2.1/24 dev cni0
+         ip link add flannel.1 up type vxlan id 1 dstport 8472 dev eth0 nolearning",
+        &["ip link delete flannel.1", "ip link delete cni0"],
+    )
+}
+
+fn those_of_calico_are_named() -> Result {
+    expect_remedies(
+        "ip route add blackhole 10.32.1.0/26 proto bird; ip route add 10.32.3.0/26 via 192.0.1.12 proto bird
+         ip route add blackhole 10.32.99.0/26 proto bird",
+        &["ip route delete 10.32.3.0/26 dev eth0", "ip route delete 10.32.1.0/26 proto 12"],
+    )
+}
+
+/// Its VXLAN device holds our port, and may stay.
+fn those_of_cilium_are_named() -> Result {
+    let file = "/etc/cni/net.d/05-cilium.conflist";
+    let conflist = json!({"name": "cilium", "plugins": [{"type": "cilium-cni"}]});
+    let script = format!(
+        "echo '{conflist}' >{file}; ip link add cilium_vxlan up type vxlan external dstport 8472
+         ip link add cilium_host up type veth peer name cilium_net; ip link set cilium_net up
+         ip address add 10.32.1.193/32 dev cilium_host; ip route add 10.32.1.0/24 via 10.32.1.193 dev cilium_host"
+    );
+    expect_remedies(
+        &script,
+        &[
+            "ip link delete cilium_host",
+            &format!("mv {file} {file}.disabled"),
+        ],
+    )
+}
+
+fn neighbours_and_later_routes_leave_the_node_ready() -> Result {
+    let (mut cluster, _server) = started_after(
+        r#"echo '{"type": "multus-shim"}' >/etc/cni/net.d/00-multus.conf
+           ip route add blackhole 10.32.1.0/24 metric 32 proto bird"#,
+    )?;
+    cluster.ready()?;
+    let member = &mut cluster.members[0];
+    sh(
+        member.node.space(),
+        "ip route add 10.32.77.0/24 via 192.0.1.1; ip route add 10.32.2.128/25 via 192.0.1.1",
+    )?;
+    member.wait_for("the warning", |status| {
+        status["warnings"].to_string().contains("10.32.2.128/25")
+    })?;
+    member.stop(false)?;
+    member.start()?;
+    expect_connected_pods(&cluster)
+}
+
+/// n1 is reset as by k3s' scripts, the others as kubeadm advises. Each then gets the CIDRs of the next one.
+fn own_objects_do_not_hinder_other_pod_cidrs() -> Result {
+    let (mut cluster, server) = started_after("true")?;
+    cluster.ready()?;
+    let deleted = ["/var/lib/cni/*", "/etc/cni/net.d", "/etc/cni/net.d"];
+    for (member, files) in cluster.members.iter_mut().zip(deleted) {
+        let old = publishing_pod(member, "old", 443)?;
+        member.stop(true)?;
+        sh(
+            old.pod.space(),
+            &format!("ip link delete eth0; rm -r {files}"),
+        )?;
+    }
+    let nodes =
+        NODES.map(|(name, endpoints, number)| new_node(name, &endpoints.join(","), number % 3 + 1));
+    server.update_nodes(nodes.into());
+    cluster.start()?;
+    expect_connected_pods(&cluster)?;
+    cluster
+        .members
+        .iter()
+        .try_for_each(|member| publishing_pod(member, "new", 443).map(drop))
+}
+
+fn missing_pod_cidr_is_in_the_condition() -> Result {
+    let (mut cluster, server) =
+        Cluster::on_kubernetes("", &FakeObjects::default(), |node| node["spec"] = json!({}))?;
+    cluster.members[0].start()?;
+    expect_condition(&server, "True", "--allocate-node-cidrs")
+}
+
+fn later_service_of_ipvs_is_exempt_from_host_ports() -> Result {
+    let (cluster, _server) = started_after("true")?;
+    cluster.ready()?;
+    let _pod = publishing_pod(&cluster.members[0], "ingress", 443)?;
+    let node = cluster.members[0].node.space();
+    for (script, is_exempt) in [
+        (
+            "ip link add kube-ipvs0 type bridge; ip address add 10.96.0.7/32 dev kube-ipvs0",
+            true,
+        ),
+        ("ip link delete kube-ipvs0", false),
+    ] {
+        sh(node, script)?;
+        wait::until(wait::TIMEOUT, script, || {
+            ensure!(ruleset(node)?.contains("10.96.0.7 . tcp . 443") == is_exempt);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn services_work_without_br_netfilter() -> Result {
+    let (cluster, _server) = started_after("sysctl -qew net.bridge.bridge-nf-call-iptables=0")?;
+    cluster.ready()?;
+    let member = &cluster.members[0];
+    let (client, backend) = (member.add_pod("client")?, member.add_pod("backend")?);
+    let _echo = TcpEcho::start(backend.pod.space(), "0.0.0.0:80".parse()?)?;
+    let rules = format!(
+        "iptables -t nat -N KUBE-SERVICES; iptables -t nat -A PREROUTING -j KUBE-SERVICES
+         iptables -t nat -A KUBE-SERVICES -d 10.96.0.10 -j DNAT --to {}",
+        backend.addresses[0]
+    );
+    sh(member.node.space(), &rules)?;
+    exchange(client.pod.space(), "10.96.0.10:80".parse()?, b"hello").context("the Service")?;
+    let findings = member.heddle("doctor").output()?.stdout;
+    ensure!(!findings.contains("cannot reach a Service"), "{findings}");
+    Ok(())
+}
