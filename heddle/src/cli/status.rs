@@ -147,6 +147,15 @@ fn facts(status: &Status) -> Vec<Line> {
     if let Some(services) = &status.services {
         lines.push(("services", services.to_string()));
     }
+    if let Some(fast_path) = &status.fast_path
+        && fast_path.problem.is_none()
+    {
+        let counts = format!(
+            "{} pods, {} connections, {} packets",
+            fast_path.links, fast_path.connections, fast_path.packets
+        );
+        lines.push(("fast path", counts));
+    }
     lines
 }
 
@@ -170,14 +179,9 @@ fn internals(status: &Status) -> Vec<Line> {
         ),
     ];
     if let Some(fast_path) = &status.fast_path {
-        let state = match &fast_path.problem {
-            Some(problem) => format!("not available: {problem}"),
-            None => format!(
-                "{} pods, {} connections, {} packets",
-                fast_path.links, fast_path.connections, fast_path.packets
-            ),
-        };
-        lines.push(("fast path", state));
+        if let Some(problem) = &fast_path.problem {
+            lines.push(("fast path", format!("not available: {problem}")));
+        }
         for obstacle in &fast_path.obstacles {
             lines.push(("slow path", obstacle.clone()));
         }
