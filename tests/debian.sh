@@ -17,6 +17,8 @@ create_root() {
     fi
     rm -rf "$root"
     cp -a "$cache/$1" "$root"
+    # It downloads from the same proxy or snapshot as the host.
+    apt-config dump Acquire::http Acquire::Check-Valid-Until >"$root/etc/apt/apt.conf.d/host"
 }
 
 # Runs a command in the system: `isolated`, as in a container, with its own PID and network namespaces and a root directory
