@@ -5,15 +5,11 @@
 set -eu
 as_root=$(dirname "$0")/as-root.sh
 
-# A user namespace may exist without these rights, as on Ubuntu 24.04.
-can_create_a_node() {
-    "$@" unshare --net --mount sh -c 'mount -t tmpfs lab /run && mount -t sysfs lab /sys' 2>/dev/null
-}
-
 user_namespace_suffices() {
     # A node in a user namespace does not see the host's files in these directories.
     case $(realpath -m "${CARGO_TARGET_DIR:-target}") in /opt/* | /var/lib/*) return 1 ;; esac
-    [ "$(id -u)" != 0 ] && can_create_a_node unshare --user --map-root-user
+    # A user namespace may exist without the right to mount, as on Ubuntu 24.04.
+    [ "$(id -u)" != 0 ] && unshare --user --map-root-user --net --mount mount -t sysfs lab /sys 2>/dev/null
 }
 
 has_net_admin() {
@@ -25,7 +21,8 @@ require_root() {
     if [ "$(id -u)" != 0 ] && ! { command -v sudo >/dev/null && "$as_root" true; }; then
         fail "which needs root here: run it as root, or as a user who may use sudo"
     fi
-    if ! has_net_admin || ! can_create_a_node "$as_root"; then
+    # In a chroot, unshare cannot change the propagation of mounts.
+    if ! has_net_admin || ! "$as_root" unshare --net --mount --propagation unchanged true 2>/dev/null; then
         fail "which needs CAP_SYS_ADMIN and CAP_NET_ADMIN: start this container with --privileged"
     fi
 }
