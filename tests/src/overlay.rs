@@ -18,7 +18,14 @@ use crate::busy::BusyConnection;
 use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
 
 /// The requirements of every case with a daemon.
-pub const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Heddle, Need::Link("vxlan")];
+pub const NEEDS: [Need; 6] = [
+    Need::HeddleCni,
+    Need::Heddle,
+    Need::Link("vxlan"),
+    Need::Program("ip"),
+    Need::Program("nft"),
+    Need::Program("sysctl"),
+];
 /// The cluster CIDRs of the lab.
 pub const CLUSTER: [&str; 2] = ["10.32.0.0/16", "fd32::/48"];
 /// The path of `heddle` on a node.

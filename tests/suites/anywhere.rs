@@ -12,7 +12,7 @@ pub use self::public_addresses::{expect_connectivity, sites_are_connected};
 
 pub fn cases() -> Vec<Case> {
     cases![
-        [NEEDS, nat::NEEDS].concat();
+        [&NEEDS[..], &nat::NEEDS].concat();
         electors::seat_follows_the_node_and_not_its_address,
         electors::lost_elector_is_replaced_and_returns,
         electors::nodes_choose_three_until_the_operator_does,

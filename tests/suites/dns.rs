@@ -23,16 +23,15 @@ use self::resolvers::dig_glibc_and_musl_get_correct_answers;
 use self::testbed::{OUTSIDE, ROUTER, Testbed, WEB, failure, replace_file, wait_for_answer};
 
 pub fn cases() -> Vec<Case> {
-    let [plugins, daemon, vxlan] = NEEDS;
     let mut cases = cases![
-        [plugins, daemon, vxlan, Need::Program("nft"), Need::Program("ip")];
+        NEEDS;
         other_names_are_resolved_as_on_the_host,
         outsiders_and_bad_clients_affect_nobody,
         no_query_fails_during_restarts_and_reloads,
         server_coexists_with_others_and_leaves_nothing_behind,
     ];
     cases.extend(cases![
-        [plugins, daemon, vxlan, Need::Program("dig"), Need::Program("musl-gcc")];
+        NEEDS.into_iter().chain([Need::Program("dig"), Need::Program("musl-gcc")]);
         dig_glibc_and_musl_get_correct_answers,
     ]);
     cases

@@ -32,6 +32,15 @@ pub fn condition_reports_an_unavailable_network() -> Result {
         };
         let node = cluster.kubernetes.worker("n3").node().space();
         expect_condition("NetworkUnavailable", "False")?;
+        // containerd calls STATUS since version 2.
+        let runtime = cluster
+            .kubectl()
+            .run("get node n3 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}")?;
+        let ready = if runtime.starts_with("containerd://1.") {
+            "True"
+        } else {
+            "False"
+        };
         // A running daemon would create its device again before the other one exists.
         sh(
             node,
@@ -42,7 +51,7 @@ pub fn condition_reports_an_unavailable_network() -> Result {
               ip link add foreign up type vxlan id 1 dstport 8472",
         )?;
         let reported = expect_condition("NetworkUnavailable", "True")
-            .and_then(|()| expect_condition("Ready", "False"));
+            .and_then(|()| expect_condition("Ready", ready));
         sh(node, "ip link delete foreign")?;
         reported?;
         expect_condition("NetworkUnavailable", "False")?;

@@ -1,4 +1,5 @@
 //! The commands in documents name existing targets, tests, subcommands and options.
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -16,9 +17,12 @@ static MANIFESTS: LazyLock<String> = LazyLock::new(|| tree::read_all("", "toml")
 #[test]
 fn commands_in_documents_are_valid() {
     let mut invalid = Vec::new();
+    // Many pages have the same commands, and a check may run a program.
+    let mut checked = HashSet::new();
     for (path, document) in documents() {
         for code in document.code {
-            if let Err(error) = check_line(&code) {
+            let is_new = checked.insert(code.clone());
+            if is_new && let Err(error) = check_line(&code) {
                 invalid.push(format!("{}: `{code}`: {error:#}", path.display()));
             }
         }
