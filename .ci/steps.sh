@@ -38,8 +38,9 @@ step() {
 }
 
 # Usage: skips LOG: a line `skipped: ...` for each check that could not run. Slow cases have other steps.
+# A virtual machine prints colours.
 skips() {
-    sed -E '/ ignored \(slow\)$/d; s/^([0-9.]+: )?test ([^ ]+) +\.\.\. ignored \((.*)\)$/\1skipped: \2: \3/' "$1" |
+    sed -E 's/\x1b\[[0-9;]*m//g; / ignored \(slow\)$/d; s/^([0-9.]+: )?test ([^ ]+) +\.\.\. ignored \((.*)\)$/\1skipped: \2: \3/' "$1" |
         grep -E '^([0-9.]+: )?skipped: '
 }
 

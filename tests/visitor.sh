@@ -50,7 +50,7 @@ sid() {
     # A chroot has no user namespaces, so this demo uses sudo.
     as_visitor chroot "make demo"
     as_visitor isolated "setpriv --no-new-privs make demo"
-    as_visitor chroot "cargo test --no-fail-fast --quiet"
+    as_visitor chroot "cargo test --no-fail-fast -- --quiet"
     as_visitor chroot "make test"
     rm -rf "$root"
     echo "fresh: README's commands work for an ordinary user of a bare Debian sid"
