@@ -45,10 +45,13 @@ fn sign(shell: &Shell, package: &Path, key: &str) -> Result {
         .lines()
         .find_map(|line| line.strip_prefix("fpr:"))
         .context("it has no secret key")?;
+    // Debian 12's rpm expects /usr/bin/gpg2, and does not search the PATH.
+    let gpg = shell.run(command("sh").args(["-c", "command -v gpg"]))?;
+    let program = format!("__gpg {}", gpg.trim());
     let name = format!("_gpg_name {}", fingerprint.trim_matches(':'));
     shell.run(
         command("rpmsign")
-            .args(["--define", &name, "--addsign"])
+            .args(["--define", &program, "--define", &name, "--addsign"])
             .arg(package),
     )?;
     let public = shell.run(command("gpg").args(["--export", "--armor"]))?;
