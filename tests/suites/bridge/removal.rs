@@ -78,16 +78,16 @@ pub fn number_of_waiting_processes_is_bounded() -> Result {
     Ok(())
 }
 
-/// `timeout` waits only for its own child. A shell with the name of a program stands for that program.
+/// `flock` waits only for its own child. A shell with the name of a program stands for that program.
 pub fn del_leaves_no_zombie() -> Result {
     // A second process leaves its lock file, and as a zombie its name.
     const SCRIPT: &str = "/opt/cni/bin/bridge; ls /run/heddle-cni; cat /proc/[0-9]*/comm; true";
     let conf = conf::bridge(json!({}));
     for (ancestors, is_collected) in [
-        ("timeout 60 /run/containerd /run/del", false),
+        ("flock /run/del /run/containerd /run/del", false),
         ("/run/containerd /run/del", false),
         (
-            "/run/systemd -c 'timeout 60 /run/containerd /run/del; true'",
+            "/run/systemd -c 'flock /run/del /run/containerd /run/del; true'",
             false,
         ),
         ("/run/systemd -c '/run/containerd /run/del; true'", true),
