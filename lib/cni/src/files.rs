@@ -291,9 +291,9 @@ mod tests {
         symlink(&target, &link).unwrap();
         assert!(reject_foreign_links(&link.join("does/not/exist")).is_ok());
         // Only root can change the owner of a link.
-        if lchown(&link, Some(1000), None).is_ok() {
+        if lchown(&link, Some(60_123), None).is_ok() {
             let error = reject_foreign_links(&link.join("does/not/exist")).unwrap_err();
-            assert!(error.to_string().contains("user 1000"), "{error}");
+            assert!(error.to_string().contains("user 60123"), "{error}");
         }
         assert!(reject_foreign_links(&target).is_ok());
     }

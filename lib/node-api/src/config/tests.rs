@@ -25,6 +25,8 @@ fn readable_file_with_secrets_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("heddle.toml");
     let exposed = |text: &str, mode| {
+        // Only root could write to a read-only file.
+        cni::files::remove(&file).unwrap();
         std::fs::write(&file, text).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         Config::load(&file, json!({}), Vec::new).unwrap().exposed
