@@ -106,7 +106,8 @@ fn those_of_cilium_are_named() -> Result {
 fn neighbours_and_later_routes_leave_the_node_ready() -> Result {
     let (mut cluster, _server) = started_after(
         r#"echo '{"type": "multus-shim"}' >/etc/cni/net.d/00-multus.conf
-           ip route add blackhole 10.32.1.0/24 metric 32 proto bird"#,
+           ip route add blackhole 10.32.1.0/24 metric 32 proto bird
+           ip route add 10.32.2.77/32 via 192.0.1.12 metric 32 proto bird"#,
     )?;
     cluster.ready()?;
     let member = &mut cluster.members[0];

@@ -123,10 +123,13 @@ impl ForeignRoute {
     /// affected, or if the route is a leftover. Other routes, such as a VPN's, may exist on all nodes, which
     /// must not all become unready when a new node gets that range.
     pub fn effect(&self, membership: &Membership) -> Option<(Severity, Problem)> {
-        let is_leftover = self.leftover_link().is_some()
-            || self
+        let is_for_one_address = self.destination == IpNetwork::from(self.destination.ip());
+        // Calico routes blocks. A route to one pod is rather from a BIRD of the operator.
+        let is_calico_block = !is_for_one_address
+            && self
                 .protocol
                 .is_some_and(|number| CALICO_PROTOCOLS.contains(&number));
+        let is_leftover = is_calico_block || self.leftover_link().is_some();
         let severity = |is_fatal| {
             if is_fatal {
                 Severity::Error
@@ -139,7 +142,6 @@ impl ForeignRoute {
             .iter()
             .any(|cidr| self.hides_bridge(*cidr))
         {
-            let is_for_one_address = self.destination == IpNetwork::from(self.destination.ip());
             return Some((
                 severity(is_leftover || !is_for_one_address),
                 self.problem("this node"),
