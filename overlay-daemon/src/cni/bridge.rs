@@ -36,10 +36,7 @@ pub(super) fn has_pods(name: &str) -> netlink::Result<bool> {
     let Some(bridge) = handle.link(name)? else {
         return Ok(false);
     };
-    Ok(handle
-        .links()?
-        .iter()
-        .any(|link| is_pod_port(link, bridge.index)))
+    Ok(!pod_names(&mut handle, &bridge)?.is_empty())
 }
 
 /// Deletes the bridge with its old gateway address, unless it has pods. The plugin creates a new one.
@@ -48,9 +45,7 @@ pub(super) fn delete(name: &str, old: &[IpNetwork], new: &[IpNetwork]) -> Result
     let Some(bridge) = handle.link(name)? else {
         return Ok(());
     };
-    let links = handle.links()?;
-    let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
-    let pods: Vec<String> = ports.map(pod_name).collect();
+    let pods = pod_names(&mut handle, &bridge)?;
     if !pods.is_empty() {
         let cause = format!(
             "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
@@ -66,6 +61,12 @@ pub(super) fn delete(name: &str, old: &[IpNetwork], new: &[IpNetwork]) -> Result
         Err(error) if !error.is_not_found() => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+fn pod_names(handle: &mut Handle, bridge: &Link) -> netlink::Result<Vec<String>> {
+    let links = handle.links()?;
+    let ports = links.iter().filter(|link| is_pod_port(link, bridge.index));
+    Ok(ports.map(pod_name).collect())
 }
 
 /// The container id in the alias of the host end of a veth pair, or else the name of that link.
