@@ -1,7 +1,7 @@
 //! `heddle doctor`: checks the node for known causes of lost pod connectivity.
 //!
-//! Each check is a function in a module of its own. It reads what it needs from the [`Context`] and returns the
-//! [`NodeProblem`]s that it finds. To add a check, write the function and add it to [`CHECKS`].
+//! Each check is a function in a module of its own. It reads what it needs from the `Context` and returns the
+//! `NodeProblem`s that it finds. To add a check, write the function and add it to `CHECKS`.
 
 mod attachments;
 mod conflist;

@@ -143,7 +143,7 @@ fn choose_directories(options: &Options, runtime: FoundRuntime) -> Result<Direct
 /// The first plugin directory that contains `heddle-cni`, and the directory for configurations that belongs to it.
 ///
 /// # Errors
-/// If `heddle-cni` is not installed, or as [`directories`].
+/// If `heddle-cni` is not installed, or as `directories`.
 pub fn installed_plugins() -> Result<(PathBuf, PathBuf)> {
     let options = Options {
         with_conf: true,

@@ -366,7 +366,7 @@ impl Owner {
         self.evaluate_answers(now)
     }
 
-    /// Replaces the addresses of the electors. The electors themselves are the same: [`Answers`] identifies them by
+    /// Replaces the addresses of the electors. The electors themselves are the same: `Answers` identifies them by
     /// node name.
     pub fn set_electors(&mut self, electors: Vec<SocketAddr>) {
         self.answers.retain(&electors);
