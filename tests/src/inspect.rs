@@ -92,3 +92,11 @@ pub fn wait_for_final_addresses(space: &Space) -> Result {
         Ok(())
     })
 }
+
+/// The table `inet heddle` without what packets change: counters, and the sets of token buckets.
+pub fn overlay_table(space: &Space) -> Result<String> {
+    sh(
+        space,
+        "nft --stateless list table inet heddle | sed -E '/set (rates|refused|outside)[46]/,/^\t}/d'",
+    )
+}

@@ -100,15 +100,15 @@ pub fn flapping_uplink_recovers() -> Result {
 
 /// The daemon's kernel objects, without the names of devices, which change with the uplink, and the sets to which packets add elements.
 fn overlay_objects(node: &Node) -> Result<String> {
-    sh(
+    let objects = sh(
         node.space(),
         "bridge fdb show dev vxlan.heddle | sort\n\
          ip neighbour show dev vxlan.heddle nud permanent | sort\n\
          ip nexthop show protocol 176 | sed 's/ dev .*//' | sort\n\
          ip route show protocol 176 | sed 's/ dev .*//' | sort\n\
-         ip -6 route show protocol 176 | sed 's/ dev .*//' | sort\n\
-         nft --stateless list table inet heddle | sed '/set rates/,/^\t}/d'",
-    )
+         ip -6 route show protocol 176 | sed 's/ dev .*//' | sort",
+    )?;
+    Ok(objects + &lab::inspect::overlay_table(node.space())?)
 }
 
 /// Waits until the node has the same objects as before, and returns how long it took.

@@ -147,8 +147,20 @@ pub fn refusals_are_explained() -> Result {
         all.retain(|finding| {
             finding["verdict"] != "good" && checks.split('|').any(|check| finding["check"] == check)
         });
-        // A new VXLAN device counts the kernel's MLD reports as dropped.
-        all.retain(|finding| !finding["text"].to_string().starts_with("\"vxlan.heddle:"));
+        // A new VXLAN device drops the kernel's MLD reports, and a peer's first probe can arrive
+        // before its route and its entry in the guards.
+        for subject in [
+            "vxlan.heddle",
+            "reverse path filter",
+            "guard vxlan_source",
+            "guard uplink_source",
+        ] {
+            all.retain(|finding| {
+                !finding["text"]
+                    .to_string()
+                    .starts_with(&format!("\"{subject}:"))
+            });
+        }
         Ok(all.iter().map(Value::to_string).collect())
     };
     assert_eq!(

@@ -119,7 +119,7 @@ fn expect_repair(cluster: &Cluster, object: &str, fault: &str) -> Result {
 
 /// The daemon's kernel objects as text, without counters, timers and the sets to which packets add elements.
 fn overlay_objects(node: &Node) -> Result<String> {
-    sh(
+    let objects = sh(
         node.space(),
         "ip -o -d link show vxlan.heddle | cut -d ' ' -f 2-\n\
          ip -o address show dev vxlan.heddle scope global | cut -d ' ' -f 2- | sort\n\
@@ -127,9 +127,9 @@ fn overlay_objects(node: &Node) -> Result<String> {
          ip neighbour show dev vxlan.heddle nud permanent | sort\n\
          ip nexthop show protocol 176 | sort\n\
          ip route show protocol 176 | sort\n\
-         ip -6 route show protocol 176 | sort\n\
-         nft --stateless list table inet heddle | sed '/set rates/,/^\t}/d'",
-    )
+         ip -6 route show protocol 176 | sort",
+    )?;
+    Ok(objects + &lab::inspect::overlay_table(node.space())?)
 }
 
 /// The uplink goes down, is removed, and changes its MTU, MAC address and IP addresses.
