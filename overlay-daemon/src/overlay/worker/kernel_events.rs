@@ -23,6 +23,7 @@ const MAX_EXPECTED: usize = 128;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverlayLinks {
     pub uplink: Option<u32>,
+    pub bridge: Option<u32>,
     pub vxlan: [Option<u32>; 2],
     pub tunnels: [Option<u32>; 4],
 }
@@ -67,16 +68,17 @@ impl KernelEvents {
             }
             received.push(event);
         })?;
-        wakeup.has_host_changed |= received.iter().any(|event| concerns_host(*event));
+        wakeup.has_host_changed |= received.iter().any(|event| concerns_host(*event, links));
         wakeup.has_drift |= indicates_drift(expected, &received, links);
         Ok(())
     }
 }
 
 /// Whether an event can change what the host forwards, or which routing rules it needs. The link of a new pod causes no such event.
-fn concerns_host(event: Event) -> bool {
+fn concerns_host(event: Event, links: OverlayLinks) -> bool {
     match event {
         Event::Address(_) | Event::Forwarding(None) | Event::Rule => true,
+        Event::Forwarding(link) => link == links.bridge,
         Event::Route { protocol, .. } => protocol != PROTOCOL,
         _ => false,
     }
@@ -131,13 +133,21 @@ impl OverlayLinks {
 mod tests {
     use super::*;
 
+    const LINKS: OverlayLinks = OverlayLinks {
+        uplink: Some(2),
+        bridge: Some(4),
+        vxlan: [Some(3), None],
+        tunnels: [None; 4],
+    };
+
+    #[test]
+    fn forwarding_of_the_bridge_is_followed_but_not_that_of_pods() {
+        assert!(concerns_host(Event::Forwarding(Some(4)), LINKS));
+        assert!(!concerns_host(Event::Forwarding(Some(9)), LINKS));
+    }
+
     #[test]
     fn additional_and_missing_events_indicate_drift() {
-        let links = OverlayLinks {
-            uplink: Some(2),
-            vxlan: [Some(3), None],
-            tunnels: [None; 4],
-        };
         let (own, unrelated) = (Event::Neighbour(3), Event::Neighbour(9));
         let route = |only_link| Event::Route {
             protocol: 2,
@@ -153,7 +163,7 @@ mod tests {
             (&[own, route(Some(2))], true),
             (&[own, route(None)], true),
         ] {
-            let result = indicates_drift(vec![own], received, links);
+            let result = indicates_drift(vec![own], received, LINKS);
             assert_eq!(result, is_drift, "{received:?}");
         }
     }

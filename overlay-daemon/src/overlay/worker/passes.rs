@@ -66,6 +66,7 @@ pub(in crate::overlay) struct KernelHost {
     /// What the last pass did with objects that are not part of the desired state.
     stale: StaleObjects,
     vxlan_indices: [Option<u32>; 2],
+    bridge_index: Option<u32>,
     offloads: Offloads,
     reporter: Reporter,
 }
@@ -102,6 +103,7 @@ impl KernelHost {
             plan: None,
             stale: StaleObjects::Keep,
             vxlan_indices: [None; 2],
+            bridge_index: None,
             offloads: Offloads::default(),
             reporter: Reporter::new(state),
             config,
@@ -120,6 +122,7 @@ impl Host for KernelHost {
         let underlay = self.reporter.draft.underlay.as_ref();
         let links = OverlayLinks {
             uplink: underlay.map(|underlay| underlay.index),
+            bridge: self.bridge_index,
             vxlan: self.vxlan_indices,
             tunnels: self.encryptor.indices(),
         };
@@ -208,6 +211,7 @@ impl Host for KernelHost {
 impl KernelHost {
     /// Writes what depends on other programs: the rules in FORWARD, redirects, forwarding, and routing rules.
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
+        self.bridge_index = self.route.link(&self.config.bridge)?.map(|link| link.index);
         let count = self.forward.write(firewall);
         self.reporter.count_writes(NFTABLES, count);
         let ranges = firewall.routed_ranges();
