@@ -200,8 +200,14 @@ impl ProbeTable {
                 let mut all = peers.values();
                 all.any(|paths| endpoints(paths).contains(&Some(address)))
             };
+            let findings =
+                |table: &Self| table.unreachable_endpoints().len() + table.filtered().len();
+            let before = findings(self);
             self.endpoint_tests.retain(is_used);
             self.direct_paths.retain(is_used);
+            if findings(self) != before {
+                self.state_changes += 1;
+            }
         }
     }
 

@@ -159,9 +159,35 @@ fn filtered_path_is_removed_with_the_endpoint() {
         table.set_peers(&filtered, Instant::now());
         probe_direct_path(&mut table, 0..24, true, false);
         assert_eq!(table.filtered().len(), 1);
+        let before = table.state_changes;
         table.set_peers(&next, Instant::now());
         assert_eq!(table.filtered().len(), expected);
+        assert_eq!(table.state_changes > before, expected == 0);
     }
+}
+
+#[test]
+fn overlay_learns_that_an_unreachable_address_is_forgotten() {
+    let (silent, working) = ("fd00::9".parse().unwrap(), [192, 0, 2, 9].into());
+    let (mut table, mut peers, start) = (ProbeTable::default(), peers(&["a"]), Instant::now());
+    table.set_peers(&peers, start);
+    paths_of(&mut peers, "a").endpoint = Some(silent);
+    paths_of(&mut peers, "a").other_endpoint = Some(working);
+    table.set_peers(&peers, start);
+    for step in 0..200 {
+        for (address, datagram) in table.endpoint_tests.advance(start + STEP * step).0 {
+            if address == working {
+                table.endpoint_tests.record_reply(id_of(&datagram));
+            }
+        }
+    }
+    assert_eq!(*table.unreachable_endpoints(), [silent].into());
+
+    let before = table.state_changes;
+    paths_of(&mut peers, "a").endpoint = Some(working);
+    paths_of(&mut peers, "a").other_endpoint = None;
+    table.set_peers(&peers, start);
+    assert!(table.unreachable_endpoints().is_empty() && table.state_changes > before);
 }
 
 #[test]
