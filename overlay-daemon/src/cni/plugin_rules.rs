@@ -164,24 +164,33 @@ fn run(changes: &Receiver<Change>, paths: &RecordedPaths, output: &watch::Sender
                 lacks_mounts,
             },
         );
-        let next = if has_failed {
-            let next = changes.recv_timeout(retry_delay);
-            retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
-            // Whatever has changed, the repair after a failure covers everything.
-            next.map(|_| Change::Tables)
+        let Some(next) = next_change(changes, has_failed.then_some(retry_delay)) else {
+            return;
+        };
+        change = next;
+        retry_delay = if has_failed {
+            MAX_RETRY_DELAY.min(retry_delay * 2)
         } else {
-            retry_delay = MIN_RETRY_DELAY;
-            changes.recv().map_err(RecvTimeoutError::from)
+            MIN_RETRY_DELAY
         };
-        change = match next {
-            Ok(first) => changes.try_iter().fold(first, Change::min),
-            Err(RecvTimeoutError::Timeout) => Change::Tables,
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        if change == Change::HostFirewall {
-            change = wait_for_firewall(changes);
-        }
     }
+}
+
+/// Waits until the next repair is due, and returns what it has to cover: after a failure, which
+/// has a `retry_delay`, everything. `None` if the daemon ends.
+fn next_change(changes: &Receiver<Change>, retry_delay: Option<Duration>) -> Option<Change> {
+    let mut change = match changes.recv_timeout(retry_delay.unwrap_or(Duration::MAX)) {
+        Ok(first) => changes.try_iter().fold(first, Change::min),
+        Err(RecvTimeoutError::Timeout) => Change::Tables,
+        Err(RecvTimeoutError::Disconnected) => return None,
+    };
+    if change == Change::HostFirewall {
+        change = wait_for_firewall(changes);
+    }
+    if retry_delay.is_some() {
+        change = Change::Tables;
+    }
+    Some(change)
 }
 
 /// Waits for [`FIREWALL_DELAY`], or until one of our tables changes. Returns what has to be repaired.
@@ -217,4 +226,18 @@ fn repair_after(change: Change, paths: &RecordedPaths) -> Vec<String> {
         info!(object, "rules of the plugins restored");
     }
     outcome.failures.iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn firewall_script_gets_its_pause_after_a_failed_repair() {
+        let (sender, changes) = mpsc::channel();
+        sender.send(Change::HostFirewall).unwrap();
+        let start = Instant::now();
+        let change = next_change(&changes, Some(MIN_RETRY_DELAY));
+        assert!(change == Some(Change::Tables) && start.elapsed() >= FIREWALL_DELAY);
+    }
 }
