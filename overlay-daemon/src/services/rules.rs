@@ -268,8 +268,12 @@ impl Layout {
                     &Set::Affinity.name(family),
                     Duration::from_secs(seconds.into()),
                 );
-                let rule = protocol.clone().then(has_timeout).then(record);
-                rules.push((AFFINITY, rule.then(Expr::return_from_chain())));
+                let mut rule = protocol.clone().then(has_timeout);
+                if family == IpFamily::Ipv6 {
+                    // nft 1.0.6 aborts at a rule that adds a key of more than 16 bytes to a map.
+                    rule = rule.then(Expr::rest_is_not_saved());
+                }
+                rules.push((AFFINITY, rule.then(record).then(Expr::return_from_chain())));
             }
         }
         rules

@@ -11,17 +11,13 @@ use crate::services::testbed::{Testbed, service};
 
 /// nftables and iptables of Debian's suite sid with their libraries, from `make deps`.
 pub const CURRENT_PROGRAMS: &str = "with-current-nftables";
-/// Saves and loads the rules with the installed programs, and then with the current ones. On a kernel without `nft_queue`, the daemon uses the
-/// target of iptables, which nft lists as the statement that this kernel lacks: the script then leaves that statement out. nft 1.0.6
-/// aborts at each rule that stores a key of more than 16 bytes, as the session affinity for IPv6 must.
+/// Saves and loads the rules with the installed programs, and then with the current ones.
 const SAVE_AND_LOAD: &str = r#"
 root=$(command -v with-current-nftables).d
 libraries=$root/usr/lib/$(uname -m)-linux-gnu
 current="env XTABLES_LIBDIR=$libraries/xtables $(ls "$libraries"/ld-linux*) --library-path $libraries $root/usr/sbin/"
 for prefix in "" "$current"; do
     ${prefix}nft list ruleset >/run/saved.nft
-    unshare --net nft 'add table t; add chain t c; add rule t c queue' 2>/dev/null || sed -i 's/ queue .*bypass.*//' /run/saved.nft
-    [ -n "$prefix" ] || sed -i '/update @affinity6/d' /run/saved.nft
     unshare --net ${prefix}nft -f /run/saved.nft
     for program in iptables ip6tables; do
         ${prefix}xtables-nft-multi $program-save >/run/saved.rules

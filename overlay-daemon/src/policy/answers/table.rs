@@ -108,7 +108,9 @@ impl AnswerTable {
     fn replace_with_any_queue(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         match self.replace(pods, &Expr::queue(self.number)) {
             Err(error) if lacks_feature(&error) => {
-                let fallback = self.replace(pods, &Expr::iptables_queue(self.number));
+                // `nft` lists this target as the statement that the kernel lacks.
+                let queue = Expr::rest_is_not_saved().then(Expr::iptables_queue(self.number));
+                let fallback = self.replace(pods, &queue);
                 fallback.map_err(|fallback_error| {
                     debug!(error = %fallback_error, "cannot use the queue of iptables either");
                     error

@@ -71,6 +71,15 @@ impl Expr {
         Self(vec![load_meta(MetaKey::Oifname), compare_with(prefix, op)])
     }
 
+    /// Matches every packet, and makes `nft` list the rest of the rule as a comment.
+    ///
+    /// This is for statements that `nft` lists but cannot load. It would refuse a saved ruleset as
+    /// a whole, and the host would boot without its firewall. `nft` prints the name of an interface
+    /// without escaping it, and no interface has a space in its name.
+    pub fn rest_is_not_saved() -> Self {
+        Self::output_interface("not saved\" #", Op::NotEqual)
+    }
+
     /// `iifname @SET`.
     pub fn input_interface_in_set(set: &str) -> Self {
         Self(vec![load_meta(MetaKey::Iifname), is_in_set(set)])
