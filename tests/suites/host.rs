@@ -29,6 +29,7 @@ pub fn cases() -> Vec<Case> {
         saved_ruleset::rules_of_services_load_at_boot: current_nftables,
         saved_ruleset::rules_of_policies_load_at_boot: [current_nftables[0], Need::Program("dnsmasq"), Need::Program("dig")],
         forwarding::neighbours_get_no_further_until_another_program_enables_it,
+        forwarding::guests_of_a_bridge_reach_each_other_but_are_not_routed,
         forwarding::removal_keeps_what_others_rely_on,
         neighbours::source_nat_of_the_administrator_wins,
         neighbours::only_queries_of_docker_are_redirected,

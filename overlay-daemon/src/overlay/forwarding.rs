@@ -23,6 +23,7 @@ use node_api::config::{Config, MembershipKind};
 use node_api::names::{DEVICES, TUNNELS, is_overlay_device};
 use node_host::forwarding::{global_key, interface_key};
 
+use super::underlay::Underlay;
 use crate::core::sysctls::{self, ensure};
 use crate::nft::ManagedTable;
 
@@ -45,6 +46,8 @@ pub(super) struct HostForwarding<T> {
 struct Restriction {
     /// The interfaces from which the host forwards a family only because of Heddle.
     interfaces: Vec<(IpFamily, String)>,
+    /// Those of the interfaces that are bridges.
+    foreign_bridges: BTreeSet<String>,
     ranges: Vec<IpNetwork>,
     bridge: String,
 }
@@ -82,11 +85,16 @@ impl<T: ManagedTable> HostForwarding<T> {
         let ipv4 = host.restricted_ipv4()?;
         let ipv6 = host.restricted_ipv6(needs_ipv6)?;
         let mut interfaces = Vec::new();
-        interfaces.extend(ipv4.iter().map(|name| (IpFamily::Ipv4, name.clone())));
-        interfaces.extend(ipv6.iter().map(|name| (IpFamily::Ipv6, name.clone())));
+        interfaces.extend(ipv4.iter().map(|link| (IpFamily::Ipv4, link.name.clone())));
+        interfaces.extend(ipv6.iter().map(|link| (IpFamily::Ipv6, link.name.clone())));
+        let bridges = ipv4
+            .iter()
+            .chain(&ipv6)
+            .filter(|link| link.kind.as_deref() == Some("bridge"));
         // The table precedes the sysctls, so that no other packet passes in between.
         let count = self.restrict(Restriction {
             interfaces,
+            foreign_bridges: bridges.map(|link| link.name.clone()).collect(),
             ranges: ranges.to_vec(),
             bridge: config.bridge.clone(),
         })?;
@@ -118,29 +126,40 @@ pub(super) fn is_global(config: &Config) -> bool {
     config.membership == MembershipKind::Kubernetes
 }
 
+/// Whether a runtime relies on the IPv6 forwarding that Heddle has enabled.
+pub(super) fn has_later_runtime(config: &Config) -> netlink::Result<bool> {
+    let route = &mut Handle::new()?;
+    // A host can be cleaned up while it has no uplink.
+    let uplink = &Underlay::find(route, config).map_or_else(|_| "lo".into(), |uplink| uplink.name);
+    let mut host = HostAccess {
+        config,
+        uplink,
+        route,
+    };
+    let links = host.interfaces(IpFamily::Ipv6)?;
+    Ok(links.iter().any(|link| host.is_of_later_runtime(link)))
+}
+
 impl HostAccess<'_> {
-    /// The names of the interfaces that forward IPv4 only because of Heddle, or will.
-    fn restricted_ipv4(&mut self) -> netlink::Result<Vec<String>> {
+    /// The interfaces that forward IPv4 only because of Heddle, or will.
+    fn restricted_ipv4(&mut self) -> netlink::Result<Vec<Link>> {
         if is_global(self.config) || self.sysctl_is(global_key(IpFamily::Ipv4), "1") {
             return Ok(Vec::new());
         }
         // These are the sysctls that a daemon has changed since the boot.
         let changed = sysctls::changed(self.config);
-        let names = self
-            .interfaces(IpFamily::Ipv4)?
-            .into_iter()
-            .map(|link| link.name);
+        let mut links = self.interfaces(IpFamily::Ipv4)?;
         // The administrator can have enabled single interfaces.
-        let is_ours = |name: &String| {
-            let key = interface_key(IpFamily::Ipv4, name);
+        links.retain(|link| {
+            let key = interface_key(IpFamily::Ipv4, &link.name);
             self.sysctl_is(&key, "0") || changed.contains_key(&key)
-        };
-        Ok(names.filter(is_ours).collect())
+        });
+        Ok(links)
     }
 
-    /// The names of the interfaces that forward IPv6 only because of Heddle, or will. `is_needed` tells whether the
+    /// The interfaces that forward IPv6 only because of Heddle, or will. `is_needed` tells whether the
     /// cluster has IPv6 ranges.
-    fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<String>> {
+    fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<Link>> {
         let all = global_key(IpFamily::Ipv6);
         let is_off = self.sysctl_is(all, "0");
         // Forwarding is Heddle's if it is about to enable it, or if it has done so and no other program has written the
@@ -153,33 +172,29 @@ impl HostAccess<'_> {
         if is_global(self.config) || !is_ours {
             return Ok(Vec::new());
         }
-        let links = self.interfaces(IpFamily::Ipv6)?;
-        // A runtime that has created its network later has found forwarding enabled, and has written nothing. Its links
-        // have inherited the 0 of `default/forwarding`, and are not restricted.
-        let is_of_later_runtime = |link: &Link| {
-            let is_virtual = matches!(link.kind.as_deref(), Some("bridge" | "veth"));
-            is_virtual
-                && !is_off
-                && link.name != self.uplink
-                && self.sysctl_is(&interface_key(IpFamily::Ipv6, &link.name), "0")
-        };
-        Ok(links
-            .into_iter()
-            .filter(|link| !is_of_later_runtime(link))
-            .map(|link| link.name)
-            .collect())
+        let mut links = self.interfaces(IpFamily::Ipv6)?;
+        links.retain(|link| is_off || !self.is_of_later_runtime(link));
+        Ok(links)
+    }
+
+    /// A runtime that has created its network after Heddle has found IPv6 forwarding enabled, and
+    /// has written nothing. Its links have inherited the 0 of `default/forwarding`.
+    fn is_of_later_runtime(&self, link: &Link) -> bool {
+        matches!(link.kind.as_deref(), Some("bridge" | "veth"))
+            && link.name != self.uplink
+            && self.sysctl_is(&interface_key(IpFamily::Ipv6, &link.name), "0")
     }
 
     /// Enables IPv4 forwarding on the `restricted` interfaces, the uplink and the bridge; on Kubernetes also
     /// globally.
-    fn enable_ipv4(&self, restricted: &[String]) -> Result<(), Problem> {
+    fn enable_ipv4(&self, restricted: &[Link]) -> Result<(), Problem> {
         if is_global(self.config) {
             ensure(self.config, global_key(IpFamily::Ipv4), "1")?;
         }
         // Network managers can disable forwarding for single interfaces, also while `ip_forward` is 1.
         let names = restricted
             .iter()
-            .map(String::as_str)
+            .map(|link| link.name.as_str())
             .chain([self.uplink, &self.config.bridge]);
         for name in names {
             ensure(self.config, &interface_key(IpFamily::Ipv4, name), "1")?;
@@ -189,10 +204,14 @@ impl HostAccess<'_> {
 
     /// Enables IPv6 forwarding, while the `restricted` interfaces and the uplink keep accepting router
     /// advertisements.
-    fn enable_ipv6(&self, restricted: &[String]) -> Result<(), Problem> {
+    fn enable_ipv6(&self, restricted: &[Link]) -> Result<(), Problem> {
         // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the default route would expire
         // (Documentation/networking/ip-sysctl.rst).
-        for name in restricted.iter().map(String::as_str).chain([self.uplink]) {
+        for name in restricted
+            .iter()
+            .map(|link| link.name.as_str())
+            .chain([self.uplink])
+        {
             let accept_ra = format!("net/ipv6/conf/{name}/accept_ra");
             if self.sysctl_is(&accept_ra, "1") {
                 ensure(self.config, &accept_ra, "2")?;
@@ -262,6 +281,13 @@ impl Restriction {
                 .iter()
                 .map(|range| Expr::destination(*range, Op::Equal)),
         );
+        // With br_netfilter, the frames of a bridge's guests pass this hook without being routed.
+        for name in &self.foreign_bridges {
+            accepted.push(
+                Expr::input_interface(name, Op::Equal)
+                    .then(Expr::output_interface(name, Op::Equal)),
+            );
+        }
         for packets in accepted {
             transaction.add_rule(CHAIN, packets.then(Expr::accept()), None);
         }

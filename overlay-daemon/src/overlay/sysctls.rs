@@ -16,7 +16,7 @@ use node_host::conflists::{self, routes_via_gateway};
 use node_host::forwarding::{global_key, interface_key};
 use tracing::warn;
 
-use super::forwarding::IPV6_DEFAULT;
+use super::forwarding::{IPV6_DEFAULT, has_later_runtime};
 use crate::core::Cleanup;
 use crate::core::sysctls::{self, SavedValue, ensure, has_value};
 
@@ -79,19 +79,18 @@ pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
 /// Restores the saved values, except for those that have been changed since, and those on which another program may rely.
 pub fn restore(config: &Config, cleanup: &mut Cleanup) {
     let tree = Tree::new(&config.sysctl_dir);
-    let has_other_users = has_routed_links(config).unwrap_or_else(|error| {
-        cleanup.problems.push(error.into());
-        // In doubt, forwarding stays enabled.
-        true
-    });
     let global_keys = IpFamily::ALL.map(global_key);
     let saved = sysctls::changed(config).into_iter();
     // The global switches are first, because whether the other sysctls are needed depends on them.
     let (global, others): (Vec<_>, Vec<_>) =
         saved.partition(|(key, _)| global_keys.contains(&key.as_str()));
     for (key, value) in global.into_iter().chain(others) {
-        let is_global = global_keys.contains(&key.as_str());
-        let is_needed = (is_global && has_other_users) || is_relied_on(config, &key, &value);
+        let may_have_users = may_have_users(config, &key).unwrap_or_else(|error| {
+            cleanup.problems.push(error.into());
+            // In doubt, forwarding stays enabled.
+            true
+        });
+        let is_needed = may_have_users || is_relied_on(config, &key, &value);
         if is_needed || !has_value(config, &key, &value.now) {
             continue;
         }
@@ -103,6 +102,18 @@ pub fn restore(config: &Config, cleanup: &mut Cleanup) {
                 .problems
                 .push(Problem::new(format!("sysctl {key}"), error)),
         }
+    }
+}
+
+/// Whether `key` is a global switch for forwarding, and the links of another program may need it.
+fn may_have_users(config: &Config, key: &str) -> netlink::Result<bool> {
+    if key == global_key(IpFamily::Ipv6) && has_value(config, IPV6_DEFAULT, "0") {
+        // Links that are older than the daemon's write have done without forwarding.
+        has_later_runtime(config)
+    } else if IpFamily::ALL.map(global_key).contains(&key) {
+        has_routed_links(config)
+    } else {
+        Ok(false)
     }
 }
 

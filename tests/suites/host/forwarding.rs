@@ -67,6 +67,31 @@ pub fn neighbours_get_no_further_until_another_program_enables_it() -> Result {
     cluster.members[0].heddle("doctor").ok().map(drop)
 }
 
+pub fn guests_of_a_bridge_reach_each_other_but_are_not_routed() -> Result {
+    let (mut cluster, inner) = node_with_second_network()?;
+    let node = &cluster.members[0].node;
+    let guest = node.pod("guest")?;
+    sh(
+        node.space(),
+        "ip link add br0 up type bridge nf_call_iptables 1 nf_call_ip6tables 1
+        ip address flush dev eth1; ip link set eth1 master br0
+        ip link add vnet0 up master br0 type veth peer name eth0 netns guest
+        ip address add 172.31.0.1/24 dev br0; ip address add fd31::1/64 dev br0 nodad",
+    )?;
+    sh(
+        guest.space(),
+        "ip link set eth0 up; ip address add 172.31.0.3/24 dev eth0; ip address add fd31::3/64 dev eth0 nodad",
+    )?;
+    start(&mut cluster)?;
+    for ((server, _), router) in INNER.into_iter().zip(["192.0.1.1", "fd00:1::1"]) {
+        wait::until(wait::TIMEOUT, server, || {
+            ping(guest.space(), server.parse()?)
+        })?;
+        ensure_fails(ping(inner.space(), router.parse()?), Failure::TimedOut)?;
+    }
+    Ok(())
+}
+
 pub fn removal_keeps_what_others_rely_on() -> Result {
     let (mut cluster, _inner) = node_with_second_network()?;
     let node = cluster.members[0].node.space().clone();
@@ -82,6 +107,10 @@ pub fn removal_keeps_what_others_rely_on() -> Result {
         cluster.members[0].stop(false)?;
         cluster.members[0].heddle("cleanup").ok().map(drop)
     };
+    sh(
+        &node,
+        "ip link add br0 up type bridge; ip address add fd77::1/64 dev br0 nodad",
+    )?;
     let before = settings()?;
     install_and_remove("true")?;
     assert_eq!(settings()?, before);
