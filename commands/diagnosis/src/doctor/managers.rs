@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use cni::files;
+use itertools::Itertools;
 use netlink::Link;
 use node_api::names::{DEVICE, DEVICES};
 
@@ -12,6 +13,8 @@ use super::problem::NodeProblem;
 
 /// NetworkManager writes a file here for each device, named after the interface index.
 const NETWORK_MANAGER_DEVICES: &str = "/run/NetworkManager/devices";
+/// The profiles that NetworkManager has generated.
+const NETWORK_MANAGER_PROFILES: &str = "/run/NetworkManager/system-connections";
 /// systemd-networkd writes a file here for each link, named after the interface index.
 const NETWORKD_LINKS: &str = "/run/systemd/netif/links";
 /// The directories of udev's `.link` files, in order of precedence (systemd.link(5)).
@@ -39,40 +42,36 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems.into_iter().flatten().collect())
 }
 
-/// An error if NetworkManager manages one of our interfaces; a warning if it runs and is not told to leave them alone.
+/// An error if NetworkManager manages one of our interfaces.
 fn network_manager(own_links: &[Link], bridge: &str) -> Option<NodeProblem> {
     let remedy = format!(
         "printf '[keyfile]\\nunmanaged-devices=interface-name:{bridge};interface-name:{DEVICE}*;interface-name:veth*\\n' >/etc/NetworkManager/conf.d/heddle.conf && nmcli general reload"
     );
-    let managed = managed_interface(
-        own_links,
-        Path::new(NETWORK_MANAGER_DEVICES),
-        "managed=true",
-    );
-    if let Some(name) = managed {
-        let cause = "NetworkManager manages this interface and removes its addresses and routes";
-        return Some(NodeProblem::error(name, cause, remedy));
-    }
-    // NetworkManager has a state for a device only after it has seen the device, so its configuration is checked too.
-    let is_excluded = any_line(
-        "/etc/NetworkManager/NetworkManager.conf",
-        &[
-            "/etc/NetworkManager/conf.d",
-            "/run/NetworkManager/conf.d",
-            "/usr/lib/NetworkManager/conf.d",
-        ],
-        |line| line.starts_with("unmanaged-devices") && line.contains("heddle"),
-    );
-    let is_running = Path::new("/run/NetworkManager").is_dir();
-    (is_running && !is_excluded).then(|| {
-        let cause = "it is running and may remove addresses and routes of our interfaces";
-        NodeProblem::warning("NetworkManager", cause, remedy)
+    let mut links = own_links.to_vec();
+    links.retain(|link| !is_external(link));
+    let name = managed_interface(&links, Path::new(NETWORK_MANAGER_DEVICES), "managed=true")?;
+    let cause = "NetworkManager manages this interface and removes its addresses and routes";
+    Some(NodeProblem::error(name, cause, remedy))
+}
+
+/// Whether NetworkManager only observes a link, which `nmcli` calls "connected (externally)".
+fn is_external(link: &Link) -> bool {
+    let Ok(profiles) = fs::read_dir(NETWORK_MANAGER_PROFILES) else {
+        return false;
+    };
+    let name = format!("interface-name={}", link.name);
+    let mut texts = profiles
+        .flatten()
+        .flat_map(|file| files::read_text(&file.path()));
+    texts.any(|text| {
+        text.lines().contains(&name.as_str()) && text.lines().contains(&"external=true")
     })
 }
 
 /// An error if systemd-networkd manages one of our interfaces; a warning if it removes the routes of other programs.
 fn networkd(own_links: &[Link]) -> Option<NodeProblem> {
-    if !Path::new(NETWORKD_LINKS).is_dir() {
+    // Each host with systemd has the directory.
+    if !fs::read_dir(NETWORKD_LINKS).is_ok_and(|mut links| links.next().is_some()) {
         return None;
     }
     // The states of managed interfaces are `configuring` and `configured` (networkctl(1)).

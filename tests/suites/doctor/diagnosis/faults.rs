@@ -368,7 +368,7 @@ pub const FAULTS: [Fault; 37] = [
         Node,
         Doctor,
         [
-            "mkdir -p /run/systemd/netif/links",
+            "mkdir -p /run/systemd/netif/links; touch /run/systemd/netif/links/1",
             "rm -r /run/systemd/netif",
         ],
         ["removes routes of other programs", "ManageForeignRoutes=no"],
