@@ -65,6 +65,11 @@ pub fn has_docker() -> bool {
     find_in_path("dockerd").is_some()
 }
 
+/// Whether the driver for Docker is installed.
+pub fn has_docker_driver() -> bool {
+    Path::new(DOCKER_LINK).is_symlink()
+}
+
 /// The systemd unit of the driver for Docker, if Docker is installed and the unit exists or is being installed.
 fn docker_unit(options: &Options) -> Option<&'static str> {
     if !has_docker() {

@@ -2,26 +2,27 @@
 
 use docker_driver::Engine;
 use installer::Podman;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::MembershipKind;
 
 use super::context::{Context, wait_for};
 use super::problem::NodeProblem;
 
 /// The versions of dockerd that panic when a container leaves the network of a plugin (moby 51554).
 const CRASHING_DOCKERS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
+const UNUSED: &str = "it does not use Heddle";
 
 /// The state of Docker and podman. `None` if the host has neither, and on Kubernetes, whose pods use no driver.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership == MembershipKind::Kubernetes {
         return None;
     }
-    let mut problems = docker();
-    problems.extend(podman(context.config));
+    let mut problems = docker(context);
+    problems.extend(podman(context));
     (!problems.is_empty()).then_some(problems)
 }
 
 /// The state of Docker; empty if it does not run.
-fn docker() -> Vec<NodeProblem> {
+fn docker(context: &Context) -> Vec<NodeProblem> {
     let response = match wait_for(docker_driver::engine()) {
         Ok(response) => response,
         Err(error) => return vec![NodeProblem::unknown("Docker", error)],
@@ -33,7 +34,7 @@ fn docker() -> Vec<NodeProblem> {
     };
     let mut problems = Vec::new();
     problems.extend(crash(&engine));
-    problems.push(driver(&engine));
+    problems.push(driver(context, &engine));
     problems
 }
 
@@ -57,7 +58,7 @@ fn crash(engine: &Engine) -> Option<NodeProblem> {
 }
 
 /// Whether Docker has our driver and our network. Only one without the other is a problem.
-fn driver(engine: &Engine) -> NodeProblem {
+fn driver(context: &Context, engine: &Engine) -> NodeProblem {
     let subject = format!("Docker {}", engine.version);
     match (engine.has_driver, engine.has_network) {
         (true, true) => NodeProblem::ok(subject, "it has the network \"heddle\""),
@@ -71,22 +72,27 @@ fn driver(engine: &Engine) -> NodeProblem {
             "the driver does not run, so containers in the network \"heddle\" cannot start",
             "systemctl start heddle-docker",
         ),
-        (false, false) => NodeProblem::ok(
-            subject,
-            "it does not use Heddle; `heddle install --daemon` adds the driver",
-        ),
+        // The administrator has masked the unit.
+        (false, false) if installer::has_docker_driver() => NodeProblem::ok(subject, UNUSED),
+        (false, false) => missing_driver(context, subject, "heddle install --daemon"),
+    }
+}
+
+/// A runtime without the driver. On a node, it was probably installed after Heddle.
+fn missing_driver(context: &Context, subject: String, command: &str) -> NodeProblem {
+    if context.expects_daemon() {
+        NodeProblem::warning(subject, "it lacks Heddle's driver", "heddle init")
+    } else {
+        NodeProblem::ok(subject, format!("{UNUSED}; `{command}` adds the driver"))
     }
 }
 
 /// Whether podman has our driver and our network; `None` if there is no podman that needs a driver.
-fn podman(config: &Config) -> Option<NodeProblem> {
+fn podman(context: &Context) -> Option<NodeProblem> {
     let podman = Podman::find().filter(Podman::needs_driver)?;
     let subject = format!("podman {}", podman.version);
     Some(if !podman.has_driver() {
-        NodeProblem::ok(
-            subject,
-            "it does not use Heddle; `heddle install` adds the driver",
-        )
+        missing_driver(context, subject, "heddle install")
     } else if podman.has_network() {
         NodeProblem::ok(subject, "it has the network \"heddle\"")
     } else {
@@ -95,7 +101,7 @@ fn podman(config: &Config) -> Option<NodeProblem> {
             "its network \"heddle\" is missing, as after `podman network prune` or `podman system reset`",
             format!(
                 "podman network create --driver heddle --opt conflist={} heddle",
-                config.conflist_path().display()
+                context.config.conflist_path().display()
             ),
         )
     })
