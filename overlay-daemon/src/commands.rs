@@ -6,6 +6,7 @@ use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
+pub use crate::daemon::free_ports::check_ports;
 pub use crate::dns::keep_sockets;
 pub use crate::join::{
     Admission, AdmittedAs, InvalidToken, Token, find_public_address, request_admission,

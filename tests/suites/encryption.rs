@@ -40,6 +40,7 @@ pub fn cases() -> Vec<Case> {
         needs();
         traffic::all_packets_between_pods_are_encrypted,
         traffic::ipv6_underlay_carries_encrypted_packets,
+        outsiders_reach_only_published_ports: [Need::Program("iptables")],
         services::services_are_encrypted,
         faults::missing_kernel_objects_send_no_clear_packets,
         faults::stopped_daemon_sends_no_clear_packets,
@@ -58,6 +59,14 @@ pub fn cases() -> Vec<Case> {
         restarts::daemon_is_killed_at_each_step_of_a_rotation,
         kubernetes::annotations_publish_the_keys,
     ]
+}
+
+fn outsiders_reach_only_published_ports() -> Result {
+    let config = "encryption = \"required\"\ndirect_access = []";
+    let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], config))?;
+    cluster.start()?;
+    cluster.ready()?;
+    crate::host::access::expect_boundary(&cluster)
 }
 
 /// Three ready nodes with gossip membership and this value of `encryption`.

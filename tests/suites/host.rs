@@ -1,5 +1,6 @@
 //! Heddle beside the other programs of a host: its firewall, Docker's rules, a VPN. `systemd::firewalls` has ufw and firewalld.
 
+pub mod access;
 mod blockades;
 mod forwarding;
 mod neighbours;
@@ -35,6 +36,12 @@ pub fn cases() -> Vec<Case> {
         neighbours::only_queries_of_docker_are_redirected,
         neighbours::routing_rule_of_a_vpn_does_not_take_the_cluster,
         neighbours::resolved_learns_the_zone_with_the_first_container: resolved::NEEDS,
+        access::outsiders_reach_only_published_ports,
+        access::boundary_holds_without_masquerading,
+        access::listed_networks_and_routers_reach_containers,
+        access::upgrade_keeps_the_connections_of_the_lan: [Need::Release(PREVIOUS)],
+        access::advice_opens_no_published_port,
+        access::new_cluster_gets_the_setting_unless_a_port_is_taken,
         blockades::join_fails_until_the_printed_rules_are_added,
         blockades::doctor_names_the_rule_of_its_own_host,
         blockades::unreadable_rules_are_no_success: [Need::Program("setpriv")],

@@ -9,6 +9,7 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
@@ -16,7 +17,7 @@ use serde::Serialize;
 
 use self::echo::EchoServer;
 use self::pods::TestPod;
-use crate::{packet_filter, trace};
+use crate::{firewall, packet_filter, trace};
 
 /// Runtimes copy the name servers in this file into pods.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -114,13 +115,27 @@ impl Tester<'_> {
         Ok(connections)
     }
 
-    /// Tests each gateway address of this node from the pod.
+    /// Tests each gateway address of this node from the pod. A firewall rightly closes the test's
+    /// port, so the node opens the flow, and the rules are evaluated for the ports that pods need.
     fn test_node(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
+        let blockades = firewall::blockades(self.config, Some(self.status))?;
         let mut connections = Vec::new();
-        for gateway in &client.gateways {
-            let echo_server = EchoServer::start(*gateway)?;
-            let result = client.run(|| echo::request(echo_server.address, self.mtu()))?;
-            connections.push(self.connection(Some(client), "node", *gateway, result));
+        for (gateway, address) in client.gateways.iter().cartesian_product(&client.addresses) {
+            if gateway.is_ipv4() != address.is_ipv4() {
+                continue;
+            }
+            let echo_server = client.run(|| EchoServer::start(*address))??;
+            let result = echo::request_from(*gateway, echo_server.address, self.mtu());
+            let mut connection = self.connection(Some(client), "node", *gateway, result);
+            if let Some(blockade) = blockades
+                .iter()
+                .find(|it| it.is_certain && it.closes_daemon_to(*address))
+            {
+                connection.rtt_us = None;
+                connection.reason = Some(format!("{}: {blockade}", blockade.chain()));
+                connection.remedy = Some(blockade.commands(self.config).join("; "));
+            }
+            connections.push(connection);
         }
         Ok(connections)
     }

@@ -3,6 +3,7 @@
 //! Each check is a function in a module of its own. It reads what it needs from the `Context` and returns the
 //! `NodeProblem`s that it finds. To add a check, write the function and add it to `CHECKS`.
 
+mod access;
 mod attachments;
 mod conflist;
 mod connections;
@@ -196,6 +197,11 @@ const CHECKS: &[Check] = &[
         ok_text: "no other interface bypasses them",
     },
     ATTACHMENTS,
+    Check {
+        name: "access",
+        run: access::check,
+        ok_text: "as \"direct_access\" says",
+    },
     Check {
         name: "sources",
         run: source_validation::check,

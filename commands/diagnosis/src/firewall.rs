@@ -4,6 +4,7 @@
 //! kernel's rules for them.
 
 mod blockades;
+pub mod firewalld;
 mod syntax;
 
 use base::Protocol;
@@ -13,7 +14,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::ports::{BFD, BGP};
 
 pub use self::blockades::{Blockade, blockades};
-pub use self::syntax::{FIREWALLD_PRIORITY, FIREWALLD_TRUSTED_ZONE, UFW_COMMENT};
+pub use self::syntax::{UFW_COMMENT, UFW_RULES};
 
 /// Packets that the firewall has to accept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +28,15 @@ pub enum Opening {
         /// The range of the cluster from which they come; `None` for the hosts of other nodes, whose addresses can change.
         from: Option<IpNetwork>,
     },
-    /// Forwarded packets from and to a range of the cluster.
+    /// Forwarded packets from a range of the cluster, and the replies to them.
     Forwarding(IpNetwork),
+    /// New connections into the cluster.
+    Access {
+        /// The network from which they come; `None` for any.
+        from: Option<IpNetwork>,
+        /// A range of the cluster.
+        to: IpNetwork,
+    },
 }
 
 /// The packets that a node with this configuration must receive and forward.
@@ -65,8 +73,24 @@ pub fn openings(config: &Config) -> Vec<Opening> {
         openings.extend(open_ports(Protocol::Udp, ports, Some(TRANSIT_PREFIX)));
         forwarded_ranges.push(TRANSIT_PREFIX);
     }
-    openings.extend(forwarded_ranges.into_iter().map(Opening::Forwarding));
+    for range in forwarded_ranges {
+        openings.push(Opening::Forwarding(range));
+        openings.extend(access(config, range));
+    }
     openings
+}
+
+/// The connections that others may open to a range.
+fn access(config: &Config, to: IpNetwork) -> Vec<Opening> {
+    let Some(mut networks) = config.admitted_networks() else {
+        return vec![Opening::Access { from: None, to }];
+    };
+    networks.retain(|network| network.is_ipv4() == to.is_ipv4() && to != TRANSIT_PREFIX);
+    let opening = |network: IpNetwork| Opening::Access {
+        from: (network.prefix() > 0).then_some(network),
+        to,
+    };
+    networks.into_iter().map(opening).collect()
 }
 
 /// An [`Opening::Ports`] with each port once, in ascending order; `None` if there is no port.
@@ -117,16 +141,28 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use itertools::Itertools;
+    use node_api::config::Routing;
 
     use super::*;
 
     fn described(change: impl FnOnce(&mut Config)) -> String {
         let mut config = Config {
             cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
+            direct_access: Some(Vec::new()),
             ..Config::default()
         };
         change(&mut config);
         openings(&config).iter().join("; ")
+    }
+
+    #[test]
+    fn outsiders_are_admitted_as_the_setting_says() {
+        let everybody = "; connections to 10.32.0.0/12";
+        assert!(described(|config| config.direct_access = None).ends_with(everybody));
+        assert!(described(|config| config.routing = Routing::Native).ends_with(everybody));
+        let networks = ["192.0.2.7/24", "fd00::/64"].map(|it| it.parse().unwrap());
+        let listed = described(|config| config.direct_access = Some(networks.into()));
+        assert!(listed.ends_with("/12; connections from 192.0.2.0/24 to 10.32.0.0/12"));
     }
 
     #[test]

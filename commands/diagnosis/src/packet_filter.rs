@@ -11,7 +11,7 @@ use foreign_rules::{ChainRefusal, FilterHook, FirstPacket, LegacyTable, TCP};
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use node_api::config::Config;
-use node_api::names::DEVICE;
+use node_api::names::{DEVICE, DOCKER_CHAIN};
 use node_api::status::Status;
 use node_host::tables::TABLE;
 
@@ -145,12 +145,20 @@ fn ufw_chain(family: IpFamily) -> &'static str {
 impl ForeignChain {
     /// The program with which an administrator changes this chain.
     pub fn filter(&self) -> Filter {
-        if self.is_of_ufw {
+        if self.is_of_ufw && self.place_of_exception() != DOCKER_CHAIN {
             Filter::Ufw
         } else if self.table == "firewalld" {
             Filter::Firewalld
         } else {
             Filter::Other(self.program())
+        }
+    }
+
+    /// The chain for a rule that lets the packet pass. Docker keeps its chain first in FORWARD.
+    pub fn place_of_exception(&self) -> &str {
+        match &self.refusal.rule {
+            Some(rule) if rule.chain == DOCKER_CHAIN => DOCKER_CHAIN,
+            _ => &self.name,
         }
     }
 

@@ -7,25 +7,22 @@
 mod firewalld;
 mod ufw;
 
-use cli_common::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result};
 use diagnosis::firewall::openings;
+use ipnetwork::IpNetwork;
 use node_api::config::Config;
 
-/// Opens what is missing in each active firewall, and prints it.
-pub fn open(config: &Config) -> Result<()> {
+/// Updates our rules in each active firewall, and prints the changes. `own_cidrs` is empty while
+/// the node's CIDRs are unknown.
+pub fn open(config: &Config, own_cidrs: &[IpNetwork]) -> Result<()> {
     let needed = openings(config);
     let remedy = |error: Failure| {
         Failure::new(format!(
             "{error}: correct that, or open the ports yourself and use --no-firewall"
         ))
     };
-    for rule in ufw::open(&needed).map_err(remedy)? {
-        print(&format!("opened in ufw: {rule}"))?;
-    }
-    for rule in firewalld::open(config, &needed).map_err(remedy)? {
-        print(&format!("opened in firewalld: {rule}"))?;
-    }
-    Ok(())
+    ufw::open(&needed).map_err(remedy)?;
+    firewalld::open(config, &needed, own_cidrs).map_err(remedy)
 }
 
 /// Removes our rules, and returns what was removed.

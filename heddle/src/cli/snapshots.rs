@@ -22,8 +22,7 @@ use serde_json::json;
 use super::{bgp, check, cluster, doctor, events, gc, peers, pods, services, status};
 
 const TERMINAL_WIDTH: usize = 80;
-const ACCEPT_PODS: &str =
-    "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptables -I FORWARD -d 10.32.0.0/12 -j ACCEPT";
+const ACCEPT_PODS: &str = "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptables -I FORWARD -d 10.32.0.0/12 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
 
 /// Compares an output with its file in `docs/screens/`. If `HEDDLE_WRITE_SCREENS` is set, the file is updated instead.
 fn expect_documented(name: &str, text: &str) {

@@ -16,16 +16,19 @@ pub enum Guard {
     UplinkSource,
     /// A flood of connections to the status port by unprivileged processes.
     StatusRate,
+    /// Connections to pods from networks that `direct_access` does not list.
+    DirectAccess,
 }
 
 impl Guard {
     /// All guards.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::ConnectionLimit,
         Self::OverlayPorts,
         Self::VxlanSource,
         Self::UplinkSource,
         Self::StatusRate,
+        Self::DirectAccess,
     ];
 
     /// The name of the guard in `disabled_guards`, the status and the metrics.
@@ -36,6 +39,7 @@ impl Guard {
             Self::VxlanSource => "vxlan_source",
             Self::UplinkSource => "uplink_source",
             Self::StatusRate => "status_rate",
+            Self::DirectAccess => "direct_access",
         }
     }
 
@@ -47,6 +51,7 @@ impl Guard {
             Self::VxlanSource => "drop-vxlan-source",
             Self::UplinkSource => "drop-uplink-source",
             Self::StatusRate => "drop-status-rate",
+            Self::DirectAccess => "drop-direct-access",
         }
     }
 }

@@ -86,3 +86,5 @@ fn digest(parts: &[&str]) -> [u8; 6] {
 
 /// The bit of the conntrack mark by which the iptables chain FORWARD recognises a translated connection between two hosts that are no pods.
 pub const TRANSLATED_MARK: u32 = 0x1000;
+/// The iptables chain that Docker creates for the administrator's rules.
+pub const DOCKER_CHAIN: &str = "DOCKER-USER";

@@ -3,6 +3,7 @@
 pub mod cleanup;
 #[cfg(test)]
 mod event_tests;
+pub(crate) mod free_ports;
 mod lock;
 #[cfg(test)]
 mod metrics_tests;

@@ -67,6 +67,7 @@ impl Admission {
             .count();
         Ok(Self {
             settings,
+            direct_access: config.direct_access.clone(),
             nodes: peers + 1,
             older_nodes: Some(in_force.older_nodes),
             other_addresses: in_force.other_addresses,

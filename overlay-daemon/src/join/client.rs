@@ -73,7 +73,7 @@ async fn request_once(
         Ok(Ok(admission)) if node_key.is_some() && admission.admitted_as.is_none() => {
             Err(refused(token, node_name, issuer, Refusal::UnknownNode))
         }
-        Ok(Ok(admission)) => reject_foreign_keys(admission.received_on(connection), issuer),
+        Ok(Ok(admission)) => accept_settings(admission.received_on(connection), issuer),
         Ok(Err(refusal)) => Err(refused(token, node_name, issuer, refusal)),
         Err(error) => Err(failed(token, issuer, &error)),
     }
@@ -190,10 +190,18 @@ impl IssuerSession {
     }
 }
 
-/// Passes an admission on, unless it sets a key of the configuration that is not cluster-wide.
-fn reject_foreign_keys(admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
+/// Completes the settings of an admission, unless it has one that is not cluster-wide.
+fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
     match admission.foreign_key() {
-        None => Ok(admission),
+        None => {
+            if let Some(networks) = &admission.direct_access {
+                let list = networks.iter().map(ToString::to_string).collect_vec();
+                admission
+                    .settings
+                    .insert("direct_access".into(), list.into());
+            }
+            Ok(admission)
+        }
         Some(key) => Err(shorten(problem(
             format!(
                 "the node at {issuer} sets the key {key:?}, which this version does not accept"

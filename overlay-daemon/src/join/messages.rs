@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
 use gossip::PublicKey;
+use ipnetwork::IpNetwork;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -66,6 +67,9 @@ pub(super) type JoinAnswer = Result<Admission, Refusal>;
 pub struct Admission {
     /// The keys of the configuration that are the same on all nodes.
     pub settings: toml::Table,
+    /// The setting of this name. Hosts of release 0.3.0 would refuse it among the others.
+    #[serde(default)]
+    pub(super) direct_access: Option<Vec<IpNetwork>>,
     /// The number of running nodes.
     pub nodes: usize,
     /// What the host is to the cluster; `None` if the issuer has release 0.2.0.

@@ -1,6 +1,6 @@
 //! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
 //!
-//! - `sources`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `sources`, `direct_access`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
 //! - `detoured`: an exception to one of them
 //! - `drops`: what happens to their packets
 //! - `masquerade`: source NAT
@@ -12,6 +12,7 @@
 //! name with its hook, which is `None` for a regular chain.
 
 mod detoured;
+mod direct_access;
 mod drops;
 pub mod forward;
 pub mod limits;
@@ -69,6 +70,10 @@ pub struct Firewall {
     masqueraded_cidrs: Vec<IpNetwork>,
     /// Destinations to which packets are not masqueraded.
     exclude: Vec<IpNetwork>,
+    /// See [`Config::admitted_networks`].
+    admitted_networks: Option<Vec<IpNetwork>>,
+    /// Whether the host reaches other nodes' pods from an address of its pod CIDR on every path.
+    has_overlay_source: bool,
     /// The ranges of pod addresses in the whole cluster.
     cluster_cidrs: Vec<IpNetwork>,
     /// The UDP port of VXLAN packets on the underlay.
@@ -117,6 +122,8 @@ impl Firewall {
                 Vec::new()
             },
             exclude: config.excluded_destinations().collect(),
+            admitted_networks: config.admitted_networks(),
+            has_overlay_source: config.direct_access.is_some(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
             local_vxlan_port: underlay.vxlan_port,
@@ -177,6 +184,7 @@ impl Firewall {
         let chains = guards
             .chain(CHAINS)
             .chain(sources::CHAINS)
+            .chain(direct_access::CHAINS)
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
             .chain(masquerade::CHAINS);
@@ -205,6 +213,8 @@ impl Firewall {
         self.add_status_limit(&mut rules, extras);
         self.add_redirect_filter(&mut rules);
         self.add_port_guard(&mut rules);
+        self.add_access_guard(&mut rules);
+        self.add_overlay_source(&mut rules);
         self.add_masquerading(&mut rules);
         rules.into_list()
     }

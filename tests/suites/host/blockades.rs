@@ -14,7 +14,7 @@ table inet office {
 }
 END";
 
-fn findings(member: &Member, check: &str) -> Result<Vec<Value>> {
+pub fn findings(member: &Member, check: &str) -> Result<Vec<Value>> {
     let mut findings: Vec<Value> =
         serde_json::from_str(&member.heddle("doctor --json").output()?.stdout)?;
     findings.retain(|finding| finding["check"] == check && finding["verdict"] != "ok");
@@ -60,6 +60,8 @@ pub fn join_fails_until_the_printed_rules_are_added() -> Result {
             && !output.contains("warning"),
         "{output}"
     );
+
+    second.heddle("check").ok()?;
 
     let web = second.add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
     let client = first.add_pod("client")?;

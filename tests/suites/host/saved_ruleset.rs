@@ -44,6 +44,7 @@ fn expect_loadable(node: &Space, objects: &[&str]) -> Result {
 pub fn rules_of_plain_hosts_load_at_boot() -> Result {
     let features = r#"names = true
         multicast = true
+        direct_access = ["198.51.100.0/24", "2001:db8::/32"]
         flow_history = true
         source_exemptions = [{ ranges = ["10.8.0.0/16", "fd08::/48"] }]"#;
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], features))?;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ipnetwork::IpNetwork;
 use lab::inspect::sh;
 use lab::systemd::Machine;
 use lab::{Case, Fabric, Need, Node, Result, guide, wait};
@@ -15,14 +16,20 @@ use crate::systemd::runtimes::{DOCKER, IMAGE, PODMAN, expect_page};
 /// The variable with the directory of the system, which `tests/fresh.sh firewalls` creates.
 const SYSTEM: &str = "HEDDLE_FIREWALLS";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Servers on an open and a closed port, and one in a second network. `$N` is the number of the host.
+/// Servers on an open and a closed port, and one in a second network, a bridge with a further guest. `$N` is the number of the host.
 const SITE: &str = r#"
 cat >/etc/systemd/system/site.service <<END
 [Service]
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=ip netns add inner
-ExecStart=ip link add eth1 up type veth peer name eth0 netns inner
+ExecStart=ip netns add guest
+ExecStart=ip link add eth1 up type bridge nf_call_iptables 1 nf_call_ip6tables 1
+ExecStart=ip link add vnet0 up master eth1 type veth peer name eth0 netns inner
+ExecStart=ip link add vnet1 up master eth1 type veth peer name eth0 netns guest
+ExecStart=ip -n guest link set eth0 up
+ExecStart=ip -n guest address add 172.31.$N.3/24 dev eth0
+ExecStart=ip -n guest address add fd31:$N::3/64 dev eth0 nodad
 ExecStart=ip address add 172.31.$N.1/24 dev eth1
 ExecStart=ip address add fd31:$N::1/64 dev eth1 nodad
 ExecStart=ip -n inner link set eth0 up
@@ -173,9 +180,12 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
     fabric.join(&neighbour, 1, 50)?;
     let machine = kind.machine(&fabric, &neighbour, HOST)?;
     let mut twin = kind.machine(&fabric, &neighbour, TWIN)?;
-    let expect_same_answers = |stage: &str| {
+    let expect_same_answers = |machine: &Machine, twin: &Machine, stage: &str| {
         wait::until(TIMEOUT, stage, || {
-            let (own, expected) = (answers(&neighbour, HOST)?, answers(&neighbour, TWIN)?);
+            let (own, expected) = (
+                answers(&neighbour, machine, HOST)?,
+                answers(&neighbour, twin, TWIN)?,
+            );
             ensure!(
                 expected.contains(&"open port") && !expected.contains(&"closed port"),
                 "the twin answers at {expected:?}"
@@ -188,7 +198,7 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
             Ok(())
         })
     };
-    expect_same_answers("before the installation")?;
+    expect_same_answers(&machine, &twin, "before the installation")?;
     let settings = machine.sh(kind.settings)?;
 
     let first = Host::new(
@@ -212,32 +222,38 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
     );
     kind.join(&host, join)?;
     host.sh(&script(kind.start, HOST))?;
-    let expect_containers = |host: &Host, stage: &str| -> Result {
+    let expect_containers = |host: &Host, twin: &Machine, stage: &str| -> Result {
         let fetch = "busybox wget -q -O - http://";
         expect_page(host, &format!("{} {fetch}web", kind.exec), "web").context(stage.to_owned())?;
         expect_page(&first, &format!("docker exec web {fetch}api"), "api")
             .context(stage.to_owned())?;
         expect_page(&first, &format!("{fetch}192.0.1.{HOST}:8080"), "api")
             .context(stage.to_owned())?;
-        expect_same_answers(stage)
+        kind.expect_boundary(host, &first, &neighbour)
+            .context(stage.to_owned())?;
+        expect_same_answers(&host.machine, twin, stage)
     };
-    expect_containers(&host, "after join")?;
+    expect_containers(&host, &twin, "after join")?;
     let findings = host.sh("heddle doctor")?;
-    ensure!(!findings.contains("drop"), "{findings}");
+    ensure!(
+        !findings.contains("drops or") && !findings.contains("heddle init"),
+        "{findings}"
+    );
+    host.sh("heddle check")?;
 
     host.sh(kind.reload)?;
     twin.sh(kind.reload)?;
-    expect_containers(&host, "after a reload")?;
+    expect_containers(&host, &twin, "after a reload")?;
 
     for machine in [&mut host.machine, &mut twin] {
         machine.power_off()?;
         machine.boot()?;
     }
-    expect_containers(&host, "after a reboot")?;
+    expect_containers(&host, &twin, "after a reboot")?;
 
     host.sh(&format!("{}; heddle leave; {}", kind.remove, DEB.remove))?;
     assert_eq!(host.sh(kind.settings)?, settings);
-    expect_same_answers("after the removal")
+    expect_same_answers(&host.machine, &twin, "after the removal")
 }
 
 impl Kind {
@@ -256,6 +272,38 @@ impl Kind {
         let routes = "ip route add 172.31.$N.0/24 via 192.0.1.$N; ip route add 10.$N.0.0/24 via 192.0.1.$N; ip route add fd31:$N::/64 via fd00:1::$N";
         sh(neighbour.space(), &script(routes, number))?;
         Ok(machine)
+    }
+
+    /// An outsider with a route reaches no unpublished port, and a member in another LAN reaches
+    /// the container, but no port that the firewall closes.
+    fn expect_boundary(&self, host: &Host, member: &Host, outsider: &Node) -> Result {
+        let addresses = format!(
+            "{} busybox ip -o address show eth0 scope global | awk '{{print $4}}'",
+            self.exec
+        );
+        for line in host.sh(&addresses)?.lines() {
+            let container: IpNetwork = line.parse()?;
+            let (ip, gateway) = (
+                container.ip(),
+                container.iter().nth(1).context("no gateway")?.to_string(),
+            );
+            let router = if ip.is_ipv4() { "192.0.1." } else { "fd00:1::" };
+            sh(
+                outsider.space(),
+                &format!("ip route replace {ip} via {router}{HOST}"),
+            )?;
+            let direct =
+                outsider.run(|| TcpStream::connect_timeout(&(ip, 80).into(), PROBE_TIMEOUT));
+            ensure!(direct.is_err(), "the outsider reaches {ip}");
+            wait::until(TIMEOUT, line, || member.sh(&connect(&ip.to_string(), 80)))?;
+            let closed = connect(&gateway, 5432);
+            host.sh(&closed)?;
+            member.sh(&format!("! {closed} && ! docker exec web {closed}"))?;
+            if self.name == FIREWALLD.name {
+                host.sh(&format!("{} {closed}", self.exec))?;
+            }
+        }
+        Ok(())
     }
 
     /// One command is enough with ufw and firewalld. With nftables, the commands of the guide come first.
@@ -286,12 +334,16 @@ impl Kind {
     }
 }
 
+fn connect(address: &str, port: u16) -> String {
+    format!("busybox nc -w 1 {address} {port} </dev/null")
+}
+
 fn script(text: &str, number: u8) -> String {
     format!("N={number} SERVE=\"{SERVE}\"\n{text}")
 }
 
-/// The servers of a host that the neighbour can connect to.
-fn answers(neighbour: &Node, number: u8) -> Result<Vec<&'static str>> {
+/// The servers of a host that the neighbour and the guest can connect to.
+fn answers(neighbour: &Node, machine: &Machine, number: u8) -> Result<Vec<&'static str>> {
     let targets = [
         ("open port", format!("192.0.1.{number}"), 2222),
         ("open port by IPv6", format!("fd00:1::{number}"), 2222),
@@ -318,8 +370,15 @@ fn answers(neighbour: &Node, number: u8) -> Result<Vec<&'static str>> {
             neighbour.spawn(move || TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()),
         ));
     }
+    let of_guest = [("bridge", "172.31.$N.2"), ("bridge by IPv6", "fd31:$N::2")]
+        .into_iter()
+        .filter(|(_, server)| {
+            let command = format!("nsenter --net=/run/netns/guest {}", connect(server, 80));
+            machine.sh(&script(&command, number)).is_ok()
+        });
     Ok(probes
         .into_iter()
         .filter_map(|(name, probe)| probe.join().is_ok_and(|is_open| is_open).then_some(name))
+        .chain(of_guest.map(|(name, _)| name))
         .collect())
 }

@@ -86,9 +86,13 @@ impl Drop for EchoServer {
 /// Sends packets of `size` bytes from the network namespace of the calling thread, until one is answered. Returns its round
 /// trip time.
 pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
+    request_from(unspecified(IpFamily::of(to.ip())), to, size)
+}
+
+/// As [`request`], from this address.
+pub fn request_from(source: IpAddr, to: SocketAddr, size: u32) -> Result<Duration, Error> {
     let failed = |error| Error::Send(to.ip(), error);
-    let any = unspecified(IpFamily::of(to.ip()));
-    let socket = UdpSocket::bind((any, 0)).map_err(failed)?;
+    let socket = UdpSocket::bind((source, 0)).map_err(failed)?;
     socket
         .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .map_err(failed)?;

@@ -103,6 +103,10 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
             "uplink packets with a pod source address that fail the reverse-path check".to_owned(),
             "set \"routing\" to the same value on all nodes; otherwise a host forges addresses",
         ),
+        Guard::DirectAccess => (
+            "connections to containers from outside the cluster".to_owned(),
+            "heddle flows --refused shows the sources; publish the port, or add their network to \"direct_access\"",
+        ),
         Guard::StatusRate => (
             "connections of unprivileged processes to the status port".to_owned(),
             "ss -tnp shows the clients of the port in \"http\"",

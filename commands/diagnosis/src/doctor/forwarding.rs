@@ -38,7 +38,7 @@ fn problem(config: &Config, blockade: &Blockade, is_connected: bool) -> NodeProb
     let remedy = if blockade.is_opened_by_daemon(config) {
         "heddle status: a running daemon appends rules for the pod CIDRs within a second".to_owned()
     } else {
-        blockade.commands().join("; ")
+        blockade.commands(config).join("; ")
     };
     if blockade.is_certain && blockade.separates_containers() {
         NodeProblem::error(

@@ -54,7 +54,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             PeerState::Failed => {}
             PeerState::Unreachable | PeerState::Down => {
                 if let Some(blockade) = own_blockade {
-                    problems.push(blocked(name, peer, blockade));
+                    problems.push(blocked(context, name, peer, blockade));
                 } else if has_lost_its_routes(peer) {
                     // No probe is sent, because another host may have the peer's address.
                     let remedy =
@@ -98,13 +98,13 @@ fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> 
 }
 
 /// The problem of a peer whose packets the firewall of this host refuses.
-fn blocked(name: &str, peer: &Peer, blockade: &Blockade) -> NodeProblem {
+fn blocked(context: &Context, name: &str, peer: &Peer, blockade: &Blockade) -> NodeProblem {
     let cause = format!(
         "{}: the {} of this host refuses its packets",
         peer.state,
         blockade.chain()
     );
-    NodeProblem::error(name, cause, blockade.commands().join("; "))
+    NodeProblem::error(name, cause, blockade.commands(context.config).join("; "))
 }
 
 /// Whether a peer has been down for so long that the daemon has removed its routes.

@@ -14,11 +14,11 @@ use foreign_rules::{FilterHook, FirstPacket};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, nft};
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use overlay_daemon::inspect;
 
-use super::{Opening, openings};
+use super::{Opening, firewalld, openings};
 use crate::addresses::{first_pod, unspecified};
 use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
@@ -65,6 +65,23 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
                 }
             }
             Opening::Forwarding(range) => evaluation.evaluate_forwarding(*range, &from_peers)?,
+            Opening::Access {
+                from: Some(from),
+                to,
+            } => {
+                for sample in from_peers.iter().filter(|it| to.contains(it.destination)) {
+                    let source = first_pod(*from);
+                    let input = packet_filter::interface_to(&mut route, source);
+                    let packet = FirstPacket {
+                        source,
+                        input,
+                        ..sample.clone()
+                    };
+                    evaluation.evaluate_packet(FilterHook::Forward, &packet, &opening)?;
+                }
+            }
+            // A firewall that keeps strangers out is no fault.
+            Opening::Access { from: None, .. } => {}
         }
     }
     // On Kubernetes, the cluster CIDRs can be unknown. There is then no opening for forwarding, so this node's pod
@@ -188,7 +205,7 @@ impl Blockade {
             Opening::Ports { protocol, from, .. } => {
                 *protocol == base::Protocol::Udp && from.is_none()
             }
-            Opening::Forwarding(_) => false,
+            Opening::Forwarding(_) | Opening::Access { .. } => false,
         })
     }
 
@@ -199,39 +216,45 @@ impl Blockade {
             .any(|opening| matches!(opening, Opening::Forwarding(_)))
     }
 
+    /// Whether the chain keeps a pod from one of the daemon's ports.
+    pub fn closes_daemon_to(&self, pod: IpAddr) -> bool {
+        self.openings.iter().any(|opening| matches!(opening, Opening::Ports { from: Some(range), .. } if range.contains(pod)))
+    }
+
     /// Whether the cause is the policy of the iptables chain FORWARD, which a running daemon overrides for the cluster.
     pub fn is_opened_by_daemon(&self, config: &Config) -> bool {
         config.forward_rules && self.chain.is_forward_policy()
     }
 
     /// The commands that make the firewall accept the packets.
-    pub fn commands(&self) -> Vec<String> {
-        self.openings
-            .iter()
-            .flat_map(|opening| self.commands_for(opening))
-            .unique()
-            .collect()
-    }
-
-    /// The commands that accept one opening, for the program that manages the chain.
-    fn commands_for(&self, opening: &Opening) -> Vec<String> {
-        match self.chain.filter() {
-            Filter::Ufw => opening
-                .ufw_rules()
-                .iter()
-                .map(|rule| format!("ufw {rule}"))
-                .collect(),
-            // firewalld keeps its permanent and its runtime configuration apart, so each command is needed twice.
-            Filter::Firewalld => opening
-                .firewalld_commands()
-                .into_iter()
-                .flat_map(|command| [format!("{command} --permanent"), command])
-                .collect(),
-            Filter::Other(Program::Iptables(program)) => {
-                opening.iptables_commands(&program, &self.chain.name)
+    pub fn commands(&self, config: &Config) -> Vec<String> {
+        let mut refused = self.openings.clone();
+        // Elsewhere, accepting all packets to the range would only open the published ports.
+        let serves_outsiders =
+            config.membership == MembershipKind::Kubernetes || config.is_routed();
+        if serves_outsiders && config.admitted_networks().is_none() {
+            for opening in &self.openings {
+                if let Opening::Forwarding(to) = *opening {
+                    refused.push(Opening::Access { from: None, to });
+                }
             }
-            Filter::Other(Program::Nftables(chain)) => opening.nft_commands(&chain),
         }
+        let each = refused.iter();
+        let commands = match self.chain.filter() {
+            Filter::Ufw => each
+                .map(|opening| format!("ufw {}", opening.ufw_rule()))
+                .collect(),
+            Filter::Firewalld => firewalld::commands(&refused, config.direct_access.is_some()),
+            Filter::Other(Program::Iptables(program)) => {
+                let chain = self.chain.place_of_exception();
+                each.flat_map(|opening| opening.iptables_commands(&program, chain))
+                    .collect()
+            }
+            Filter::Other(Program::Nftables(chain)) => each
+                .flat_map(|opening| opening.nft_commands(&chain))
+                .collect(),
+        };
+        commands.into_iter().unique().collect()
     }
 
     /// Adds a refused opening. Ports with the same protocol and source are merged into one opening.

@@ -3,18 +3,16 @@
 use std::fmt;
 
 use base::IpFamily;
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use node_api::names::DOCKER_CHAIN;
 
 use super::Opening;
 
 /// The comment by which `heddle leave` finds our rules in ufw.
 pub const UFW_COMMENT: &str = "heddle";
-/// The priority by which `heddle leave` finds our rich rules in firewalld. A positive priority lets the administrator's
-/// rules of the zone come first.
-pub const FIREWALLD_PRIORITY: &str = "priority=\"176\"";
-/// The zone of firewalld that accepts and forwards all packets of its sources. A zone of our own would need a reload, which discards the
-/// administrator's runtime settings.
-pub const FIREWALLD_TRUSTED_ZONE: &str = "trusted";
+/// The files with the rules that the command `ufw` has added, for IPv4 and IPv6.
+pub const UFW_RULES: [&str; 2] = ["/etc/ufw/user.rules", "/etc/ufw/user6.rules"];
 
 impl Opening {
     /// The address family of the opening's packets; `None` if it is for both families.
@@ -24,12 +22,13 @@ impl Opening {
             Self::Ports {
                 from: Some(range), ..
             }
+            | Self::Access { to: range, .. }
             | Self::Forwarding(range) => Some(IpFamily::of(range.ip())),
         }
     }
 
-    /// The arguments of `ufw` for each rule, as `ufw show added` prints them.
-    pub fn ufw_rules(&self) -> Vec<String> {
+    /// The arguments of `ufw`, as `ufw show added` prints them. ufw accepts replies by itself.
+    pub fn ufw_rule(&self) -> String {
         match self {
             Self::Ports {
                 protocol,
@@ -38,59 +37,23 @@ impl Opening {
             } => {
                 let ports = ports.iter().join(",");
                 let protocol = protocol.keyword();
-                let rule = match from {
+                match from {
                     None => format!("allow {ports}/{protocol}"),
                     Some(range) => {
                         format!("allow from {range} to any port {ports} proto {protocol}")
                     }
-                };
-                vec![rule]
+                }
             }
-            Self::Forwarding(range) => vec![
-                format!("route allow from {range}"),
-                format!("route allow to {range}"),
-            ],
-        }
-    }
-
-    /// The rich rules for the uplink's zone of firewalld. The ranges of the cluster need none: they are sources of the trusted zone.
-    pub fn firewalld_rules(&self) -> Vec<String> {
-        let Self::Ports {
-            protocol,
-            ports,
-            from: None,
-        } = self
-        else {
-            return Vec::new();
-        };
-        let protocol = protocol.keyword();
-        let rule = |port| {
-            format!("rule {FIREWALLD_PRIORITY} port port=\"{port}\" protocol=\"{protocol}\" accept")
-        };
-        ports.iter().map(rule).collect()
-    }
-
-    /// The commands of firewalld for the default zone, without `--permanent`.
-    pub(super) fn firewalld_commands(&self) -> Vec<String> {
-        match self {
-            Self::Ports {
-                protocol,
-                ports,
-                from: None,
-            } => {
-                let mut options = ports
-                    .iter()
-                    .map(|port| format!("--add-port={port}/{}", protocol.keyword()));
-                vec![format!("firewall-cmd {}", options.join(" "))]
-            }
-            Self::Ports {
-                from: Some(range), ..
-            }
-            | Self::Forwarding(range) => {
-                vec![format!(
-                    "firewall-cmd --zone={FIREWALLD_TRUSTED_ZONE} --add-source={range}"
-                )]
-            }
+            Self::Forwarding(range) => format!("route allow from {range}"),
+            Self::Access { from: None, to } => format!("route allow to {to}"),
+            Self::Access {
+                from: Some(from),
+                to,
+            } if *from == from.ip().into() => format!("route allow from {} to {to}", from.ip()),
+            Self::Access {
+                from: Some(from),
+                to,
+            } => format!("route allow from {from} to {to}"),
         }
     }
 
@@ -100,15 +63,17 @@ impl Opening {
         let header = self
             .family()
             .map_or("", |family| family.choose("ip", "ip6"));
+        let source = |from: &Option<IpNetwork>| {
+            from.map(|range| format!("{header} saddr {range} "))
+                .unwrap_or_default()
+        };
         let matches = match self {
             Self::Ports {
                 protocol,
                 ports,
                 from,
             } => {
-                let source = from
-                    .map(|range| format!("{header} saddr {range} "))
-                    .unwrap_or_default();
+                let source = source(from);
                 vec![format!(
                     "{source}{} dport {{ {} }}",
                     protocol.keyword(),
@@ -117,8 +82,9 @@ impl Opening {
             }
             Self::Forwarding(range) => vec![
                 format!("{header} saddr {range}"),
-                format!("{header} daddr {range}"),
+                format!("{header} daddr {range} ct state established,related"),
             ],
+            Self::Access { from, to } => vec![format!("{}{header} daddr {to}", source(from))],
         };
         matches
             .iter()
@@ -128,24 +94,39 @@ impl Opening {
 
     /// The commands that insert rules into a chain of `program`, such as `iptables` or `ip6tables-legacy`.
     pub(super) fn iptables_commands(&self, program: &str, chain: &str) -> Vec<String> {
+        let source =
+            |from: &Option<IpNetwork>| from.map(|range| format!("-s {range} ")).unwrap_or_default();
+        // The rules of Docker and of the daemon follow this chain, and still decide.
+        let target = if chain == DOCKER_CHAIN {
+            "RETURN"
+        } else {
+            "ACCEPT"
+        };
         let matches = match self {
             Self::Ports {
                 protocol,
                 ports,
                 from,
             } => {
-                let source = from.map(|range| format!("-s {range} ")).unwrap_or_default();
+                let source = source(from);
                 vec![format!(
                     "{source}-p {} -m multiport --dports {}",
                     protocol.keyword(),
                     ports.iter().join(",")
                 )]
             }
-            Self::Forwarding(range) => vec![format!("-s {range}"), format!("-d {range}")],
+            Self::Forwarding(range) if chain == DOCKER_CHAIN => vec![format!("-s {range}")],
+            Self::Forwarding(range) => vec![
+                format!("-s {range}"),
+                format!("-d {range} -m conntrack --ctstate RELATED,ESTABLISHED"),
+            ],
+            // This would include the published ports, which the chain is there to close.
+            Self::Access { from: None, .. } if chain == DOCKER_CHAIN => Vec::new(),
+            Self::Access { from, to } => vec![format!("{}-d {to}", source(from))],
         };
         matches
             .iter()
-            .map(|packets| format!("{program} -I {chain} {packets} -j ACCEPT"))
+            .map(|packets| format!("{program} -I {chain} {packets} -j {target}"))
             .collect()
     }
 }
@@ -166,6 +147,11 @@ impl fmt::Display for Opening {
                 Ok(())
             }
             Self::Forwarding(range) => write!(f, "forwarding from and to {range}"),
+            Self::Access { from: None, to } => write!(f, "connections to {to}"),
+            Self::Access {
+                from: Some(from),
+                to,
+            } => write!(f, "connections from {from} to {to}"),
         }
     }
 }

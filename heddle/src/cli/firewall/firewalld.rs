@@ -1,52 +1,84 @@
 //! Opens and closes ports in firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the running and in the
 //! permanent configuration, so that no reload is needed.
 //!
-//! Our rich rules are recognised by their priority, `FIREWALLD_PRIORITY`. A source of a zone cannot carry such a mark.
+//! Our rich rules are recognised by their priority. A source of a zone cannot carry such a mark.
 
 use std::fs;
 
-use cli_common::output::{Failure, Result, print_error};
+use cli_common::output::{Failure, Result, print, print_error};
 use dbus::{Argument, Bus, Method, Reply};
-use diagnosis::firewall::{FIREWALLD_PRIORITY, FIREWALLD_TRUSTED_ZONE, Opening};
+use diagnosis::firewall::Opening;
+use diagnosis::firewall::firewalld::{
+    TRUSTED_ZONE, ZONE_FILES, has_own_rule, port_rule, trusted_rules,
+};
+use ipnetwork::IpNetwork;
 use netlink::Handle;
 use node_api::config::Config;
 use overlay_daemon::inspect;
 
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 const ROOT: &str = "/org/fedoraproject/FirewallD1";
-const ZONE_FILES: &str = "/etc/firewalld/zones";
 
-/// Adds the missing rules and sources if firewalld runs, and returns a description of each opening that was missing.
+/// Adds the missing rules and sources if firewalld runs.
 ///
 /// Ports are opened by rich rules in the zone of the uplink. Forwarding is allowed by making the range of the cluster a
 /// source of the trusted zone.
-pub(super) fn open(config: &Config, needed: &[Opening]) -> Result<Vec<String>> {
+pub(super) fn open(config: &Config, needed: &[Opening], own_cidrs: &[IpNetwork]) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
-        return Ok(Vec::new());
+        return Ok(());
     };
+    restrict_trusted_zone(&mut firewalld, config, own_cidrs)?;
     let uplink = inspect::uplink(&mut Handle::new()?, config)?.name;
     let uplink_zone = firewalld.zone_of(&uplink)?;
-    let mut opened = Vec::new();
     for opening in needed {
-        let mut is_new = false;
-        let zone = match opening {
-            Opening::Forwarding(range) => {
-                is_new =
-                    firewalld.add(FIREWALLD_TRUSTED_ZONE, ZoneItem::Source, &range.to_string())?;
-                FIREWALLD_TRUSTED_ZONE
+        let (zone, item, values) = match opening {
+            Opening::Forwarding(range) => (TRUSTED_ZONE, ZoneItem::Source, vec![range.to_string()]),
+            Opening::Ports {
+                protocol,
+                ports,
+                from: None,
+            } => {
+                let rules = ports.iter().map(|port| port_rule(None, *protocol, *port));
+                (uplink_zone.as_str(), ZoneItem::RichRule, rules.collect())
             }
-            Opening::Ports { .. } => {
-                for rule in opening.firewalld_rules() {
-                    is_new |= firewalld.add(&uplink_zone, ZoneItem::RichRule, &rule)?;
-                }
-                uplink_zone.as_str()
-            }
+            // The trusted zone has these ports. Access needs a reload, so its commands are printed.
+            Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
+        let is_new = firewalld.add(zone, item, &values)?;
         if is_new {
-            opened.push(format!("{opening}, in the zone {zone}"));
+            print(&format!(
+                "opened in firewalld: {opening}, in the zone {zone}"
+            ))?;
         }
     }
-    Ok(opened)
+    Ok(())
+}
+
+/// Adds the [`trusted_rules`], and removes those of an earlier configuration or node CIDR.
+fn restrict_trusted_zone(
+    firewalld: &mut Firewalld,
+    config: &Config,
+    own_cidrs: &[IpNetwork],
+) -> Result<()> {
+    let wanted = trusted_rules(config, own_cidrs);
+    let is_new = firewalld.add(TRUSTED_ZONE, ZoneItem::RichRule, &wanted)?;
+    if own_cidrs.is_empty() {
+        return Ok(());
+    }
+    if is_new {
+        print(
+            "opened in firewalld: all ports to this host's containers, and only Heddle's to the rest of the cluster",
+        )?;
+    }
+    for zone in firewalld.find_zone(TRUSTED_ZONE)? {
+        // Rules without a source are those for an uplink in this zone.
+        for rule in firewalld.list(&zone, ZoneItem::RichRule)? {
+            if has_own_rule(&rule) && rule.contains(" source ") && !wanted.contains(&rule) {
+                firewalld.remove(&zone, ZoneItem::RichRule, &rule)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes our rich rules from all zones. If there were any, it also removes the sources. Returns whether there were any.
@@ -58,7 +90,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     let mut rules = Vec::new();
     for zone in firewalld.zones()? {
         for rule in firewalld.list(&zone, ZoneItem::RichRule)? {
-            if rule.contains(FIREWALLD_PRIORITY) {
+            if has_own_rule(&rule) {
                 rules.push((zone.clone(), rule));
             }
         }
@@ -67,7 +99,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     if rules.is_empty() {
         return Ok(false);
     }
-    for zone in firewalld.find_zone(FIREWALLD_TRUSTED_ZONE)? {
+    for zone in firewalld.find_zone(TRUSTED_ZONE)? {
         for source in firewalld.list(&zone, ZoneItem::Source)? {
             if is_forwarded_range(&source, needed) {
                 firewalld.remove(&zone, ZoneItem::Source, &source)?;
@@ -84,7 +116,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
 fn is_forwarded_range(source: &str, needed: &[Opening]) -> bool {
     needed.iter().any(|opening| match opening {
         Opening::Forwarding(range) => range.to_string() == source,
-        Opening::Ports { .. } => false,
+        Opening::Ports { .. } | Opening::Access { .. } => false,
     })
 }
 
@@ -99,11 +131,10 @@ fn warn_about_stored_rules() {
         if file.extension().is_none_or(|extension| extension != "xml") {
             continue;
         }
-        let has_our_rules =
-            fs::read_to_string(&file).is_ok_and(|text| text.contains(FIREWALLD_PRIORITY));
+        let has_our_rules = fs::read_to_string(&file).is_ok_and(|text| has_own_rule(&text));
         if has_our_rules {
             print_error(&format!(
-                "warning: firewalld does not run, so {} keeps the rules with {FIREWALLD_PRIORITY}: start it, and run `heddle cleanup`",
+                "warning: firewalld does not run, so {} keeps Heddle's rules: start it, and run `heddle cleanup`",
                 file.display()
             ));
         }
@@ -193,21 +224,20 @@ impl Firewalld {
             .map(reply_strings)
     }
 
-    /// Adds a rich rule or a source to a zone in both configurations. Returns whether one of them lacked it.
-    fn add(&mut self, zone: &str, item: ZoneItem, value: &str) -> Result<bool> {
+    /// Adds rich rules or sources to a zone in both configurations. Returns whether any was missing.
+    fn add(&mut self, zone: &str, item: ZoneItem, values: &[String]) -> Result<bool> {
         let mut is_new = false;
         for zone in self.find_zone(zone)? {
             let present = self.list(&zone, item)?;
-            if present.iter().any(|existing| existing == value) {
-                continue;
+            for value in values.iter().filter(|value| !present.contains(value)) {
+                let mut arguments = vec![Argument::String(value)];
+                if item == ZoneItem::RichRule && matches!(zone, Zone::Running(_)) {
+                    // The running configuration also takes a timeout for the rule: 0 is none.
+                    arguments.push(Argument::Integer(0));
+                }
+                self.call_zone(&zone, &format!("add{}", item.name()), &arguments)?;
+                is_new = true;
             }
-            let mut arguments = vec![Argument::String(value)];
-            if item == ZoneItem::RichRule && matches!(zone, Zone::Running(_)) {
-                // The running configuration also takes a timeout for the rule: 0 is none.
-                arguments.push(Argument::Integer(0));
-            }
-            self.call_zone(&zone, &format!("add{}", item.name()), &arguments)?;
-            is_new = true;
         }
         Ok(is_new)
     }

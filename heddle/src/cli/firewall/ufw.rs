@@ -5,18 +5,16 @@ use std::io::{self, ErrorKind};
 use std::process::Command;
 
 use base::IpFamily;
-use cli_common::output::{Failure, Result};
-use diagnosis::firewall::{Opening, UFW_COMMENT};
+use cli_common::output::{Failure, Result, print};
+use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 
-/// The rules that were added by the command. This file exists wherever ufw has been installed.
-const USER_RULES: &str = "/etc/ufw/user.rules";
 /// A rule that differs from an existing one only in one of these words, or in its comment, replaces that one.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
-/// Adds the missing rules if ufw is enabled, and returns them.
-pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
+/// Adds the missing rules if ufw is enabled, and deletes ours that forward too much.
+pub(super) fn open(needed: &[Opening]) -> Result<()> {
     if !is_set("/etc/ufw/ufw.conf", "ENABLED")? || !is_installed()? {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
     let supported = needed
@@ -24,14 +22,24 @@ pub(super) fn open(needed: &[Opening]) -> Result<Vec<String>> {
         .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
-    let mut missing: Vec<String> = supported.flat_map(Opening::ufw_rules).collect();
+    let wanted: Vec<String> = supported.map(Opening::ufw_rule).collect();
     // An existing rule for the same packets is kept whatever its action is, because ours would replace the
     // administrator's.
-    missing.retain(|rule| !existing.contains(&packets_of(rule)));
-    for rule in &missing {
+    for rule in wanted
+        .iter()
+        .filter(|rule| !existing.contains(&packets_of(rule)))
+    {
         run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
+        print(&format!("opened in ufw: {rule}"))?;
     }
-    Ok(missing)
+    // Ports stay open: the daemon may use them until it has read the configuration.
+    for rule in own_rules(&added) {
+        if rule.starts_with("route ") && !wanted.iter().any(|wanted| wanted == rule) {
+            delete(rule)?;
+            print(&format!("deleted in ufw: {rule}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes our rules, also from a disabled ufw. Returns whether there were any.
@@ -40,19 +48,27 @@ pub(super) fn close() -> Result<bool> {
         return Ok(false);
     }
     let added = run_ufw("show added")?;
-    let own: Vec<&str> = listed(&added)
-        .filter(|(_, comment)| *comment == Some(UFW_COMMENT))
-        .map(|(rule, _)| rule)
-        .collect();
+    let own = own_rules(&added);
     for rule in &own {
-        // In ufw's syntax, `delete` follows the word `route` of a rule for forwarded packets.
-        let deletion = match rule.strip_prefix("route ") {
-            Some(rest) => format!("route delete {rest}"),
-            None => format!("delete {rule}"),
-        };
-        run_ufw(&deletion)?;
+        delete(rule)?;
     }
     Ok(!own.is_empty())
+}
+
+fn own_rules(added: &str) -> Vec<&str> {
+    listed(added)
+        .filter(|(_, comment)| *comment == Some(UFW_COMMENT))
+        .map(|(rule, _)| rule)
+        .collect()
+}
+
+fn delete(rule: &str) -> Result<()> {
+    // In ufw's syntax, `delete` follows the word `route` of a rule for forwarded packets.
+    let deletion = match rule.strip_prefix("route ") {
+        Some(rest) => format!("route delete {rest}"),
+        None => format!("delete {rule}"),
+    };
+    run_ufw(&deletion).map(drop)
 }
 
 /// The rules in the output of `ufw show added`, each with its comment.
@@ -92,7 +108,7 @@ fn is_installed() -> Result<bool> {
     if installer::find_in_path("ufw").is_none() {
         return Ok(false);
     }
-    fs::exists(USER_RULES).map_err(|error| unreadable(USER_RULES, &error))
+    fs::exists(UFW_RULES[0]).map_err(|error| unreadable(UFW_RULES[0], &error))
 }
 
 fn unreadable(file: &str, error: &io::Error) -> Failure {

@@ -13,8 +13,10 @@ use toml::Table;
 
 use super::service::Start;
 use crate::cli::Settings;
+use crate::cli::status::is_daemon_running;
 
 pub const PUBLIC_ADDRESS: &str = "public_address";
+pub const DIRECT_ACCESS: &str = "direct_access";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 
 /// Stands in for the cluster CIDRs while they are unknown, because a configuration without any cannot be parsed.
@@ -82,6 +84,15 @@ impl Draft {
         }
         Ok((self.text, config))
     }
+}
+
+/// Fails if another program has a port of the daemon. At the next boot the daemon would be first,
+/// and that program would fail.
+pub async fn expect_free_ports(config: &Config) -> std::result::Result<(), Problem> {
+    if is_daemon_running(config).await {
+        return Ok(());
+    }
+    overlay_daemon::commands::check_ports(config)
 }
 
 /// Sets the key `public_address`. Without an address, a value in the text stays.

@@ -16,7 +16,7 @@ use overlay_daemon::commands::resolve_reach;
 use overlay_daemon::inspect;
 use toml::{Table, Value};
 
-use super::draft::{AUTOMATIC_ELECTORS, Draft, expect_unchanged};
+use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, expect_free_ports, expect_unchanged};
 use super::invitation::{conditions, invitation};
 use super::private_token;
 use super::readiness::Role;
@@ -52,6 +52,9 @@ pub struct Init {
     /// Pass multicast of containers to other nodes
     #[arg(long)]
     multicast: bool,
+    /// A network that may reach all ports of containers by a route [default: none, so only published ports are open]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    direct_access: Vec<IpNetwork>,
     #[command(flatten)]
     start: Start,
 }
@@ -109,6 +112,7 @@ impl Init {
                 "--public-address is {value}, but the other hosts have to dial the first one: write its address or name"
             )));
         }
+        expect_free_ports(&config).await?;
         // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
         resolve_reach(&config, None)
             .await
@@ -129,6 +133,9 @@ impl Init {
             if !text.has_own(key) {
                 values.insert(key.into(), true.into());
             }
+        }
+        if !self.direct_access.is_empty() || !text.has_own(DIRECT_ACCESS) {
+            values.insert(DIRECT_ACCESS.into(), string_array(&self.direct_access));
         }
         if self.encrypt {
             values.insert("encryption".into(), "required".into());
@@ -151,6 +158,10 @@ impl Init {
             Some("--encrypt")
         } else if self.multicast && !config.multicast {
             Some("--multicast")
+        } else if !self.direct_access.is_empty()
+            && config.direct_access.as_ref() != Some(&self.direct_access)
+        {
+            Some("--direct-access")
         } else {
             None
         }

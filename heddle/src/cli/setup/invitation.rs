@@ -23,8 +23,16 @@ enum Programs {
     Files { heddle: PathBuf, plugins: PathBuf },
 }
 
-/// What to know before other hosts join: whether traffic is encrypted, and the ports that it uses.
+/// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and the ports that it uses.
 pub fn conditions(config: &Config) -> String {
+    let access = match config.admitted_networks().as_deref() {
+        None => "machines with a route reach all ports of containers".to_owned(),
+        Some([]) => "machines outside the cluster reach only published ports".to_owned(),
+        Some(networks) => format!(
+            "machines outside the cluster and {} reach only published ports",
+            networks.iter().join(", ")
+        ),
+    };
     let encryption = match config.encryption {
         Encryption::Off => "is not encrypted (setting \"encryption\")",
         Encryption::Preferred => "is encrypted if both nodes have encryption",
@@ -42,7 +50,7 @@ pub fn conditions(config: &Config) -> String {
             _ => None,
         });
     format!(
-        "traffic between the nodes {encryption}\nfirewalls between the nodes must allow {}",
+        "{access} (setting \"direct_access\")\ntraffic between the nodes {encryption}\nfirewalls between the nodes must allow {}",
         ports.join(" and ")
     )
 }

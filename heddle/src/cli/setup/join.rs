@@ -15,7 +15,7 @@ use overlay_daemon::commands::{
     Admission, Token, find_public_address, request_admission, resolve_reach,
 };
 
-use super::draft::{Draft, set_public_address};
+use super::draft::{Draft, expect_free_ports, set_public_address};
 use super::readiness::Role;
 use super::rejoin;
 use super::service::Start;
@@ -54,6 +54,7 @@ impl Join {
         let admission = request_admission(&token, &draft.node_name, None).await?;
         rejoin::print_succession(&admission, &draft.node_name)?;
         let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+        expect_free_ports(&config).await.map_err(unsuitable)?;
         // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
         resolve_reach(&config, None).await.map_err(unsuitable)?;
         let public_address = match self.open_and_test_ports(&token, &admission, &config).await {
@@ -82,7 +83,7 @@ impl Join {
         config: &Config,
     ) -> Result<Option<PublicAddress>> {
         // The firewall comes first: a closed port would make this host count as hidden behind NAT.
-        self.start.open_firewall(config)?;
+        self.start.open_firewall(config).await?;
         Ok(find_public_address(token, admission, config).await?)
     }
 }

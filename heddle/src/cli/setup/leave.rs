@@ -12,7 +12,7 @@ use node_api::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 
-use super::draft::{AUTOMATIC_ELECTORS, PUBLIC_ADDRESS};
+use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PUBLIC_ADDRESS};
 use super::{ask_daemon, service};
 use crate::cli::{Settings, electors, firewall, removal, status};
 
@@ -57,6 +57,7 @@ impl Leave {
             text.forget_cluster()?;
             text.unset(PUBLIC_ADDRESS)?;
             text.unset(AUTOMATIC_ELECTORS)?;
+            text.unset(DIRECT_ACCESS)?;
             text.write()?;
         }
         let name = &config.node_name;

@@ -178,7 +178,7 @@ pub fn print_blockades(config: &Config, status: Option<&Status>) -> Result<Vec<B
             "warning: {}: {blockade}. To allow that, run these commands, and save the rules:",
             blockade.chain()
         ))?;
-        for command in blockade.commands() {
+        for command in blockade.commands(config) {
             print(&format!("    {command}"))?;
         }
     }

@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::readiness::{self, Role};
-use crate::cli::status::is_daemon_running;
+use crate::cli::status::{self, is_daemon_running};
 use crate::cli::{Settings, firewall, install};
 
 /// The file that the unit's daemon reads.
@@ -42,11 +42,13 @@ pub struct Start {
 
 impl Start {
     /// Opens what the configuration needs in the host's firewall, unless the operator has forbidden it.
-    pub fn open_firewall(&self, config: &Config) -> Result<()> {
+    pub async fn open_firewall(&self, config: &Config) -> Result<()> {
         if self.no_firewall {
             return Ok(());
         }
-        firewall::open(config)
+        // Only a running daemon knows the node's CIDRs.
+        let own_cidrs = status::request(config).await.map(|status| status.pod_cidrs);
+        firewall::open(config, &own_cidrs.unwrap_or_default())
     }
 
     /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and starts the daemon. Returns the status when the node is
@@ -74,7 +76,7 @@ impl Start {
             };
             begin_installation(&config, arrival)?;
         }
-        self.open_firewall(&config)?;
+        self.open_firewall(&config).await?;
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "heddle"])?;
@@ -97,7 +99,10 @@ impl Start {
             ))?;
             return Ok(None);
         }
-        let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await?;
+        let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await;
+        // The node may have got its CIDRs, even if it reaches no peer yet.
+        self.open_firewall(&config).await?;
+        let status = status?;
         if has_unit(settings) && installer::has_docker() {
             // systemd has started the driver together with the daemon.
             let network = docker_driver::wait_for_network().await;

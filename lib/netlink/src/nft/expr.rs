@@ -13,6 +13,7 @@ pub(super) mod dns;
 pub(super) mod frame;
 mod rate;
 mod rewrite;
+mod screen;
 pub(super) mod service;
 mod state;
 mod xt;

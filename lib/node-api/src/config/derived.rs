@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ipnetwork::IpNetwork;
 
-use super::{Config, MembershipKind};
+use super::{Config, MembershipKind, Routing};
 use crate::Guard;
 
 /// Multicast, limited broadcast and link-local destinations. With `br_netfilter`, packets to them pass the NAT chains on their way to
@@ -28,6 +28,24 @@ impl Config {
         // All of these constants parse.
         let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
         configured.copied().chain(on_link)
+    }
+
+    /// Whether the routers of the underlay have routes to the pods, so that others reach them.
+    pub fn is_routed(&self) -> bool {
+        self.routing == Routing::Native || self.bgp.is_some()
+    }
+
+    /// The networks outside the cluster that may open connections to pods; `None` if all may.
+    pub fn admitted_networks(&self) -> Option<Vec<IpNetwork>> {
+        let listed = self.direct_access.as_ref()?;
+        if listed.is_empty() && self.is_routed() {
+            return None;
+        }
+        // Firewalls list a network without the bits of a host. The prefix is valid already.
+        let networks = listed
+            .iter()
+            .flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
+        Some(networks.collect())
     }
 
     /// The limit for the connections of a pod; `None` if there is none.

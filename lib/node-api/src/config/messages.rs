@@ -242,7 +242,9 @@ fn for_example(key: &str) -> String {
 /// The line of `conf/heddle.toml` with this key; for a list of ranges that is empty there, another example.
 fn example(key: &str) -> Option<String> {
     match key {
-        "masquerade_exclude" | "ranges" => return Some(format!("{key} = [\"192.168.0.0/16\"]")),
+        "masquerade_exclude" | "direct_access" | "ranges" => {
+            return Some(format!("{key} = [\"192.168.0.0/16\"]"));
+        }
         "keys" => return Some("keys = [\"SECRET\"]".to_owned()),
         _ => {}
     }

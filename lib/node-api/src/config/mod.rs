@@ -100,6 +100,8 @@ pub struct Config {
     pub masquerade: bool,
     /// Destinations outside the cluster that are exempt from masquerading.
     pub masquerade_exclude: Vec<IpNetwork>,
+    /// The networks outside the cluster that may reach containers directly; all others reach only published ports. `heddle init` sets it. Without this key, or with an empty list beside `[bgp]` or native routing, all networks may.
+    pub direct_access: Option<Vec<IpNetwork>>,
     /// Number of tracked connections at which new ones of a pod are dropped; 0 for no limit. Requires `masquerade`.
     pub max_connections_per_pod: u32,
     /// Guards that drop no packets.
@@ -298,6 +300,7 @@ impl Default for Config {
             key_rotation_days: 30,
             masquerade: true,
             masquerade_exclude: Vec::new(),
+            direct_access: None,
             max_connections_per_pod: 65_536,
             disabled_guards: Vec::new(),
             source_check: true,

@@ -111,6 +111,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         chained_plugins: _,
         // Deciding which traffic passes is the purpose of these keys.
         masquerade_exclude: _,
+        direct_access: _,
         max_connections_per_pod: _,
         disabled_guards: _,
         multicast: _,
@@ -234,8 +235,11 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     refuse!(routing, SHARED, uses_routers);
     refuse!(routing, ROUTERS, uses_vxlan && is_native && bgp.is_none());
     refuse!(bgp, ROUTERS, has_pods && uses_routers && bgp.is_none());
-    let is_routed = is_native || bgp.is_some();
-    refuse!(masquerade, ROUTERS, has_pods && !masquerade && !is_routed);
+    refuse!(
+        masquerade,
+        ROUTERS,
+        has_pods && !masquerade && !new.is_routed()
+    );
 
     refuse!(forward_rules, IN_USE, has_pods && old.forward_rules);
     refuse!(names, IN_USE, has_pods && old.names);

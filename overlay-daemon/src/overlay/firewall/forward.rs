@@ -6,7 +6,7 @@
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
-use node_api::names::TRANSLATED_MARK;
+use node_api::names::{DOCKER_CHAIN, TRANSLATED_MARK};
 use tracing::{info, warn};
 
 use super::Firewall;
@@ -21,6 +21,8 @@ const PLUGIN_COMMENT: &str = "heddle";
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Accepted<'a> {
     pod_ranges: &'a [IpNetwork],
+    /// The other networks that may open connections to pods; `None` for all.
+    admitted: Option<&'a [IpNetwork]>,
     /// Whether to accept the connections that the table of the Services has marked.
     has_services: bool,
     /// Whether to accept the packets that this node relays.
@@ -56,6 +58,7 @@ impl ForwardRules {
         let accepted = if desired.has_forward_rules {
             Accepted {
                 pod_ranges: desired.pod_ranges(),
+                admitted: desired.admitted_networks.as_deref(),
                 has_services: desired.has_services,
                 has_relays: desired.has_relays,
             }
@@ -87,7 +90,14 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
     let mut count = 0;
     // `IPTABLES` has the table of IPv4 first, then that of IPv6.
     for (table, ranges) in IPTABLES.into_iter().zip([v4, v6]) {
-        let mut rules: Vec<_> = ranges.into_iter().flat_map(rules_for_range).collect();
+        // A published port is as open as on the runtime's own bridge. Only Docker overrides the
+        // policy for it, and only in the families whose table it manages.
+        let has_docker = nft.chain(table, DOCKER_CHAIN)?.is_some();
+        let admitted = accepted.admitted.filter(|_| !has_docker);
+        let mut rules: Vec<_> = ranges
+            .into_iter()
+            .flat_map(|range| rules_for_range(range, admitted))
+            .collect();
         if accepted.has_services {
             rules.push((
                 format!("{COMMENT_PREFIX}and hosts behind Services"),
@@ -143,12 +153,26 @@ fn apply_to_table(
 }
 
 /// The comment and the packets of each rule for a range.
-fn rules_for_range(range: IpNetwork) -> [(String, Expr); 2] {
-    [
-        ("send from", Expr::iptables_source(range)),
-        ("receive at", Expr::iptables_destination(range)),
-    ]
-    .map(|(direction, packets)| (format!("{COMMENT_PREFIX}{direction} {range}"), packets))
+fn rules_for_range(range: IpNetwork, admitted: Option<&[IpNetwork]>) -> Vec<(String, Expr)> {
+    let rule = |verb: &str, network: IpNetwork, packets: Expr| {
+        (format!("{COMMENT_PREFIX}{verb} {network}"), packets)
+    };
+    let to_pods = || Expr::iptables_destination(range);
+    let mut rules = vec![rule("send from", range, Expr::iptables_source(range))];
+    let Some(admitted) = admitted else {
+        rules.push(rule("receive at", range, to_pods()));
+        return rules;
+    };
+    let replies = to_pods().then(Expr::iptables_ctstate_related_established());
+    rules.push(rule("get replies at", range, replies));
+    for &network in admitted.iter().filter(|it| it.is_ipv4() == range.is_ipv4()) {
+        rules.push(rule(
+            "admit",
+            network,
+            Expr::iptables_source(network).then(to_pods()),
+        ));
+    }
+    rules
 }
 
 fn is_ours(rule: &RuleHandle) -> bool {

@@ -11,6 +11,27 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 1] =
     [(SOURCE_NAT, Some(Hook::LATE_SNAT_POSTROUTING))];
 
 impl Firewall {
+    /// Gives the host's connections to other nodes' pods the address of its VXLAN device. All that
+    /// the cluster sends then has a source in its ranges, and firewalls need to accept no other.
+    pub(super) fn add_overlay_source(&self, rules: &mut FirewallRules) {
+        if !self.has_overlay_source {
+            return;
+        }
+        for &own in &self.pod_cidrs {
+            for &range in self
+                .cluster_cidrs
+                .iter()
+                .filter(|range| range.contains(own.ip()))
+            {
+                let of_host = Expr::source(range, Op::NotEqual)
+                    .then(Expr::destination(range, Op::Equal))
+                    .then(Expr::destination(own, Op::NotEqual))
+                    .then(Expr::source_is_local(Op::Equal));
+                rules.add(SOURCE_NAT, of_host, Expr::snat_to(own.network()));
+            }
+        }
+    }
+
     /// Adds the rules for source NAT, unless masquerading is off or this node has no pod CIDR.
     pub(super) fn add_masquerading(&self, rules: &mut FirewallRules) {
         if self.masqueraded_cidrs.is_empty() {

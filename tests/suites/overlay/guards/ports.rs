@@ -221,6 +221,7 @@ pub fn guards_can_be_disabled() -> Result {
         "vxlan_source",
         "uplink_source",
         "status_rate",
+        "direct_access",
     ];
     let cluster = Cluster::fixed(&format!("disabled_guards = {guards:?}"))?;
     let first = &cluster.members[0];

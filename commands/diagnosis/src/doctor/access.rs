@@ -1,0 +1,72 @@
+//! Who reaches the containers and the host: the setting `direct_access`, and whether the entries in
+//! ufw and firewalld have followed it. Only `heddle init` and `join` write those.
+
+use std::path::Path;
+
+use cni::files;
+use node_api::config::{Config, MembershipKind};
+
+use super::context::Context;
+use super::problem::NodeProblem;
+use crate::firewall::firewalld::{REJECTING, TRUSTED_ZONE, ZONE_FILES};
+use crate::firewall::{Opening, UFW_COMMENT, UFW_RULES, openings};
+
+const REMEDY: &str = "heddle init";
+
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let config = context.config;
+    if config.direct_access.is_some() {
+        return Some(
+            [firewalld(context), ufw(config)]
+                .into_iter()
+                .flatten()
+                .collect(),
+        );
+    }
+    if config.membership != MembershipKind::Gossip || config.is_routed() {
+        return None;
+    }
+    Some(vec![NodeProblem::warning(
+        "\"direct_access\"",
+        "it is not set, so any machine with a route may reach all ports of the containers",
+        "set direct_access = [], or list the networks that may; then run `heddle init` and `systemctl reload heddle`, on hosts with firewalld first",
+    )])
+}
+
+fn firewalld(context: &Context) -> Option<NodeProblem> {
+    // Most hosts have no such file.
+    let zone = files::read_text(&Path::new(ZONE_FILES).join(format!("{TRUSTED_ZONE}.xml"))).ok()?;
+    let has = |range| zone.contains(&format!("\"{range}\""));
+    let cause = if !context.config.cluster_cidrs.iter().any(has) {
+        return None;
+    } else if !zone.contains(REJECTING) {
+        "all ports of this host are open to the whole cluster"
+    } else if !context.daemon_status()?.pod_cidrs.iter().all(has) {
+        "the ports of this host are closed to its own containers"
+    } else {
+        return None;
+    };
+    Some(NodeProblem::warning("firewalld", cause, REMEDY))
+}
+
+fn ufw(config: &Config) -> Option<NodeProblem> {
+    let is_for_all = |opening: &Opening| matches!(opening, Opening::Access { from: None, .. });
+    if openings(config).iter().any(is_for_all) {
+        return None;
+    }
+    // Each rule has a line that ends with its source, its direction and its comment.
+    let comment = hex::encode(UFW_COMMENT);
+    let mut texts = UFW_RULES
+        .iter()
+        .flat_map(|file| files::read_text(file.as_ref()));
+    let is_outdated = |line: &str| {
+        line.contains(" route:allow ") && line.ends_with(&format!("/0 in comment={comment}"))
+    };
+    texts.any(|text| text.lines().any(is_outdated)).then(|| {
+        NodeProblem::warning(
+            "ufw",
+            "Heddle's rule opens the published ports to everybody",
+            REMEDY,
+        )
+    })
+}

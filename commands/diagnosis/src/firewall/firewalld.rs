@@ -1,0 +1,122 @@
+//! Heddle's entries in firewalld, written as firewalld lists them.
+
+use base::{IpFamily, Protocol};
+use ipnetwork::IpNetwork;
+use node_api::config::Config;
+
+use super::{Opening, openings};
+
+/// The zone that accepts and forwards all packets of its sources. A zone of our own would need a
+/// reload, which discards the administrator's runtime settings.
+pub const TRUSTED_ZONE: &str = "trusted";
+/// The directory of the permanent configuration of the zones.
+pub const ZONE_FILES: &str = "/etc/firewalld/zones";
+/// The priorities identify our rich rules. They are positive, so the administrator's come first.
+const ACCEPTING: &str = r#"priority="176""#;
+pub(crate) const REJECTING: &str = r#"priority="177""#;
+/// Only a policy lets a network into a zone without opening the host's ports to it.
+const POLICY: &str = "heddle";
+
+/// Whether a rich rule is ours, or a zone's file has one of ours.
+pub fn has_own_rule(text: &str) -> bool {
+    text.contains(ACCEPTING) || text.contains(REJECTING)
+}
+
+/// The rich rule that opens a port, to everybody or to a range.
+pub fn port_rule(from: Option<IpNetwork>, protocol: Protocol, port: u16) -> String {
+    let source = from.map(source).unwrap_or_default();
+    let protocol = protocol.keyword();
+    format!(r#"rule {ACCEPTING} {source}port port="{port}" protocol="{protocol}" accept"#)
+}
+
+/// The rich rules of the trusted zone, which close the host's ports to the cluster again, except
+/// for the daemon's. The containers in `own_cidrs` keep all ports, as on their runtime's bridge.
+/// In this order, adding the rules interrupts nothing.
+pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
+    let mut rules = Vec::new();
+    if config.direct_access.is_none() {
+        return rules;
+    }
+    for cidr in own_cidrs {
+        rules.push(format!("rule {ACCEPTING} {}accept", source(*cidr)));
+    }
+    for opening in openings(config) {
+        match opening {
+            Opening::Ports {
+                protocol,
+                ports,
+                from: from @ Some(_),
+            } => {
+                rules.extend(ports.iter().map(|port| port_rule(from, protocol, *port)));
+            }
+            Opening::Forwarding(range) => {
+                let icmp = IpFamily::of(range.ip()).choose("icmp", "ipv6-icmp");
+                let source = source(range);
+                rules.push(format!(
+                    r#"rule {ACCEPTING} {source}protocol value="{icmp}" accept"#
+                ));
+                rules.push(format!("rule {REJECTING} {source}reject"));
+            }
+            Opening::Ports { .. } | Opening::Access { .. } => {}
+        }
+    }
+    rules
+}
+
+fn source(range: IpNetwork) -> String {
+    let family = IpFamily::of(range.ip()).choose("ipv4", "ipv6");
+    format!(r#"family="{family}" source address="{range}" "#)
+}
+
+/// The commands for the refused openings.
+pub(super) fn commands(refused: &[Opening], has_trusted_rules: bool) -> Vec<String> {
+    let mut options = Vec::new();
+    let mut policy_rules = Vec::new();
+    for opening in refused {
+        match opening {
+            Opening::Ports {
+                protocol,
+                ports,
+                from: None,
+            } => {
+                let option = |port| format!("--add-port={port}/{}", protocol.keyword());
+                options.push(Vec::from_iter(ports.iter().map(option)).join(" "));
+            }
+            Opening::Ports {
+                from: Some(range), ..
+            }
+            | Opening::Forwarding(range) => {
+                options.push(format!("--zone={TRUSTED_ZONE} --add-source={range}"));
+            }
+            Opening::Access {
+                from: Some(from),
+                to,
+            } => {
+                let rule = format!(r#"rule {}destination address="{to}" accept"#, source(*from));
+                policy_rules.push(format!("--add-rich-rule='{rule}'"));
+            }
+            // Only the administrator knows who "all networks" should be.
+            Opening::Access { from: None, .. } => {}
+        }
+    }
+    // firewalld keeps its permanent and its running configuration apart.
+    let twice = |option| {
+        [
+            format!("firewall-cmd {option} --permanent"),
+            format!("firewall-cmd {option}"),
+        ]
+    };
+    let mut commands: Vec<String> = options.iter().flat_map(twice).collect();
+    if has_trusted_rules && !commands.is_empty() {
+        // The sources alone would open all ports, and the rules are too many to type.
+        commands = vec!["heddle init".to_owned()];
+    }
+    if !policy_rules.is_empty() {
+        commands.extend([
+            format!("firewall-cmd --permanent --new-policy={POLICY}"),
+            format!("firewall-cmd --permanent --policy={POLICY} --add-ingress-zone=ANY --add-egress-zone={TRUSTED_ZONE} {}", policy_rules.join(" ")),
+            "firewall-cmd --reload".to_owned(),
+        ]);
+    }
+    commands
+}

@@ -1,0 +1,76 @@
+//! Whether a daemon that has not started yet could open its ports.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+
+use base::Protocol::{self, Tcp, Udp};
+use netlink::Handle;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::names::TUNNEL;
+
+use crate::system::port_holder::bind_error;
+
+/// Stands for the gateway address: only a socket for all addresses conflicts with either.
+const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 176);
+
+/// Opens each port of a node with gossip for a moment.
+///
+/// # Errors
+/// The first port that another program holds.
+pub fn check_ports(config: &Config) -> Result<(), Problem> {
+    let links = Handle::new()?.links()?;
+    let mut ports = Vec::new();
+    for protocol in [Udp, Tcp] {
+        ports.push(("gossip_port", protocol, config.gossip_port));
+        ports.push(("probe_port", protocol, config.probe_port));
+        if config.names {
+            check(
+                "names_port",
+                protocol,
+                (UNUSED_ADDRESS, config.names_port).into(),
+            )?;
+        }
+    }
+    // VXLAN devices share a port.
+    if !links
+        .iter()
+        .any(|link| link.kind.as_deref() == Some("vxlan"))
+    {
+        ports.push(("vxlan_port", Udp, config.vxlan_port));
+    }
+    if !links.iter().any(|link| link.name.starts_with(TUNNEL)) {
+        ports.extend(
+            config
+                .wireguard_ports()
+                .into_iter()
+                .map(|port| ("wireguard_port", Udp, port)),
+        );
+    }
+    for (key, protocol, port) in ports {
+        check(key, protocol, (Ipv4Addr::UNSPECIFIED, port).into())?;
+        check(key, protocol, (Ipv6Addr::UNSPECIFIED, port).into())?;
+    }
+    Ok(())
+}
+
+fn check(key: &str, protocol: Protocol, address: SocketAddr) -> Result<(), Problem> {
+    let bound: io::Result<()> = match protocol {
+        Tcp => TcpListener::bind(address).map(drop),
+        _ => UdpSocket::bind(address).map(drop),
+    };
+    match bound {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            let remedy = format!(
+                "stop that program, or write `{key} = PORT` into heddle.toml before `heddle init` creates the cluster"
+            );
+            Err(Problem::new(
+                format!("{key:?}"),
+                bind_error(protocol, address.port(), &error),
+            )
+            .with_remedy(remedy))
+        }
+        // Other errors, as on a host without IPv6, show no holder.
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,62 @@
+//! The guard `direct_access`: outsiders, including the containers of other drivers, reach only the
+//! published ports of pods.
+
+use netlink::nft::{Expr, Hook, IpFamily, Op};
+use node_api::Guard;
+use node_api::names::{DEVICE, TUNNEL};
+
+use super::rules::FirewallRules;
+use super::{Firewall, PEERS_V4, PEERS_V6};
+
+const FORWARD: &str = "forward";
+/// The packets that may come from outside the pods' ranges, and go into them.
+const ENTERING: &str = "entering";
+/// Those of them that are not admitted.
+const OUTSIDERS: &str = "outsiders";
+pub(super) const CHAINS: [(&str, Option<Hook>); 3] = [
+    (OUTSIDERS, None),
+    (ENTERING, None),
+    (FORWARD, Some(Hook::FORWARD)),
+];
+
+impl Firewall {
+    pub(super) fn add_access_guard(&self, rules: &mut FirewallRules) {
+        let Some(networks) = &self.admitted_networks else {
+            return;
+        };
+        let mut admitted = vec![
+            Expr::ct_state_established_related(),
+            Expr::ct_status_dnat(),
+            // The source check decides which addresses a pod may use.
+            Expr::input_interface(&self.bridge, Op::Equal),
+            // On a direct path, a host without the setting uses its underlay address.
+            Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
+            Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
+        ];
+        let sources = networks.iter().chain(self.pod_ranges());
+        admitted.extend(sources.map(|network| Expr::source(*network, Op::Equal)));
+        for packets in admitted {
+            rules.add(ENTERING, packets, Expr::accept());
+        }
+        for &range in self.pod_ranges() {
+            rules.add(FORWARD, Expr::may_enter(range), Expr::goto(ENTERING));
+            rules.add(
+                ENTERING,
+                Expr::destination(range, Op::Equal),
+                Expr::goto(OUTSIDERS),
+            );
+        }
+        // With br_netfilter, the hook also sees the frames of guests on the host's bridges, which
+        // can be nodes themselves. A packet that stays in the uplink's segment is the peer's matter.
+        let to_direct_peer = Expr::output_interface(&self.uplink, Op::Equal)
+            .then(Expr::input_interface(&self.uplink, Op::NotEqual));
+        for to_pods in [
+            Expr::output_interface(&self.bridge, Op::Equal),
+            Expr::output_interface_prefix(DEVICE, Op::Equal),
+            Expr::output_interface_prefix(TUNNEL, Op::Equal),
+            to_direct_peer,
+        ] {
+            rules.drop(OUTSIDERS, to_pods, Guard::DirectAccess);
+        }
+    }
+}
