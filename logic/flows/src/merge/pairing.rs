@@ -143,8 +143,7 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
 /// Whether two rows with the same addresses may describe the same connections. The pods decide if both nodes know them.
 /// Otherwise the periods must overlap, because addresses are reused.
 fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
-    // `None` if one of the nodes does not know the pod.
-    let is_same_pod = |a: &End, b: &End| Some(a.pod.as_ref()?.uid == b.pod.as_ref()?.uid);
+    let is_same_pod = |a: &End, b: &End| Some(identity(a)? == identity(b)?);
     match [
         is_same_pod(&departure.client, &arrival.client),
         is_same_pod(&departure.server, &arrival.server),
@@ -153,6 +152,12 @@ fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
         [Some(false), _] | [_, Some(false)] => false,
         _ => distance(departure, arrival) <= CLOCK_TOLERANCE,
     }
+}
+
+/// `None` if the node does not know the pod. Of another host's container, it knows only one name.
+fn identity(end: &End) -> Option<&str> {
+    let pod = end.pod.as_ref()?;
+    (pod.namespace.is_some() || *pod.uid != *pod.name).then_some(&pod.uid)
 }
 
 /// The time between the periods of two flows; negative if they overlap.

@@ -274,6 +274,29 @@ fn connection() -> impl Strategy<Value = Connection> {
         )
 }
 
+#[test]
+fn containers_that_the_other_host_knows_only_by_name_count_once() {
+    let connection = Connection {
+        fate: Fate::Allowed,
+        ..ATTEMPT
+    };
+    let mut reports = record(&[connection], &[FULL; 2]);
+    let by_name = |place| {
+        let pod = pod(place, connection.second);
+        Some(
+            Pod {
+                uid: (*pod.name).into(),
+                ..pod
+            }
+            .into(),
+        )
+    };
+    reports[0].flows[0].server.pod = by_name(connection.server);
+    reports[1].flows[0].client.pod = by_name(connection.client);
+    let flows = merge(reports).flows;
+    assert_eq!(Vec::from_iter(flows.iter().map(|flow| flow.count)), [1]);
+}
+
 fn recorder(has_history: bool) -> impl Strategy<Value = Recorder> {
     (prop::bool::weighted(0.7), -900..900i64).prop_map(move |(knows_remote_pods, clock)| Recorder {
         has_history,
@@ -420,7 +443,7 @@ fn empty_report(node: u8, recorder: &Recorder) -> NodeReport {
 
 fn pod(pod: (u8, u8), second: i64) -> Pod {
     Pod {
-        uid: name(pod, second).into(),
+        uid: format!("id-{}", name(pod, second)).into(),
         namespace: None,
         name: name(pod, second).into(),
         workload: None,
