@@ -2,11 +2,14 @@
 
 mod differential;
 mod facts;
+mod inside;
 mod programs;
 mod project;
 mod site;
+mod upgrade;
 
 use lab::docker::{self, Release};
+use lab::releases::{PREVIOUS, V0_2};
 use lab::{Case, Need, cases, overlay};
 
 pub fn cases() -> Vec<Case> {
@@ -18,6 +21,12 @@ pub fn cases() -> Vec<Case> {
         differential::project_on_three_hosts_equals_the_bridge,
         differential::many_projects_on_one_host_equal_the_bridge,
         differential::many_projects_on_three_hosts_equal_the_bridge,
+        inside::containers_look_as_on_the_bridge,
+        inside::other_drivers_get_what_they_get_beside_the_bridge: [Need::Link("macvlan"), Need::Link("ipvlan")],
+        inside::container_of_an_overlay_gets_its_gateway_back,
+        upgrade::previous_containers_keep_their_connections: [Need::Release(PREVIOUS)],
+        upgrade::v0_2_containers_keep_their_connections: [Need::Release(V0_2)],
+        upgrade::restored_container_with_three_networks_restarts,
         programs::nginx_keeps_its_upstreams_on_other_hosts: [Need::Program("nginx")],
         programs::traefik_finds_the_port: [Need::Program("traefik")],
         programs::postgresql_admits_clients_by_name: [Need::Program(programs::POSTGRES)],

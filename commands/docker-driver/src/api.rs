@@ -24,6 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Api {
     pub socket: PathBuf,
     pub pid_file: PathBuf,
+    pub config_file: PathBuf,
 }
 
 impl Api {
@@ -32,6 +33,7 @@ impl Api {
         Self {
             socket: "/run/docker.sock".into(),
             pid_file: "/run/docker.pid".into(),
+            config_file: "/etc/docker/daemon.json".into(),
         }
     }
 

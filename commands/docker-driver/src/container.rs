@@ -1,5 +1,4 @@
-//! The endpoints of one container. An endpoint is Docker's term for one interface of a container. Docker itself adds
-//! only the first one to the container; the driver adds the others, which are called additional.
+//! The endpoints of one container. Those after the first one are *additional*.
 
 use itertools::Itertools;
 
@@ -8,7 +7,7 @@ use super::endpoint::Endpoint;
 /// A container, which the driver knows only as the endpoints with the same sandbox (Docker's network namespace).
 #[derive(Clone, Debug)]
 pub struct Container {
-    /// Never empty. The endpoint whose interface Docker has added is the first.
+    /// Never empty. The additional ones are last.
     endpoints: Vec<Endpoint>,
 }
 

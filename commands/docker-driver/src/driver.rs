@@ -6,7 +6,7 @@
 //! | RequestAddress | ADD, for all families at the first request | `leasing` |
 //! | CreateEndpoint | records Docker's id, the network, and the servers of `--dns` | `leasing` |
 //! | Join | waits for the rules of the networks, and redirects the DNS queries | `joining` |
-//! | Docker has added its interfaces | adds the other ones, and unplugs that of `docker_gwbridge` | `joining` |
+//! | Docker has added its interfaces | completes their routes, and unplugs that of `docker_gwbridge` | `joining` |
 //! | Docker's API describes the container | sets its names, and passes its ports to `portmap` | `describing` |
 //! | DeleteEndpoint; ReleaseAddress without CreateEndpoint | DEL | `deleting` |
 //!
@@ -27,18 +27,19 @@ use cni::Attachment;
 use node_api::config::Config;
 use tracing::warn;
 
-pub use self::joining::Joined;
 use super::addresses::Pools;
 use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::host::Host;
 use super::locks::{ContainerLock, ContainerLocks};
+use super::settings::DockerSettings;
 
 #[derive(Debug)]
 pub struct Driver {
     pub host: Arc<dyn Host>,
     pub started: Instant,
+    pub settings: Mutex<DockerSettings>,
     /// The mutex is also the lock for ADD, so that two endpoints do not choose the same addresses.
     pub pools: Mutex<Pools>,
     /// The content of the endpoints' files. Never locked while a plugin runs, or a file is synced.
@@ -57,6 +58,7 @@ impl Driver {
         let driver = Self {
             host,
             started: Instant::now(),
+            settings: Mutex::default(),
             pools: Mutex::new(Pools::load(config)),
             endpoints: Mutex::new(endpoints.collect()),
             recent: Mutex::default(),

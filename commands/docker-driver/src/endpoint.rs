@@ -56,6 +56,8 @@ pub struct Details {
     pub networks: Networks,
     /// Whether the container had another endpoint when this one joined it.
     pub is_additional: bool,
+    /// For an additional endpoint: whether Docker adds its interface.
+    pub is_added_by_docker: bool,
     /// Whether Join has named no gateway, because the container has exposed or published ports. Never set by a driver before 0.3.0.
     pub leaves_ports_to_docker: bool,
     /// `None` until the container has started.
@@ -132,6 +134,16 @@ impl Endpoint {
         let details = serde_json::json!(self.details);
         conf.capability_args.insert(DETAILS.to_owned(), details);
         runtime.update_cache(list, &conf, &self.result)
+    }
+
+    /// Whether the driver adds the interface, because the namespace did not exist at Join.
+    pub fn is_deferred(&self) -> bool {
+        self.details.is_additional && !self.details.is_added_by_docker
+    }
+
+    /// Whether Docker has been told the gateways, and so sets and removes the default routes.
+    pub fn has_named_gateway(&self) -> bool {
+        !self.details.leaves_ports_to_docker && !self.is_deferred()
     }
 
     pub fn has_mac(&self, mac: Mac) -> bool {

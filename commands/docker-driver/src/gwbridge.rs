@@ -5,8 +5,10 @@
 //!
 //! ```text
 //!  client ─────────────────────── portmap, before Docker's NAT ──┐
-//!  client on ::1 ─► docker-proxy ─► 172.18.0.2 ─── this table ───┴─► the container's address in the cluster
+//!  client on ::1 ─► docker-proxy ─► 198.18.0.2 ─── this table ───┴─► the container's address in the cluster
 //! ```
+
+pub mod network;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -50,7 +52,7 @@ struct Content {
 
 impl Gwbridge {
     /// Takes over the table of the previous driver.
-    pub fn resume(cluster_cidrs: &[IpNetwork]) -> Result<Self, Error> {
+    pub fn resume(cluster_cidrs: &[IpNetwork], endpoints: &[Endpoint]) -> Result<Self, Error> {
         let mut nft = Handle::new()?;
         let mut content = Content {
             is_needed: nft.has_table(TABLE)?,
@@ -59,6 +61,9 @@ impl Gwbridge {
         };
         if content.is_needed {
             content.translations = read_translations(&mut nft)?;
+            content
+                .translations
+                .retain(|_, target| endpoints.iter().any(|it| it.has_address(*target)));
         }
         Ok(Self {
             cluster_cidrs: cluster_cidrs.to_vec(),
@@ -104,27 +109,12 @@ impl Gwbridge {
         if new == content.translations {
             return Ok(());
         }
-        let mut transaction = Transaction::new(TABLE);
-        for (address, _) in difference(&content.translations, &new) {
-            let family = IpFamily::of(address);
-            for set in [targets(family), unplugged(family)] {
-                transaction.delete_elements(set, &[Key::from(address).into()]);
-            }
-        }
-        for (address, target) in difference(&new, &content.translations) {
-            add_translation(&mut transaction, address, target);
-        }
         content.translations = new;
         content.is_needed = true;
-        let mut nft = Handle::new()?;
-        match nft.commit(&transaction) {
-            // The table, or an element to delete, does not exist. Then the whole table is written.
-            Err(error) if error.is_not_found() => self.replace(&mut nft, &content),
-            committed => Ok(committed?),
-        }
+        self.replace(&mut Handle::new()?, &content)
     }
 
-    /// Writes the table again if its rules are not the wanted ones, as after `nft flush ruleset`.
+    /// Writes the table again if it differs, as after a failed write or the load of a saved ruleset.
     pub fn repair(&self) -> Result<(), Error> {
         let content = self.content.lock();
         if !content.is_needed {
@@ -134,7 +124,9 @@ impl Gwbridge {
         self.define(&mut wanted, &content.link_name);
         let mut nft = Handle::new()?;
         let existing = nft.definitions(TABLE)?;
-        if !existing.has_definitions_of(&wanted.fingerprint()) {
+        if !existing.has_definitions_of(&wanted.fingerprint())
+            || read_translations(&mut nft)? != content.translations
+        {
             self.replace(&mut nft, &content)?;
         }
         Ok(())
@@ -164,8 +156,7 @@ impl Gwbridge {
         ] {
             transaction.add_base_chain(name, hook);
         }
-        // The guard separates the bridge from the cluster while an interface is not unplugged yet. Docker itself
-        // separates the containers on this bridge.
+        // The guard separates the bridge from the cluster while an interface is not unplugged yet.
         let reply = Expr::ct_direction_reply().then(Expr::accept());
         transaction.add_rule(GUARD, reply, None);
         for cidr in &self.cluster_cidrs {
@@ -224,16 +215,6 @@ fn add_translation(transaction: &mut Transaction, address: IpAddr, target: IpAdd
     };
     transaction.add_elements(targets(family), &[element]);
     transaction.add_elements(unplugged(family), &[Key::from(address).into()]);
-}
-
-/// The entries of `these` that `others` lacks.
-fn difference(
-    these: &BTreeMap<IpAddr, IpAddr>,
-    others: &BTreeMap<IpAddr, IpAddr>,
-) -> Vec<(IpAddr, IpAddr)> {
-    let entries = these.iter().map(|(address, target)| (*address, *target));
-    let missing = entries.filter(|(address, target)| others.get(address) != Some(target));
-    missing.collect()
 }
 
 /// The map of the translations.

@@ -17,7 +17,8 @@ use tracing::info;
 
 use super::api::Api;
 use super::catalog::Catalog;
-use super::driver::{Driver, Joined};
+use super::driver::Driver;
+use super::endpoint::Endpoint;
 use super::error::Error;
 use super::host::Host;
 use super::protocol::{AddressRequest, Call, MANAGED, NAME, NewEndpoint, PoolId, PoolRequest};
@@ -39,7 +40,11 @@ impl Handler {
     pub fn new(config: &Config, api: Api, host: Arc<dyn Host>) -> Result<Self, Error> {
         let driver = Arc::new(Driver::new(config, host)?);
         Ok(Self {
-            upkeep: Upkeep::new(api.clone(), Arc::clone(&driver)),
+            upkeep: Upkeep::new(
+                api.clone(),
+                Arc::clone(&driver),
+                config.cluster_cidrs.clone(),
+            ),
             catalog: Catalog::new(config, api),
             driver,
         })
@@ -94,6 +99,9 @@ impl Handler {
                 json!({})
             }
             Call::Join(join) => {
+                if join.options.has_ports() {
+                    self.upkeep.ensure_gwbridge().await;
+                }
                 let joined = driver.call(|driver| driver.join(join)).await?;
                 join_response(&joined)
             }
@@ -204,17 +212,18 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     }))
 }
 
-/// The response to Join. Docker gets the interface and its routes only for the first endpoint of a container, and the
+/// The response to Join. Docker gets the routes only for the first endpoint of a container, and the
 /// gateway only for a container without ports.
-fn join_response(joined: &Joined) -> Value {
-    let endpoint = &joined.endpoint;
+fn join_response(endpoint: &Endpoint) -> Value {
     let names_gateway = !endpoint.details.leaves_ports_to_docker;
     // Docker could not set a gateway before the interface exists. `DisableGatewayService` keeps Docker from connecting
     // the container to `docker_gwbridge` for lack of a gateway.
-    if joined.is_deferred {
+    if endpoint.is_deferred() {
         return json!({"DisableGatewayService": names_gateway});
     }
-    let mut response = json!({});
+    // After a restore, Docker 28.0 to 29.6 panics at two endpoints without a name (moby 53237).
+    let mut response =
+        json!({"InterfaceName": {"SrcName": endpoint.link_name(), "DstPrefix": "eth"}});
     let mut routes = Vec::new();
     for gateway in endpoint.ips().filter_map(|ip| ip.gateway) {
         if names_gateway {
@@ -229,7 +238,6 @@ fn join_response(joined: &Joined) -> Value {
         }
     }
     if !endpoint.details.is_additional {
-        response["InterfaceName"] = json!({"SrcName": endpoint.link_name(), "DstPrefix": "eth"});
         response["StaticRoutes"] = routes.into();
     }
     response

@@ -55,7 +55,22 @@ pub trait Host: Debug + Send + Sync {
     /// Reverts [`Host::redirect_queries`] for a container that has lost this endpoint, its last one.
     fn restore_queries(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
-    /// Adds the interfaces and routes that Docker does not add. Returns false if Docker has yet to add the first interface.
+    /// Lets Docker add the interface of a further endpoint. Returns false if the namespace does not exist.
+    fn make_room(&self, container: &Container, new: &Endpoint) -> Result<bool, Error>;
+
+    /// Replaces the default routes that have ended with an interface.
+    fn move_default_routes(&self, container: &Container) -> Result<(), Error>;
+
+    /// Takes the default routes from another driver's network, or returns them.
+    fn follow_priority(&self, container: &Container, has_priority: bool) -> Result<(), Error>;
+
+    /// Makes the packets from an endpoint's addresses use its interface.
+    fn route_replies(&self, container: &Container, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// Returns the gateway to Docker, in a container that has lost this endpoint, its last one.
+    fn hand_back(&self, endpoint: &Endpoint) -> Result<(), Error>;
+
+    /// Adds the interfaces and routes that Docker does not add. Returns false if Docker has yet to add one.
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error>;
 
     /// Closes the way from `docker_gwbridge` into the cluster, before a container gets an interface there.

@@ -60,6 +60,7 @@ struct NetworkSettings {
 struct Connection {
     #[serde(rename = "EndpointID")]
     endpoint: String,
+    gw_priority: i64,
     /// The container's aliases in this network, which include its service of Compose.
     #[serde(deserialize_with = "nullable")]
     aliases: Vec<String>,
@@ -94,6 +95,15 @@ impl Inspection {
     pub fn endpoint_ids(&self) -> impl Iterator<Item = &str> {
         let connections = self.network_settings.networks.values();
         connections.map(|connection| connection.endpoint.as_str())
+    }
+
+    /// The highest `gw_priority` of the endpoints whose id is meant.
+    pub fn priority(&self, is_meant: impl Fn(&str) -> bool) -> Option<i64> {
+        let connections = self.network_settings.networks.values();
+        connections
+            .filter(|it| is_meant(&it.endpoint))
+            .map(|it| it.gw_priority)
+            .max()
     }
 
     /// The container's names for the endpoint with this id of Docker; `None` if the container has no such endpoint.

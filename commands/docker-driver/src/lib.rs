@@ -7,7 +7,7 @@
 //! - `server`, `protocol`, `handler`, `options`: the plugin socket, the calls of Docker, and the responses
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
 //! - `addresses`, `catalog`, `stored`: the addresses of each network, what its id stands for, and their files
-//! - `api`, `events`, `network`, `inspection`: Docker's API
+//! - `api`, `events`, `network`, `inspection`, `settings`: what the driver learns from Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale endpoints
 //! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following modules
 //! - `sandbox`, `peer_routes`: the interfaces and routes in a container
@@ -41,6 +41,7 @@ mod published;
 mod queries;
 mod sandbox;
 mod server;
+mod settings;
 mod stored;
 mod system;
 #[cfg(test)]
@@ -65,6 +66,7 @@ pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
 use self::handler::Handler;
 pub use self::queries::RESOLVER;
+use self::settings::DockerSettings;
 use self::system::System;
 
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,6 +106,7 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
             removed = network::remove(&api) => removed,
         };
         has_removed = removed?;
+        gwbridge::network::remove(&api).await?;
     }
     server::remove_socket()?;
     // With empty lists of endpoints and containers, these two calls remove the files and the table.
@@ -145,6 +148,8 @@ pub struct Engine {
     pub has_network: bool,
     /// Whether the driver listens on its socket.
     pub has_driver: bool,
+    /// The ill effects of the existing network `docker_gwbridge`.
+    pub gwbridge_harms: Vec<String>,
 }
 
 /// Asks dockerd for its version and for the driver's network; `None` if dockerd does not run.
@@ -153,7 +158,10 @@ pub async fn engine() -> Result<Option<Engine>, Error> {
     if !api.is_running() {
         return Ok(None);
     }
+    let gwbridge = network::inspect(&api, gwbridge::GWBRIDGE).await?;
+    let harms = gwbridge.map(|it| gwbridge::network::harms(&it, &DockerSettings::read(&api)));
     Ok(Some(Engine {
+        gwbridge_harms: harms.unwrap_or_default(),
         version: api.version().await?,
         has_network: network::inspect_default(&api).await?.is_some(),
         has_driver: server::is_served(),

@@ -18,7 +18,7 @@ use super::api::Api;
 use super::error::Error;
 use super::protocol::{MANAGED, NAME, NAME_OPTION, PoolRequest, nullable};
 
-const LINK_OPTION: &str = "com.docker.network.bridge.name";
+pub const LINK_OPTION: &str = "com.docker.network.bridge.name";
 /// The parts of a name that is derived from one of Docker. With the hyphen, they fill a label in DNS.
 const KEPT_CHARACTERS: usize = 54;
 const DIGEST_DIGITS: usize = 8;
@@ -32,7 +32,11 @@ pub struct Network {
     #[serde(default)]
     internal: bool,
     #[serde(default, deserialize_with = "nullable")]
-    options: BTreeMap<String, String>,
+    pub options: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "nullable")]
+    pub labels: BTreeMap<String, String>,
+    #[serde(default, rename = "IPAM")]
+    pub ipam: Value,
     /// The endpoints by container id, or by `ep-` and the endpoint id before Join.
     #[serde(default, deserialize_with = "nullable")]
     pub containers: BTreeMap<String, Member>,

@@ -7,7 +7,7 @@ use super::protocol::{NAME, NAME_OPTION, NewNetwork};
 
 const PREFIX: &str = "com.docker.network.";
 /// The words of Go's `strconv.ParseBool`.
-const TRUE: &[&str] = &["true", "1", "t", "T", "TRUE", "True"];
+pub const TRUE: &[&str] = &["true", "1", "t", "T", "TRUE", "True"];
 const FALSE: &[&str] = &["false", "0", "f", "F", "FALSE", "False"];
 /// Options, without [`PREFIX`], that may have any value: Docker applies them itself, or they only name a link.
 const ANY_VALUE: [&str; 5] = [
@@ -67,7 +67,9 @@ fn validate_bridge_option(
         let own = mtu()?;
         return match value.parse::<u64>() {
             Ok(wanted) if wanted == 0 || wanted >= own => Ok(()),
-            _ => refuse(format!("{own} or more (the setting \"mtu\" lowers that)")),
+            _ => refuse(format!(
+                "{own} or more (Heddle derives the MTU from the uplink's)"
+            )),
         };
     }
     match SOME_VALUES.iter().find(|(known, _)| *known == name) {

@@ -14,29 +14,63 @@ use node_host::port_mapping::PortMapping;
 use super::endpoint::Endpoint;
 use super::host::Gateway;
 use super::inspection::Inspection;
+use super::settings::DockerSettings;
 
 const ANY_IPV4: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
 const ANY_IPV6: Option<IpAddr> = Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
-/// The mappings for the endpoint of a container whose gateway Docker has put at `gateway`. `is_free` says whether no
-/// program of the host has a port.
-pub fn mappings(
-    container: &Inspection,
-    gateway: Gateway,
-    endpoint: &Endpoint,
-    is_free: impl Fn(&PortMapping) -> bool,
-) -> Vec<PortMapping> {
-    let bound = container.bound_ports();
-    let mappings = match gateway {
-        // The other driver leads the ports to its own interface.
-        Gateway::OtherDriver => Vec::new(),
-        Gateway::Gwbridge if !bound.is_empty() => bound,
-        Gateway::Gwbridge | Gateway::Own => {
-            let left = left_for_ipv4(&container.requested_ports(), &bound);
-            left.into_iter().filter(is_free).collect()
+/// What decides about the ports of a container.
+pub struct PortSelection {
+    pub gateway: Gateway,
+    /// Whether `gw_priority` prefers our network to those of other drivers.
+    pub has_priority: bool,
+    pub settings: DockerSettings,
+}
+
+impl PortSelection {
+    /// The mappings for the endpoint. `is_free` says whether no program of the host has a port.
+    pub fn mappings(
+        &self,
+        container: &Inspection,
+        endpoint: &Endpoint,
+        is_free: impl Fn(&PortMapping) -> bool,
+    ) -> Vec<PortMapping> {
+        let bound = container.bound_ports();
+        let mut requested = container.requested_ports();
+        let default = self
+            .settings
+            .default_binding
+            .filter(|ip| !ip.is_unspecified());
+        for request in &mut requested {
+            request.host_ip = request.host_ip.or(default);
         }
-    };
-    for_endpoint(mappings, endpoint)
+        let mut mappings: Vec<PortMapping> = match self.gateway {
+            // macvlan and ipvlan take the gateway, but publish nothing.
+            Gateway::OtherDriver if bound.is_empty() => {
+                in_each_family(&requested).filter(is_free).collect()
+            }
+            // The other driver leads the ports to its own interface.
+            Gateway::OtherDriver if !self.has_priority => Vec::new(),
+            Gateway::OtherDriver | Gateway::Gwbridge if !bound.is_empty() => bound,
+            _ => left_for_ipv4(&requested, &bound)
+                .into_iter()
+                .filter(is_free)
+                .collect(),
+        };
+        mappings.retain(|mapping| {
+            let allows_nat = |ip| self.settings.allows_nat(IpFamily::of(ip));
+            mapping.host_port > 0 && mapping.host_ip.is_some_and(allows_nat)
+        });
+        for_endpoint(mappings, endpoint)
+    }
+}
+
+fn in_each_family(requested: &[PortMapping]) -> impl Iterator<Item = PortMapping> {
+    let pairs = requested.iter().cartesian_product([ANY_IPV4, ANY_IPV6]);
+    pairs.map(|(request, any)| PortMapping {
+        host_ip: request.host_ip.or(any),
+        ..*request
+    })
 }
 
 /// The IPv4 mappings that the driver makes in place of Docker: the requested fixed ports, and the ports that Docker has

@@ -71,11 +71,26 @@ impl System {
             runtime: runtime::local(),
             names: NameStore::new(&leases::directory(&config.network)),
             scratch: Netns::create(Path::new(SCRATCH))?,
-            gwbridge: Gwbridge::resume(&config.cluster_cidrs)?,
+            gwbridge: Gwbridge::resume(
+                &config.cluster_cidrs,
+                &Endpoint::all(&runtime::local(), &config.network),
+            )?,
             confinement: Confinement::default(),
             peer_routes: PeerRoutes::start(&config.run_dir)?,
             held_ports: Mutex::default(),
         })
+    }
+
+    /// Changes a container. Without a namespace, the result is the default.
+    fn in_sandbox<'a, T: Default>(
+        &'a self,
+        container: &'a Container,
+        change: impl FnOnce(&mut Sandbox<'a>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match Sandbox::open(container, &self.gwbridge)? {
+            Some(mut sandbox) => change(&mut sandbox),
+            None => Ok(T::default()),
+        }
     }
 
     fn conflist(&self) -> Result<Conflist, Error> {
@@ -196,15 +211,37 @@ impl Host for System {
         queries::restore(endpoint)
     }
 
+    fn make_room(&self, container: &Container, new: &Endpoint) -> Result<bool, Error> {
+        self.in_sandbox(container, |sandbox| sandbox.make_room(new).map(|()| true))
+    }
+
+    fn move_default_routes(&self, container: &Container) -> Result<(), Error> {
+        self.in_sandbox(container, Sandbox::move_default_routes)
+    }
+
+    fn follow_priority(&self, container: &Container, has_priority: bool) -> Result<(), Error> {
+        self.in_sandbox(container, |sandbox| sandbox.follow_priority(has_priority))
+    }
+
+    fn route_replies(&self, container: &Container, endpoint: &Endpoint) -> Result<(), Error> {
+        self.in_sandbox(container, |sandbox| sandbox.route_replies(endpoint))
+    }
+
+    fn hand_back(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        match Container::all([endpoint]).pop() {
+            Some(container) if container.leaves_ports_to_docker() => {
+                self.in_sandbox(&container, Sandbox::hand_back)
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error> {
         let mut endpoints = container.endpoints().iter();
         let has_additional = endpoints.any(|endpoint| endpoint.details.is_additional);
         // Docker alone sets up a container with one interface and a gateway.
         if has_additional || container.leaves_ports_to_docker() {
-            let Some(mut sandbox) = Sandbox::open(container)? else {
-                return Ok(false);
-            };
-            let is_complete = sandbox.add_interfaces()?;
+            let is_complete = self.in_sandbox(container, Sandbox::add_interfaces)?;
             if !is_complete {
                 return Ok(false);
             }
@@ -222,10 +259,7 @@ impl Host for System {
         container: &Container,
         phase: Phase,
     ) -> Result<Option<Gateway>, Error> {
-        match Sandbox::open(container)? {
-            Some(mut sandbox) => sandbox.unplug(&self.gwbridge, phase),
-            None => Ok(None),
-        }
+        self.in_sandbox(container, |sandbox| sandbox.unplug(phase, &self.scratch))
     }
 
     fn await_progress(&self, container: &Container) -> Result<Duration, Error> {

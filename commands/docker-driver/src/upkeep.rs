@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use base::sync::Mutex;
+use ipnetwork::IpNetwork;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -18,9 +19,9 @@ use super::api::Api;
 use super::driver::Driver;
 use super::error::Error;
 use super::events::Events;
-use super::gwbridge::GWBRIDGE;
 use super::inspection::Inspection;
-use super::network;
+use super::settings::DockerSettings;
+use super::{gwbridge, network};
 
 /// The time between two passes.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -31,6 +32,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Upkeep {
     api: Api,
     driver: Arc<Driver>,
+    cluster_cidrs: Vec<IpNetwork>,
+    /// Also the lock for the creation of `docker_gwbridge`.
+    api_responds: Arc<tokio::sync::Mutex<bool>>,
     wake: Arc<Notify>,
     /// The state of each container's inspection, by its id. The next pass reads a container that is missing here.
     readings: Arc<Mutex<BTreeMap<String, Reading>>>,
@@ -51,10 +55,12 @@ struct FailureLog {
 }
 
 impl Upkeep {
-    pub fn new(api: Api, driver: Arc<Driver>) -> Self {
+    pub fn new(api: Api, driver: Arc<Driver>, cluster_cidrs: Vec<IpNetwork>) -> Self {
         Self {
             api,
             driver,
+            cluster_cidrs,
+            api_responds: Arc::default(),
             wake: Arc::default(),
             readings: Arc::default(),
         }
@@ -66,6 +72,7 @@ impl Upkeep {
         loop {
             if let Some(started) = self.api.start_time() {
                 let followed = self.follow_dockerd().await;
+                *self.api_responds.lock().await = false;
                 failures.record(&followed);
                 if followed.is_ok() {
                     self.await_exit(started).await;
@@ -94,6 +101,8 @@ impl Upkeep {
         let events = Events::subscribe(&self.api).await?;
         let version = self.api.version().await?;
         self.driver.host.set_docker_version(&version);
+        *self.driver.settings.lock() = DockerSettings::read(&self.api);
+        *self.api_responds.lock().await = true;
         // Events may have been missed before the subscription, so the first pass reads all containers again.
         self.forget_readings(|_| true);
         tokio::select! {
@@ -136,12 +145,12 @@ impl Upkeep {
     /// Creates the network `heddle` if it is missing. Otherwise deletes the endpoints that Docker does not list, and
     /// reads the containers that have not been read.
     async fn run_pass(&self) -> Result<(), Error> {
+        self.ensure_gwbridge().await;
         let Some(default) = network::inspect_default(&self.api).await? else {
             network::create(&self.api, &self.driver.host.node()?.cidrs).await?;
             info!("Docker's network created");
             return Ok(());
         };
-        self.update_gwbridge_link().await?;
         let mut networks = vec![default];
         for id in self.driver.network_ids() {
             networks.extend(network::inspect(&self.api, &id).await?);
@@ -174,16 +183,22 @@ impl Upkeep {
         reading.await.map_err(|error| failed(error.into()))
     }
 
-    /// Tells the host the link of `docker_gwbridge`. After a change, all containers are read again, to be unplugged
-    /// from it.
-    async fn update_gwbridge_link(&self) -> Result<(), Error> {
-        let network = network::inspect(&self.api, GWBRIDGE).await?;
-        let name = network.map_or(GWBRIDGE.to_owned(), |network| network.link_name());
+    /// Creates `docker_gwbridge` if it is missing and the API responds. A failure is only logged:
+    /// Docker then creates its own.
+    pub async fn ensure_gwbridge(&self) {
+        let responds = self.api_responds.lock().await;
+        if !*responds {
+            return;
+        }
+        let name = match gwbridge::network::ensure(&self.api, &self.cluster_cidrs).await {
+            Ok(name) => name,
+            Err(error) => return warn!(%error, "cannot create the network docker_gwbridge"),
+        };
+        // All containers are read again, to be unplugged from another link.
         let is_new = self.driver.host.set_gwbridge_link(&name);
         if is_new {
             self.forget_readings(|_| true);
         }
-        Ok(())
     }
 
     /// Forgets the completed inspections of the containers for which `is_meant` is true, so that the next pass reads

@@ -36,7 +36,9 @@ pub use self::ifb::Ifb;
 pub use self::ipvlan::{Ipvlan, IpvlanMode};
 pub use self::macvlan::{Macvlan, MacvlanMode};
 pub use self::mdb::MdbEntry;
-pub use self::moving::{add_alternative_name, delete_alternative_name, move_to_netns, rename};
+pub use self::moving::{
+    add_alternative_name, delete_alternative_name, move_to_index, move_to_netns, rename,
+};
 pub use self::new::NewLink;
 pub use self::port::{BridgePort, PortInfo, set_multicast_only};
 pub use self::port_vlan::PortVlan;

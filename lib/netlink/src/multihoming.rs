@@ -40,6 +40,8 @@ pub struct AdditionalInterface {
     pub addresses: Vec<(IpNetwork, IpAddr)>,
     /// What is reached through the gateway of the same family.
     pub destinations: Vec<IpNetwork>,
+    /// Whether the main table gets the default route too, for when the first interface is removed.
+    pub has_spare_default_route: bool,
 }
 
 impl AdditionalInterface {
@@ -103,6 +105,9 @@ impl AdditionalInterface {
         let mut push_route = |destination: IpNetwork, gw: Option<IpAddr>| {
             // `None` is the main table.
             for table in [None, Some(own_table)] {
+                if table.is_none() && destination.prefix() == 0 && !self.has_spare_default_route {
+                    continue;
+                }
                 let route = Route {
                     gw,
                     dev: Some(index),

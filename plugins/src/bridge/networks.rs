@@ -95,6 +95,7 @@ pub fn admit(
             .filter_map(|ip| Some((ip.address, ip.gateway?)))
             .collect(),
         destinations: result.routes.iter().map(|route| route.dst).collect(),
+        has_spare_default_route: true,
     }))
 }
 

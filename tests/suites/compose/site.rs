@@ -10,6 +10,8 @@ use lab::overlay::{Cluster, NODES, PROGRAM, gossip_config};
 use lab::probe::dns::Server;
 use lab::{Result, Space};
 
+use crate::compatibility::programs::Programs;
+
 /// The addresses of the router, which stands for the outside.
 pub const ROUTER: [&str; 2] = ["192.0.1.1", "fd00:1::1"];
 /// The router's answer to each query.
@@ -17,7 +19,7 @@ pub const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 pub struct Site {
     pub hosts: Vec<Host>,
-    cluster: Cluster,
+    pub cluster: Cluster,
     _server: Server,
 }
 
@@ -31,17 +33,23 @@ pub struct Host {
 impl Site {
     /// With up to three hosts.
     pub fn new(count: usize) -> Result<Site> {
+        Self::with(count, &Programs::current()?, &[])
+    }
+
+    /// With these programs, and options for dockerd.
+    pub fn with(count: usize, programs: &Programs, options: &[&str]) -> Result<Site> {
         let mut cluster = Cluster::new(&gossip_config(&[NODES[0].1[0]], "names = true"))?;
         cluster.members.truncate(count);
         let server = Server::start(cluster.fabric.space(), ROUTER[0], OUTSIDE)?;
         let mut hosts = Vec::new();
         for (member, (_, addresses, _)) in cluster.members.iter().zip(NODES) {
+            programs.install(member)?;
             let space = member.node.space().clone();
             let resolver = format!("echo nameserver {} >/etc/resolv.conf", ROUTER[0]);
             sh(&space, &format!("rm -f /etc/resolv.conf; {resolver}"))?;
             let mut docker = Docker::new(&member.node, Release::Current)?;
             docker.start_driver(PROGRAM)?;
-            docker.start(&[])?;
+            docker.start(options)?;
             let addresses = addresses.iter().map(|address| address.parse());
             hosts.push(Host {
                 docker,

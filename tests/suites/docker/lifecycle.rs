@@ -149,7 +149,7 @@ impl Site {
         for trace in [
             "docker-",
             "heddle_docker",
-            "heddle_gwbridge",
+            "_gwbridge",
             "dkr",
             "name-servers",
             "plugins:\nheddle.sock",

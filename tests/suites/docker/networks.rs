@@ -154,10 +154,10 @@ impl Site {
             (plain.as_str(), remote["plain"].space()),
             (SERVER.0, self.cluster.fabric.space()),
         ] {
-            let route = format!("{address} via {} dev eth1", gateway.trim());
-            sh(&app, &format!("ip link set eth1 up; ip route add {route}"))?;
+            let route = format!("{address} via {} dev gw0", gateway.trim());
+            sh(&app, &format!("ip link set gw0 up; ip route add {route}"))?;
             expect_datagram(&app, address, server, false)?;
-            sh(&app, &format!("ip route del {route}"))?;
+            sh(&app, "ip link set gw0 down")?;
         }
         let report = self.docker.command(HEDDLE, "doctor").output()?.stdout;
         ensure!(!report.contains("another driver's"), "{report}");

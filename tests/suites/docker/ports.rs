@@ -42,9 +42,9 @@ impl Site {
         assert!(table.contains(&format!("{chosen}->81/tcp")), "{table}");
 
         let host = self.local().node.space();
-        sh(host, "nft delete table inet heddle_gwbridge")?;
+        sh(host, "nft flush map inet heddle_gwbridge targets4")?;
         let _server = TcpEcho::start(&container, "[::]:82".parse()?)?;
-        seen_address(host, "[::1]:8090").context("after the loss of the table")?;
+        seen_address(host, "[::1]:8090").context("after the loss of the translations")?;
 
         self.docker.run("rm -f any")?;
         self.local()

@@ -35,6 +35,13 @@ fn docker(context: &Context) -> Vec<NodeProblem> {
     let mut problems = Vec::new();
     problems.extend(crash(&engine));
     problems.push(driver(context, &engine));
+    if engine.has_driver && !engine.gwbridge_harms.is_empty() {
+        problems.push(NodeProblem::warning(
+            "docker_gwbridge",
+            engine.gwbridge_harms.join("; "),
+            "unless Swarm uses it, stop the containers with ports and run `docker network rm docker_gwbridge`; the driver creates a new one",
+        ));
+    }
     problems
 }
 
@@ -118,6 +125,7 @@ mod tests {
                 version: version.to_owned(),
                 has_network: false,
                 has_driver,
+                gwbridge_harms: Vec::new(),
             };
             crash(&engine).is_some()
         };

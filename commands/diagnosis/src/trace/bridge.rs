@@ -57,6 +57,15 @@ impl Tracer<'_> {
             return Step::Continue(BridgeExit::Gateway);
         }
         let is_for_gateway = next != dst;
+        // A Docker container with ports uses the host's address in `docker_gwbridge`.
+        if is_for_gateway && self.read_route(next)?.is_some_and(|route| route.local) {
+            self.pass_interface(
+                "node",
+                bridge,
+                &format!("leads to the gateway address {next}"),
+            )?;
+            return Step::Continue(BridgeExit::Gateway);
+        }
         if is_for_gateway {
             let hop = Hop::link("node", bridge, "").lost(
                 format!("{} does not have the gateway address {next}", bridge.name),

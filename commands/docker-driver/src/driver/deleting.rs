@@ -78,9 +78,8 @@ impl Driver {
         stale.retain(|endpoint| {
             let has_link = links.contains(&identity::host_link_name(&endpoint.conf.attachment));
             // Docker moves an interface that it has added back to the host when it disconnects the container. It leaves
-            // an additional interface where it is, so that one may be unused although it is in a container.
-            let may_be_unused =
-                endpoint.details.is_additional || links.contains(&endpoint.link_name());
+            // a deferred interface where it is, so that one may be unused although it is in a container.
+            let may_be_unused = endpoint.is_deferred() || links.contains(&endpoint.link_name());
             !has_link || (may_be_unused && is_abandoned(endpoint))
         });
         let mut deleted = 0;
@@ -131,12 +130,14 @@ impl Driver {
     fn adapt_container(&self, deleted: &Endpoint) -> Result<(), Error> {
         let sandbox = deleted.details.sandbox.as_deref();
         let Some(container) = sandbox.and_then(|sandbox| self.container(sandbox)) else {
+            self.host.hand_back(deleted)?;
             return self.host.restore_queries(deleted);
         };
         let has_namespace = self.redirect_queries(&container, Existing::Replace);
         if has_namespace {
             self.host.await_rules(&container);
             self.host.add_interfaces(&container)?;
+            self.host.move_default_routes(&container)?;
         }
         Ok(())
     }

@@ -8,11 +8,13 @@ use node_host::port_mapping::PortMapping;
 
 use super::Driver;
 use crate::container::Container;
+use crate::daemon_files;
 use crate::endpoint::{Description, Endpoint};
 use crate::error::Error;
+use crate::host::Gateway;
 use crate::inspection::Inspection;
 use crate::protocol::PortBinding;
-use crate::{daemon_files, published};
+use crate::published::PortSelection;
 
 impl Driver {
     /// Whether the container with this id of Docker has a described endpoint.
@@ -79,11 +81,29 @@ impl Driver {
         if !container.leaves_ports_to_docker() {
             return Ok(());
         }
+        let is_open = |id: &str| {
+            container
+                .endpoints()
+                .iter()
+                .any(|it| it.has_id(id) && !it.details.networks.are_internal())
+        };
+        let is_own = |id: &str| container.endpoints().iter().any(|it| it.has_id(id));
+        let has_priority = inspection.priority(is_open) > inspection.priority(|id| !is_own(id));
+        if gateway == Gateway::OtherDriver {
+            self.host.follow_priority(container, has_priority)?;
+        }
         let Some(target) = container.port_target() else {
             return Ok(());
         };
-        let is_free = |mapping: &PortMapping| self.host.is_free(mapping);
-        let mappings = published::mappings(inspection, gateway, target, is_free);
+        let selection = PortSelection {
+            gateway,
+            has_priority,
+            settings: *self.settings.lock(),
+        };
+        let mappings = selection.mappings(inspection, target, |it| self.host.is_free(it));
+        if gateway == Gateway::OtherDriver && !mappings.is_empty() {
+            self.host.route_replies(container, target)?;
+        }
         self.set_mappings(target, &mappings)
     }
 

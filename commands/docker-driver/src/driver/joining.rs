@@ -2,7 +2,7 @@
 //! thread.
 //!
 //! An endpoint is Docker's term for one interface of a container, and a sandbox is the container's network namespace.
-//! Docker adds only the first interface; the driver adds the additional ones. A container with ports
+//! A container with ports
 //! `leaves_ports_to_docker`, which publishes them through a further interface in `docker_gwbridge`. That interface
 //! would bypass the rules of networks, so the driver unplugs it: it sets its host end down.
 
@@ -23,17 +23,9 @@ use crate::queries::Existing;
 /// How long after Join the driver waits for each step of Docker: the namespace, the first interface, the gateway.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The result of Join.
-#[derive(Debug)]
-pub struct Joined {
-    pub endpoint: Endpoint,
-    /// Whether the endpoint is an additional interface that has to wait for the container's namespace.
-    pub is_deferred: bool,
-}
-
 impl Driver {
     /// Connects the endpoint to its container. Returns when the rules of its networks are in force.
-    pub fn join(self: &Arc<Self>, join: Join) -> Result<Joined, Error> {
+    pub fn join(self: &Arc<Self>, join: Join) -> Result<Endpoint, Error> {
         if join.options.ports.len() > MAX_PORTS {
             return Err(Error::TooManyPorts(MAX_PORTS));
         }
@@ -45,27 +37,18 @@ impl Driver {
         if container.leaves_ports_to_docker() {
             self.host.guard_gwbridge()?;
         }
-        let is_additional = endpoint.details.is_additional;
         // The rules for DNS queries depend on the container's networks, so a further network needs new ones.
-        let existing = if is_additional {
+        let existing = if endpoint.details.is_additional {
             Existing::Replace
         } else {
             Existing::Keep
         };
         let has_namespace = self.redirect_queries(&container, existing);
-        let has_interfaces = if has_namespace {
-            self.host.add_interfaces(&container)?
-        } else {
-            false
-        };
-        // Docker adds the interface in `docker_gwbridge` only after this call, so it cannot be unplugged yet.
-        if !has_interfaces || container.leaves_ports_to_docker() {
+        // Before version 28, Docker makes no further call while a container starts.
+        if !has_namespace || container.leaves_ports_to_docker() {
             self.complete_in_background(join.id)?;
         }
-        Ok(Joined {
-            endpoint,
-            is_deferred: is_additional && !has_interfaces,
-        })
+        Ok(endpoint)
     }
 
     /// Completes the container as soon as Docker has prepared it, which is shortly before its program starts.
@@ -86,10 +69,7 @@ impl Driver {
         let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
         };
-        if container.leaves_ports_to_docker() {
-            self.complete(&container)?;
-        }
-        Ok(())
+        self.complete(&container).map(drop)
     }
 
     /// Unplugs the container from `docker_gwbridge`, and adds its missing interfaces. Returns where its gateway is;
@@ -121,6 +101,9 @@ impl Driver {
         let existing = self.container(&join.sandbox);
         endpoint.details.sandbox = Some(join.sandbox.clone());
         endpoint.details.is_additional = existing.is_some();
+        if let Some(existing) = &existing {
+            endpoint.details.is_added_by_docker = self.host.make_room(existing, &endpoint)?;
+        }
         // The first endpoint decides for the whole container.
         endpoint.details.leaves_ports_to_docker = match existing {
             Some(existing) => existing.leaves_ports_to_docker(),

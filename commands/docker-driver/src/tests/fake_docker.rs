@@ -74,6 +74,7 @@ impl FakeDocker {
         let api = Api {
             socket: directory.path().join("docker.sock"),
             pid_file: directory.path().join("docker.pid"),
+            config_file: directory.path().join("daemon.json"),
         };
         fs::write(&api.pid_file, "1").unwrap();
         let default = FakeNetwork {
@@ -120,6 +121,10 @@ impl FakeDocker {
         if let Some(upkeep) = self.upkeep.take() {
             upkeep.abort();
         }
+    }
+
+    pub fn write_settings(&self, settings: &Value) {
+        fs::write(&self.api.config_file, settings.to_string()).unwrap();
     }
 
     pub fn remove_state_file(&self, name: &str) {
@@ -209,6 +214,8 @@ impl FakeDocker {
         self.call("NetworkDriver.CreateEndpoint", new).await;
         let join = json!({"EndpointID": id, "SandboxKey": format!("/netns/{container}"), "Options": options});
         let response = self.call("NetworkDriver.Join", join).await;
+        self.call("NetworkDriver.EndpointOperInfo", json!({"EndpointID": id}))
+            .await;
 
         let mut state = self.state();
         let document = state.containers.entry(container.to_owned()).or_default();
@@ -281,6 +288,9 @@ impl DockerState {
         match Vec::from_iter(path.split('/').skip(1))[..] {
             ["version"] => Some(json!({"Version": "28.5.2"})),
             ["containers", id, "json"] => self.containers.get(id).cloned(),
+            ["networks", id @ "docker_gwbridge"] => {
+                Some(json!({"Id": id, "Name": id, "Driver": "bridge"}))
+            }
             ["networks", id] => {
                 let network = self.networks.get(id)?;
                 let endpoints = network.endpoints.iter();

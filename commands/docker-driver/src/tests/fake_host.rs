@@ -176,6 +176,26 @@ impl Host for FakeHost {
         Ok(())
     }
 
+    fn make_room(&self, _: &Container, _: &Endpoint) -> Result<bool, Error> {
+        Ok(!self.work(1).lacks_namespaces)
+    }
+
+    fn move_default_routes(&self, _: &Container) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn follow_priority(&self, _: &Container, _: bool) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn route_replies(&self, _: &Container, _: &Endpoint) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn hand_back(&self, _: &Endpoint) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error> {
         let mut state = self.work(1);
         if state.lacks_namespaces {

@@ -7,6 +7,7 @@ use super::fake_host::HostState;
 use crate::error::Error;
 use crate::host::Gateway;
 use crate::protocol::MAX_PORTS;
+use crate::settings::BINDING_OPTION;
 
 /// The options of Join for `-p 8080:80`.
 fn published() -> Value {
@@ -176,6 +177,29 @@ async fn free_ipv4_ports_are_mapped_beside_an_ipv6_only_network_of_another_drive
 }
 
 #[tokio::test]
+async fn ports_beside_macvlan_are_mapped_at_the_default_binding() {
+    let mut docker = FakeDocker::new();
+    docker.host.state().gateway = Some(Gateway::OtherDriver);
+    docker.write_settings(
+        &json!({"default-network-opts": {"bridge": {BINDING_OPTION: "127.0.0.1"}}}),
+    );
+    docker.start_upkeep().await;
+    set_ports(&docker, &["80/tcp  8080", "82/tcp :: 8082"], &[]);
+    docker.connect("web", "heddle", published()).await;
+    wait_for_mappings(&docker, &["127.0.0.1:8080->80/tcp", "[::]:8082->82/tcp"]).await;
+}
+
+#[tokio::test]
+async fn family_without_iptables_is_left_to_the_proxy() {
+    let mut docker = FakeDocker::new();
+    docker.write_settings(&json!({"iptables": false, "ip6tables": true}));
+    docker.start_upkeep().await;
+    set_ports(&docker, &[], &["80/tcp 0.0.0.0 8080", "80/tcp :: 8080"]);
+    docker.connect("web", "heddle", published()).await;
+    wait_for_mappings(&docker, &["[::]:8080->80/tcp"]).await;
+}
+
+#[tokio::test]
 async fn container_of_an_older_driver_keeps_its_gateway_and_its_ports() {
     let mut docker = FakeDocker::new();
     docker
@@ -193,6 +217,7 @@ async fn container_of_an_older_driver_keeps_its_gateway_and_its_ports() {
     docker.start_upkeep().await;
     let response = docker.connect("web", "shop", published()).await;
     assert_eq!(response["Gateway"], "10.32.0.1");
+    assert_eq!(response["InterfaceName"]["DstPrefix"], "eth");
     let is_described = |host: &HostState| host.files.values().all(|it| it.name().is_some());
     docker.wait_for("the names", is_described).await;
     assert_eq!(mapped(&docker.host.state()), ["8080->80/tcp"]);

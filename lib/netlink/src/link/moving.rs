@@ -25,6 +25,23 @@ pub fn move_to_netns(index: u32, netns: &Netns, name: &str, alias: &str) -> Requ
     Request::new(RTM_SETLINK, 0, &message, "move", object)
 }
 
+/// Moves a link to another namespace, where it gets the index `new` (since Linux 5.13).
+pub fn move_to_index(index: u32, netns: &Netns, name: &str, new: i32) -> Request {
+    let mut message = by_index(index);
+    message.attributes = vec![
+        LinkAttribute::NetNsFd(netns.as_fd().as_raw_fd()),
+        LinkAttribute::IfName(name.to_owned()),
+        LinkAttribute::NewIfIndex(new),
+    ];
+    Request::new(
+        RTM_SETLINK,
+        0,
+        &message,
+        "move",
+        format!("link {name} to the index {new}"),
+    )
+}
+
 /// Renames a link that is down. Equals `ip link set dev NAME name NEW`.
 pub fn rename(index: u32, name: &str) -> Request {
     set(index, LinkAttribute::IfName(name.to_owned()), "rename")

@@ -1,0 +1,92 @@
+//! The settings of dockerd that keep ports closed. Its API does not tell them.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+
+use base::IpFamily;
+use cni::files;
+use serde_json::Value;
+
+use super::api::Api;
+use super::options::TRUE;
+
+pub const BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DockerSettings {
+    iptables: Option<bool>,
+    ip6tables: Option<bool>,
+    /// The address of a port that names none.
+    pub default_binding: Option<IpAddr>,
+}
+
+impl DockerSettings {
+    /// Reads the arguments and the file of the running dockerd. What is missing has its default.
+    pub fn read(api: &Api) -> Self {
+        let pid = fs::read_to_string(&api.pid_file).unwrap_or_default();
+        let command =
+            fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
+        let arguments: Vec<&str> = command.split(['\0', '=']).collect();
+        let file =
+            value_of(&arguments, "--config-file").map_or(api.config_file.as_path(), Path::new);
+        let text = files::read_text(file).unwrap_or_default();
+        Self::parse(&arguments, &serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    fn parse(arguments: &[&str], file: &Value) -> Self {
+        let switch = |name: &str| {
+            let is_on =
+                |value: &str| TRUE.contains(&value) || value.is_empty() || value.starts_with('-');
+            value_of(arguments, &format!("--{name}"))
+                .map(is_on)
+                .or(file[name].as_bool())
+        };
+        let in_file = file["default-network-opts"]["bridge"][BINDING_OPTION].as_str();
+        let binding = value_of(arguments, BINDING_OPTION).or(in_file);
+        Self {
+            iptables: switch("iptables"),
+            ip6tables: switch("ip6tables"),
+            default_binding: binding.and_then(|address| address.parse().ok()),
+        }
+    }
+
+    /// Whether ports may be translated. Otherwise they are for Docker's proxy, behind the host's
+    /// firewall.
+    pub fn allows_nat(&self, family: IpFamily) -> bool {
+        family.choose(self.iptables, self.ip6tables.or(self.iptables)) != Some(false)
+    }
+}
+
+fn value_of<'a>(arguments: &[&'a str], name: &str) -> Option<&'a str> {
+    let position = arguments.iter().rposition(|argument| *argument == name)?;
+    arguments.get(position + 1).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nat_follows_the_arguments_and_the_file() {
+        for (arguments, file, expected) in [
+            (&["dockerd"][..], Value::Null, [true, true]),
+            (&["--iptables", "false"], Value::Null, [false, false]),
+            (
+                &["--ip6tables", ""],
+                json!({"iptables": false}),
+                [false, true],
+            ),
+            (
+                &["--iptables", "--debug"],
+                json!({"ip6tables": false}),
+                [true, false],
+            ),
+        ] {
+            let settings = DockerSettings::parse(arguments, &file);
+            assert_eq!(IpFamily::ALL.map(|it| settings.allows_nat(it)), expected);
+        }
+    }
+}

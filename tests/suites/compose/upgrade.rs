@@ -1,0 +1,95 @@
+//! Running containers through an upgrade of Heddle, and through one of Docker.
+
+use anyhow::Context;
+use lab::docker::IMAGE;
+use lab::inspect::sh;
+use lab::overlay::PROGRAM;
+use lab::probe::{TcpEcho, echo_byte, open_echo};
+use lab::releases::{PREVIOUS, V0_2};
+use lab::{Result, wait};
+use nix::sys::signal::Signal;
+
+use super::site::{ROUTER, Site};
+use crate::compatibility::programs::Programs;
+use crate::docker::networks::CREATE;
+
+pub fn previous_containers_keep_their_connections() -> Result {
+    expect_kept_connections(PREVIOUS)
+}
+
+pub fn v0_2_containers_keep_their_connections() -> Result {
+    expect_kept_connections(V0_2)
+}
+
+/// A host whose container `box` has three networks and a port.
+fn site(programs: &Programs, options: &[&str]) -> Result<Site> {
+    let site = Site::with(1, programs, options)?;
+    let docker = &site.hosts[0].docker;
+    for name in ["a", "b", "c", "d"] {
+        docker.run(&format!("{CREATE} {name}"))?;
+    }
+    docker.run(&format!(
+        "run -d --name box -p 8080:80 --network a --network b --network c {IMAGE} sleep 600"
+    ))?;
+    Ok(site)
+}
+
+fn expect_kept_connections(release: &str) -> Result {
+    let mut site = site(&Programs::of_release(release)?, &[])?;
+    let router = site.router().clone();
+    let (docker, member) = (&mut site.hosts[0].docker, &mut site.cluster.members[0]);
+    let inside = docker.network_of("box")?;
+    let _server = TcpEcho::start(&inside, "0.0.0.0:80".parse()?)?;
+    let outside = TcpEcho::start(&router, format!("{}:80", ROUTER[0]).parse()?)?;
+    let connect = || {
+        wait::until(wait::TIMEOUT, "the port", || {
+            open_echo(&router, "192.0.1.11:8080".parse()?)
+        })
+    };
+    let connections = [connect()?, open_echo(&inside, outside.address())?];
+    let view = || sh(&inside, "ip -4 -o address; ip route");
+    let before = view()?;
+
+    docker.stop_driver(Signal::SIGTERM)?;
+    member.stop(false)?;
+    Programs::current()?.install(member)?;
+    member.start()?;
+    docker.start_driver(PROGRAM)?;
+    member.wait_ready(0)?;
+    for verb in ["connect", "disconnect"] {
+        docker
+            .run(&format!("network {verb} d box"))
+            .with_context(|| docker.logs())?;
+        connections.iter().try_for_each(echo_byte)?;
+        connect()?;
+    }
+    assert_eq!(view()?, before);
+
+    docker.run("restart -t 0 box")?;
+    let _server = TcpEcho::start(&docker.network_of("box")?, "0.0.0.0:80".parse()?)?;
+    connect().map(drop)
+}
+
+pub fn restored_container_with_three_networks_restarts() -> Result {
+    let options = ["--live-restore"];
+    let mut site = site(&Programs::current()?, &options)?;
+    let docker = &mut site.hosts[0].docker;
+    docker.stop()?;
+    docker.start(&options)?;
+    docker.wait_for_network()?;
+    for command in [
+        "network disconnect b box",
+        "network connect d box",
+        "restart -t 0 box",
+    ] {
+        docker.run(command).with_context(|| docker.logs())?;
+    }
+    assert_eq!(
+        sh(
+            &docker.network_of("box")?,
+            "ip -o link show up | grep -c ' eth[012]@'"
+        )?,
+        "3\n"
+    );
+    Ok(())
+}
