@@ -358,7 +358,9 @@ impl Command {
             Self::Events(options::Events { follow, format }) => {
                 events::run(&settings.load_optional()?, follow, format).await
             }
-            Self::Doctor(options) => doctor::run(&settings.load_optional()?, options).await,
+            Self::Doctor(options) => {
+                doctor::run(&settings.load_optional()?, &settings.config, options).await
+            }
             Self::Trace(options) => trace::run(&settings.load_optional()?, options).await,
             Self::Policy(options) => policy::run(&settings.load_optional()?, options).await,
             Self::Check(options::Check { to, format }) => {

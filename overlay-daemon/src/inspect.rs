@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
+use procfs::net::{TcpState, tcp, tcp6};
 
 pub use crate::membership::gossip::keys_in_force;
 pub use crate::overlay::firewall::accepted_peers;
@@ -35,4 +36,19 @@ pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
         name, endpoints, ..
     } = Underlay::find(handle, config)?;
     Ok(Uplink { name, endpoints })
+}
+
+/// The machines on which this host visibly depends: its name servers, the operator's client, and
+/// the other ends of its connections, because sudo hides that client's variable.
+pub fn addresses_in_use() -> Vec<IpAddr> {
+    let mut addresses = node_host::resolver_files::servers_of_host();
+    let login = std::env::var("SSH_CONNECTION").unwrap_or_default();
+    addresses.extend(login.split(' ').flat_map(str::parse::<IpAddr>));
+    // A kernel without IPv6 lacks the second table.
+    for socket in [tcp(), tcp6()].into_iter().flatten().flatten() {
+        if socket.state == TcpState::Established {
+            addresses.push(socket.remote_address.ip().to_canonical());
+        }
+    }
+    addresses
 }

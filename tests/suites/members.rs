@@ -2,6 +2,7 @@
 mod absence;
 mod lost_state;
 mod manual;
+mod mistakes;
 mod reinstallation;
 
 use anyhow::{Context, ensure};
@@ -22,6 +23,10 @@ pub fn cases() -> Vec<Case> {
         reinstallation::two_of_three_electors_return,
         lost_state::host_returns_with_its_containers,
         lost_state::first_host_founds_no_cluster_after_a_new_key,
+        mistakes::namesake_gets_a_suffix,
+        mistakes::join_repairs_a_refused_edit,
+        mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
+        mistakes::init_avoids_the_site_and_warns_of_public_addresses,
         manual::host_is_replaced,
         manual::backup_is_restored: [Need::Program("tar")],
         manual::stolen_host_is_locked_out: [Need::Program("tar")],

@@ -21,6 +21,7 @@ pub mod client;
 pub mod cluster;
 pub mod directory;
 pub mod doctor;
+pub mod exposure;
 pub mod firewall;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

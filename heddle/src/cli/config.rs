@@ -47,7 +47,7 @@ pub async fn check(config: &Config, path: &Path) -> Result {
 
 /// Why the daemon that runs with this file would not reload it; `None` if it would, or if no daemon runs with the file.
 /// The default `run_dir` is tried too, because the daemon still listens there if that key is what has changed.
-async fn reload_refusal(
+pub async fn reload_refusal(
     config: &Config,
     path: &Path,
 ) -> std::result::Result<Option<String>, client::Error> {

@@ -3,6 +3,8 @@
 //! A finding is one result of a check. The output calls a finding with `Severity::Error` a *problem*, and one with
 //! `Severity::Warning` a *note*. Only problems affect the exit code.
 
+use std::path::Path;
+
 use cli_common::options::Doctor;
 use cli_common::output::{Result, counted, exit_code, label, print, wrapped, wrapped_line};
 use diagnosis::client;
@@ -11,7 +13,7 @@ use itertools::Itertools;
 use node_api::Severity;
 use node_api::config::Config;
 
-pub async fn run(config: &Config, options: Doctor) -> Result {
+pub async fn run(config: &Config, file: &Path, options: Doctor) -> Result {
     // An idle daemon rarely sends large probes, so the path MTUs in its status could be outdated.
     client::measure_mtus(&config.run_dir).await;
     let status = client::get(&config.run_dir, "/status").await;
@@ -24,6 +26,19 @@ pub async fn run(config: &Config, options: Doctor) -> Result {
         }
         let status = client::get(&config.run_dir, "/status").await;
         findings = doctor::examine(config, status)?;
+    }
+    // The check `daemon` reports one that does not answer.
+    if let Ok(Some(refusal)) = super::config::reload_refusal(config, file).await {
+        findings.push(Finding {
+            check: "settings",
+            severity: Severity::Warning,
+            text: format!(
+                "{} has an edit that a reload refuses, and that the next boot applies",
+                file.display()
+            ),
+            remedy: Some(refusal),
+            fix: None,
+        });
     }
     let text = if options.verbose { verbose_text } else { text };
     options.format.print(&findings[..], text)?;

@@ -66,10 +66,9 @@ pub async fn forget_stolen(config: &Config, node: &str) -> Result {
         "the gossip key is replaced, and all tokens have ended; these nodes have the new key: {}",
         [&status.node].into_iter().chain(running).join(", ")
     ))?;
-    if !down.is_empty() {
+    for name in down {
         print(&format!(
-            "these nodes are down, and get it when they return: {}",
-            down.into_iter().join(", ")
+            "{name} is down, and still trusts {node}: if the two can meet, run `heddle forget {name}` now, and `heddle join` on {name} when it returns; otherwise it gets the key by itself"
         ))?;
     }
     if config.encryption != Encryption::Required {

@@ -15,7 +15,7 @@ mod service;
 mod token;
 
 use clap::Subcommand;
-use cli_common::output::{Failure, Result};
+use cli_common::output::{Failure, Result, print};
 use diagnosis::client;
 use hyper::{Method, StatusCode};
 use node_api::config::Config;
@@ -60,4 +60,11 @@ async fn ask_daemon<T: DeserializeOwned>(config: &Config, method: Method, path: 
             "the daemon responded {status}: use `heddle` and the daemon of one version"
         ))),
     }
+}
+
+fn warn_about_plain_traffic(config: &Config) -> Result<()> {
+    if let Some(problem) = diagnosis::exposure::plain_public_traffic(config, None) {
+        print(&format!("caution: {problem}"))?;
+    }
+    Ok(())
 }

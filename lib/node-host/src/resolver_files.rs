@@ -44,6 +44,21 @@ impl fmt::Display for ChosenServers {
     }
 }
 
+/// The name servers of this host, also those behind systemd-resolved.
+pub fn servers_of_host() -> Vec<IpAddr> {
+    let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+    let texts = files
+        .into_iter()
+        .flat_map(|file| cni::files::read_text(file.as_ref()));
+    let mut servers: Vec<IpAddr> = texts
+        .flat_map(|text| parse_servers(&text))
+        .map(|it| it.ip())
+        .collect();
+    servers.sort();
+    servers.dedup();
+    servers
+}
+
 /// The name servers in the text of a resolv.conf(5); 127.0.0.1 if it has none. Other lines do not matter, even invalid
 /// ones.
 pub fn parse_servers(text: &str) -> Vec<SocketAddr> {

@@ -25,6 +25,7 @@ fn settings() -> Settings {
         reach: Reach::Local,
         discovers_address: true,
         has_automatic_electors: true,
+        grace: Duration::from_secs(300),
         electors: vec![address(9), address(1), address(2)],
         written_electors: Vec::new(),
         cluster: "test".into(),

@@ -45,6 +45,8 @@ pub struct Settings {
     pub written_electors: Vec<String>,
     /// Whether this node, as the only configured elector, adds two more as soon as it can.
     pub has_automatic_electors: bool,
+    /// How long an elector of an automatic list may be down before its seat passes on.
+    pub grace: Duration,
     /// Identifies the cluster: nodes with another value reject each other's datagrams, even if they have the same keys.
     pub cluster: String,
     /// Configured encryption keys of the cluster: the first encrypts, all decrypt. See [`crate::Keyring::new`].
@@ -152,6 +154,22 @@ pub struct Newcomer {
     pub name: String,
     /// The host's address, unless a router translates it.
     pub address: Option<IpAddr>,
+    /// Whether the name shows which member the host replaces.
+    pub naming: Naming,
+}
+
+/// Where the name of a [`Newcomer`] comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Naming {
+    /// The operator has written it.
+    Chosen,
+    /// It is the host name, which all machines of an image share. So the addresses decide.
+    HostName {
+        /// The address from which the host's packets arrive.
+        source: IpAddr,
+        /// The same before any translation.
+        local: IpAddr,
+    },
 }
 
 /// The member with the name of a [`Newcomer`].
@@ -163,6 +181,8 @@ pub enum Predecessor {
     Running,
     /// The member does not answer.
     Gone,
+    /// The member is another machine with the same host name.
+    Namesake,
 }
 
 /// Both clocks at one moment.

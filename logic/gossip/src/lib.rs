@@ -54,8 +54,8 @@ pub mod wire;
 
 pub use claim::{Claim, ClaimState, FenceReason, Grant};
 pub use interface::{
-    AbsentNodes, Arrival, Electors, Input, Member, NameConflict, Newcomer, Output, PersistentState,
-    Predecessor, Refusal, RotationProgress, Settings, Time,
+    AbsentNodes, Arrival, Electors, Input, Member, NameConflict, Naming, Newcomer, Output,
+    PersistentState, Predecessor, Refusal, RotationProgress, Settings, Time,
 };
 pub use keyring::Keyring;
 pub use machine::Machine;

@@ -37,6 +37,7 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
         reach: Reach::Local,
         discovers_address: false,
         has_automatic_electors: false,
+        grace: Duration::from_secs(300),
         electors: vec![address(0), address(1), address(2)],
         written_electors: Vec::new(),
         cluster: "test".into(),

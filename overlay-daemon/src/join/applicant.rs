@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use gossip::{Newcomer, Predecessor};
+use gossip::{Naming, Newcomer, Predecessor};
 use node_api::Problem;
 
 use super::messages::{AdmittedAs, JoinRequest, Refusal};
@@ -38,6 +38,7 @@ pub(super) async fn examine(
     let predecessor = newcomers::examine(state, &newcomer(request, source)).await;
     match predecessor.map_err(failed)? {
         Predecessor::Gone => Ok(AdmittedAs::Successor),
+        Predecessor::Namesake => Err(Refusal::NameInUse),
         Predecessor::Running if !is_at(state, name, source) => Err(Refusal::NameInUse),
         // The daemon of a host that joins again may still run.
         Predecessor::Running | Predecessor::None => Ok(AdmittedAs::New),
@@ -47,12 +48,17 @@ pub(super) async fn examine(
 /// The host as gossip sees it: its name, and its address unless it is behind NAT.
 pub(super) fn newcomer(request: &JoinRequest, source: IpAddr) -> Newcomer {
     // A router's address stands for all hosts of its site.
-    let is_own = request
+    let local = request
         .connection
-        .is_none_or(|connection| connection.local == source);
+        .map_or(source, |connection| connection.local);
     Newcomer {
         name: request.node_name.clone(),
-        address: is_own.then_some(source),
+        address: (local == source).then_some(source),
+        naming: if request.is_host_name {
+            Naming::HostName { source, local }
+        } else {
+            Naming::Chosen
+        },
     }
 }
 

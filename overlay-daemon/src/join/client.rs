@@ -33,49 +33,74 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long and how often a host waits for the issuer to become an elector that it can reach.
 const ELECTOR_WAIT: Duration = Duration::from_secs(1);
 const MAX_ELECTOR_WAITS: usize = 10;
+const MAX_SUFFIX: usize = 4096;
 const MAX_PUBLIC_ADDRESSES: usize = 4;
 const NEW_TOKEN: &str = "run `heddle token create` on a node of the cluster for a new one";
 
-/// Fetches the settings of the cluster for the node with this name. The secret is sent only to the owner of the key
-/// that the token names. `node_key` is that of a host with the state of a node, which only its own cluster admits.
+/// What a host says about itself.
+#[derive(Clone, Debug, Default)]
+pub struct Introduction {
+    /// The name that the host wants.
+    pub node_name: String,
+    /// Whether that is only the host name, which gets a suffix if another node has it.
+    pub is_host_name: bool,
+    /// The key of a host with the state of a node, which only its own cluster admits.
+    pub node_key: Option<PublicKey>,
+    /// Whether the host has the gossip key. If the issuer does not know it, it joins as a new node.
+    pub has_gossip_key: bool,
+}
+
+/// Fetches the settings of the cluster. The secret is sent only to the owner of the key that the token names.
 ///
 /// # Errors
 /// If the issuer cannot be reached, is another one, or refuses.
-pub async fn request_admission(
-    token: &Token,
-    node_name: &str,
-    node_key: Option<PublicKey>,
-) -> Result<Admission, Problem> {
-    let mut admission = request_once(token, node_name, node_key).await?;
+pub async fn request_admission(token: &Token, host: &Introduction) -> Result<Admission, Problem> {
+    let mut admission = negotiate(token, host).await?;
     // An issuer with both address families becomes an elector for a host that reaches no other one.
     for _ in 0..MAX_ELECTOR_WAITS {
         if token.addresses.len() < 2 || admission.has_usable_elector() {
             break;
         }
         sleep(ELECTOR_WAIT).await;
-        admission = request_once(token, node_name, node_key).await?;
+        admission = negotiate(token, host).await?;
     }
     Ok(admission)
 }
 
-/// Makes one exchange with the issuer, and turns each failure into a problem with a remedy.
-async fn request_once(
-    token: &Token,
-    node_name: &str,
-    node_key: Option<PublicKey>,
-) -> Result<Admission, Problem> {
-    let mut session = IssuerSession::open(token, &token.candidates().await).await?;
-    session.node_key = node_key;
-    let connection = session.connection;
-    let issuer = SocketAddr::new(connection.dialed, token.port);
-    match session.ask(token, node_name, None).await {
-        // An issuer of release 0.2.0 ignores the key.
-        Ok(Ok(admission)) if node_key.is_some() && admission.admitted_as.is_none() => {
-            Err(refused(token, node_name, issuer, Refusal::UnknownNode))
+/// Repeats the exchange while another name or identity can help.
+async fn negotiate(token: &Token, host: &Introduction) -> Result<Admission, Problem> {
+    let mut addresses = token.candidates().await;
+    let mut attempt = host.clone();
+    let mut suffix = 1;
+    loop {
+        let session = IssuerSession::open(token, &addresses).await?;
+        let connection = session.connection;
+        let issuer = SocketAddr::new(connection.dialed, token.port);
+        addresses = vec![connection.dialed];
+        let answer = session.ask(token, &attempt, None).await;
+        match answer.map_err(|error| failed(token, issuer, &error))? {
+            // An issuer of release 0.2.0 ignores the key.
+            Ok(admission) if attempt.node_key.is_some() && admission.admitted_as.is_none() => {
+                return Err(refused(
+                    token,
+                    &attempt.node_name,
+                    issuer,
+                    Refusal::UnknownNode,
+                ));
+            }
+            Ok(mut admission) => {
+                admission.node_name = attempt.node_name;
+                return accept_settings(admission.received_on(connection), issuer);
+            }
+            Err(Refusal::UnknownNode) if host.has_gossip_key && attempt.node_key.is_some() => {
+                attempt.node_key = None
+            }
+            Err(Refusal::NameInUse) if host.is_host_name && suffix < MAX_SUFFIX => {
+                suffix += 1;
+                attempt.node_name = format!("{}-{suffix}", host.node_name);
+            }
+            Err(refusal) => return Err(refused(token, &attempt.node_name, issuer, refusal)),
         }
-        Ok(Ok(admission)) => accept_settings(admission.received_on(connection), issuer),
-        Ok(Err(refusal)) => Err(refused(token, node_name, issuer, refusal)),
-        Err(error) => Err(failed(token, issuer, &error)),
     }
 }
 
@@ -115,8 +140,6 @@ impl Token {
 pub(super) struct IssuerSession {
     stream: TlsStream<TcpStream>,
     pub connection: ConnectionEnds,
-    /// See [`JoinRequest::node_key`].
-    node_key: Option<PublicKey>,
 }
 
 impl IssuerSession {
@@ -161,26 +184,23 @@ impl IssuerSession {
             dialed,
         };
         let stream = timeout(EXCHANGE_TIMEOUT, connector.connect(dialed.into(), stream)).await??;
-        Ok(Self {
-            stream,
-            connection,
-            node_key: None,
-        })
+        Ok(Self { stream, connection })
     }
 
     /// Sends the token's secret, and returns the issuer's answer. For `dial_back`, see [`JoinRequest::dial_back`].
     pub async fn ask(
         mut self,
         token: &Token,
-        node_name: &str,
+        host: &Introduction,
         dial_back: Option<[u8; 16]>,
     ) -> io::Result<JoinAnswer> {
         let request = JoinRequest {
             secret: token.secret,
-            node_name: node_name.into(),
+            node_name: host.node_name.clone(),
             connection: Some(self.connection),
             dial_back,
-            node_key: self.node_key,
+            node_key: host.node_key,
+            is_host_name: host.is_host_name,
         };
         let exchange = async {
             messages::send(&mut self.stream, &request).await?;

@@ -22,7 +22,7 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::client::{IssuerSession, problem};
+use super::client::{Introduction, IssuerSession, problem};
 use super::families;
 use super::messages::Admission;
 use super::token::Token;
@@ -214,7 +214,10 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
     // The leading zero is no valid datagram for another node behind the same router.
     nonce[0] = 0;
     // The issuer admits no node for this request, so it needs no node name.
-    let answer = match session.ask(token, "", Some(nonce)).await {
+    let answer = match session
+        .ask(token, &Introduction::default(), Some(nonce))
+        .await
+    {
         Ok(Ok(answer)) => answer,
         Ok(Err(refusal)) => {
             debug!(

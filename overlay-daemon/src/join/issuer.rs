@@ -279,7 +279,12 @@ impl Issuer {
         };
         // A refusal of the token precedes that of the examination. The use is counted in a copy of the store, so it
         // takes effect only with the commit below.
-        store.admit(&hash, applicant)?;
+        // A member whose gossip arrives has the keys, and only compares its settings.
+        let is_up = name == self.config.node_name
+            || self.membership.borrow().states.get(&name) == Some(&PeerLiveness::Up);
+        if !(is_up && examination == Ok(AdmittedAs::Member) && store.contains(&hash)) {
+            store.admit(&hash, applicant)?;
+        }
         let admitted_as = examination?;
         if name == self.config.node_name && admitted_as != AdmittedAs::Member {
             return Err(Refusal::NameInUse);

@@ -50,6 +50,9 @@ pub(super) struct JoinRequest {
     /// The key of a host that has the state of a node, and lacks the gossip key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_key: Option<PublicKey>,
+    /// Whether the name is only the host name. Releases before 0.4.0 neither send nor read this.
+    #[serde(default)]
+    pub is_host_name: bool,
 }
 
 /// The addresses of the TCP connection at the new node.
@@ -84,6 +87,9 @@ pub struct Admission {
     /// For each address of an elector with both families, that of the other family.
     #[serde(default)]
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
+    /// The name under which the host was admitted.
+    #[serde(skip)]
+    pub node_name: String,
     /// The connection on which the new node has received this answer.
     #[serde(skip)]
     pub(super) connection: Option<ConnectionEnds>,

@@ -35,7 +35,7 @@ mod token;
 use axum::Router;
 use node_api::config::MembershipKind;
 
-pub use self::client::request_admission;
+pub use self::client::{Introduction, request_admission};
 pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
 pub use self::messages::{Admission, AdmittedAs};

@@ -10,6 +10,7 @@
 
 pub(super) mod api;
 mod dns_names;
+mod edited_ranges;
 mod evidence;
 mod in_force;
 mod installation;
@@ -204,6 +205,7 @@ async fn settings(
         reach: reach_at_start(config, state).await?,
         discovers_address: config.public_address == Some(PublicAddress::Auto),
         has_automatic_electors: config.automatic_electors,
+        grace: Duration::from_secs(config.grace_seconds),
         vtep_mac: vtep_mac(&config.node_name),
         pod_cidrs: Vec::new(),
         tunnel_keys,

@@ -324,9 +324,7 @@ fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<Pee
             Some("`heddle doctor`".to_owned()),
         ),
         PeerState::Suspect | PeerState::Down => {
-            let remedy = format!(
-                "on {name}: `systemctl status heddle`; if the node no longer exists: `heddle forget {name}`"
-            );
+            let remedy = format!("on {name}: `systemctl status heddle`; here: `heddle doctor`");
             let text = match new.state {
                 PeerState::Suspect => "suspect: its daemon does not respond",
                 _ => "down: its daemon does not respond",

@@ -11,6 +11,7 @@ use overlay_daemon::inspect::key_age_days;
 
 use super::context::Context;
 use super::problem::NodeProblem;
+use crate::exposure::plain_public_traffic;
 
 const SUBJECT: &str = "encryption";
 const RESTORED: &str = "heddle status: a running daemon restores it within a second";
@@ -18,7 +19,14 @@ const RESTORED: &str = "heddle status: a running daemon restores it within a sec
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = Vec::new();
     match context.config.encryption {
-        Encryption::Off => return None,
+        Encryption::Off => {
+            let problem = plain_public_traffic(context.config, context.daemon_status())?;
+            return Some(vec![NodeProblem::warning(
+                SUBJECT,
+                problem.cause,
+                problem.remedy?,
+            )]);
+        }
         Encryption::Preferred => problems.extend(unencrypted_peers(context)),
         Encryption::Required => {
             // Both the table and the routes must exist, since each protects while the other is missing.

@@ -4,6 +4,7 @@ use ipnetwork::IpNetwork;
 use netlink::{Link, Route, RouteFilter};
 use node_api::config::IngressPolicy;
 use node_api::names::PROTOCOL;
+use node_host::resolver_files::servers_of_host;
 use node_host::{is_pod_port, routing_rules};
 
 use super::context::Context;
@@ -18,7 +19,27 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     problems.extend(or_unknown("routes", foreign_routes(context)));
     problems.extend(or_unknown("routing rules", diversions(context)));
     problems.extend(bridge(context, &links));
+    problems.extend(covered_name_server(context));
     Some(problems)
+}
+
+/// A name server of the site whose address is in the cluster's range, but in no node's.
+fn covered_name_server(context: &Context) -> Option<NodeProblem> {
+    let status = context.daemon_status()?;
+    let is_in = |ranges: &[IpNetwork], ip| ranges.iter().any(|range| range.contains(ip));
+    let server = servers_of_host().into_iter().find(|ip| {
+        is_in(&context.config.cluster_cidrs, *ip)
+            && !is_in(&status.pod_cidrs, *ip)
+            && !status
+                .peers
+                .values()
+                .any(|peer| is_in(&peer.pod_cidrs, *ip))
+    })?;
+    Some(NodeProblem::warning(
+        format!("name server {server}"),
+        "it is within \"cluster_cidrs\", so containers reach neither it nor its network",
+        "create the cluster again with another range, as by `heddle init --cidr CIDR`",
+    ))
 }
 
 /// The problems that were found, or a warning that `subject` cannot be checked.

@@ -57,8 +57,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
                     problems.push(blocked(context, name, peer, blockade));
                 } else if has_lost_its_routes(peer) {
                     // No probe is sent, because another host may have the peer's address.
-                    let remedy =
-                        format!("start {name}; if it will never return: heddle forget {name}");
+                    let remedy = format!("start {name}{}", removal_advice(name, status));
                     problems.push(NodeProblem::error(
                         name,
                         peer.reason.as_deref().unwrap_or("down"),
@@ -66,7 +65,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
                     ));
                 } else if probed < MAX_PROBED {
                     probed += 1;
-                    problems.push(probe_unreachable(name, peer, context.config));
+                    problems.push(probe_unreachable(name, peer, context.config, status));
                 } else {
                     problems.push(NodeProblem::error(name, peer.state.to_string(), SEE_PEERS));
                 }
@@ -105,6 +104,19 @@ fn blocked(context: &Context, name: &str, peer: &Peer, blockade: &Blockade) -> N
         blockade.chain()
     );
     NodeProblem::error(name, cause, blockade.commands(context.config).join("; "))
+}
+
+/// Empty on a node that reaches nobody: the others may work, and may have removed this one.
+fn removal_advice(name: &str, status: &Status) -> String {
+    if status
+        .peers
+        .values()
+        .any(|peer| peer.state == PeerState::Established)
+    {
+        format!("; if {name} was removed for good: heddle forget {name}")
+    } else {
+        String::new()
+    }
 }
 
 /// Whether a peer has been down for so long that the daemon has removed its routes.
@@ -166,7 +178,7 @@ fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
 }
 
 /// Sends a probe over the underlay to a peer that is unreachable or down, and derives the cause from the response.
-fn probe_unreachable(name: &str, peer: &Peer, config: &Config) -> NodeProblem {
+fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) -> NodeProblem {
     let reason = peer
         .reason
         .as_deref()
@@ -215,7 +227,7 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config) -> NodeProblem {
             format!(
                 "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
             ),
-            format!("ping {endpoint}; if {name} was removed for good: heddle forget {name}"),
+            format!("ping {endpoint}{}", removal_advice(name, status)),
         ),
     }
 }

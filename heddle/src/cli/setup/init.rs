@@ -43,7 +43,7 @@ const MIN_ROUTE_PREFIX: u8 = 8;
 Installs what is missing, writes the configuration with a new key, opens the ports in ufw or firewalld, starts the service, and waits until the node is ready. --node-name \
 and --underlay are written to the configuration. A configuration that names a cluster is not changed, so the command can be repeated.")]
 pub struct Init {
-    /// A range for the containers of all nodes, at most one of each address family [default: ranges to which this host has no route]
+    /// A range for the containers of all nodes, at most one of each address family [default: ranges that this host does not use]
     #[arg(long = "cidr", value_name = "CIDR", value_delimiter = ',')]
     cidrs: Vec<IpNetwork>,
     /// Encrypt all packets between the containers of different nodes
@@ -79,6 +79,11 @@ impl Init {
             return Ok(ExitCode::SUCCESS);
         }
         print(&conditions(&config))?;
+        super::warn_about_plain_traffic(&config)?;
+        if config.public_address == Some(PublicAddress::Hidden) {
+            // No host could use a token of this one.
+            return Ok(ExitCode::SUCCESS);
+        }
         if config.public_address.is_none() {
             let endpoints = inspect::uplink(&mut Handle::new()?, &config)?.endpoints;
             if let Some(advice) = private_token::advice(&endpoints) {
@@ -173,14 +178,20 @@ fn string_array(values: &[impl ToString]) -> Value {
     values.iter().map(ToString::to_string).collect_vec().into()
 }
 
-/// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table. Heddle's own routes,
+/// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table, and no address that the host uses. Heddle's own routes,
 /// which have the protocol number `PROTOCOL`, do not count.
 fn free_ranges() -> Result<Vec<IpNetwork>> {
     let routes = Handle::new()?.routes(RouteFilter::default())?;
     let foreign = routes
         .iter()
         .filter(|route| route.protocol != Some(PROTOCOL));
-    let (v4, v6) = first_free(&foreign.map(|route| route.dst).collect_vec());
+    let neighbours = inspect::addresses_in_use().into_iter().map(IpNetwork::from);
+    let (v4, v6) = first_free(
+        &foreign
+            .map(|route| route.dst)
+            .chain(neighbours)
+            .collect_vec(),
+    );
     let v4 = v4.ok_or_else(|| {
         Failure::new("this host has routes to all usual private ranges: name one for the containers with --cidr")
     })?;

@@ -50,7 +50,8 @@ pub fn conditions(config: &Config) -> String {
             _ => None,
         });
     format!(
-        "{access} (setting \"direct_access\")\ntraffic between the nodes {encryption}\nfirewalls between the nodes must allow {}",
+        "the cluster's range is {}; containers cannot reach other machines in it\n{access} (setting \"direct_access\")\ntraffic between the nodes {encryption}\nfirewalls between the nodes must allow {}",
+        config.cluster_cidrs.iter().join(", "),
         ports.join(" and ")
     )
 }

@@ -4,6 +4,7 @@
 //! and the number of running nodes. To *dial back*, the issuer sends datagrams to this host's ports, which shows
 //! whether other nodes can open connections to it.
 
+use std::env;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
 
@@ -12,13 +13,14 @@ use cli_common::output::{Failure, Result, print, print_error};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use overlay_daemon::commands::{
-    Admission, Token, find_public_address, request_admission, resolve_reach,
+    Admission, AdmittedAs, Introduction, Token, end_installation, find_public_address,
+    request_admission, resolve_reach,
 };
 
 use super::draft::{Draft, expect_free_ports, set_public_address};
 use super::readiness::Role;
-use super::rejoin;
-use super::service::Start;
+use super::service::{self, Start};
+use super::{rejoin, warn_about_plain_traffic};
 use crate::cli::{Settings, firewall};
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
@@ -29,8 +31,8 @@ const MAX_INPUT: u64 = 4096;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Fetches the settings of the cluster from the node that issued the token, and continues as `heddle init`. A reinstalled host replaces \
-the node with its name. On a node of this cluster the command can be repeated, also with an expired token; it brings back a node that was \
-removed, has lost its state or lacks the key. Without --public-address, the command finds out whether this host is behind NAT; \
+the node with its name if it has its address or --node-name; another namesake gets a suffix. On a node that works, the command changes nothing; \
+with a new token, it repairs any other. Without --public-address, the command finds out whether this host is behind NAT; \
 the option also accepts auto (where its packets come from) and none (it cannot be dialed).")]
 pub struct Join {
     /// The output of `heddle token create` on a node of the cluster; - reads it from standard input, which no process list shows
@@ -47,45 +49,86 @@ impl Join {
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if text.names_cluster() {
             rejoin::run(&token, text, settings, &self.start).await?;
-            return Ok(ExitCode::SUCCESS);
+        } else {
+            join_as_new(&token, text, settings, &self.start, None).await?;
         }
-        let draft = Draft::new(text, settings, &self.start)?;
-        // A new host has no node key to present.
-        let admission = request_admission(&token, &draft.node_name, None).await?;
-        rejoin::print_succession(&admission, &draft.node_name)?;
-        let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
-        expect_free_ports(&config).await.map_err(unsuitable)?;
-        // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
-        resolve_reach(&config, None).await.map_err(unsuitable)?;
-        let public_address = match self.open_and_test_ports(&token, &admission, &config).await {
-            Ok(address) => address,
-            Err(failure) => {
-                close_firewall(&config);
-                return Err(failure);
-            }
-        };
-        set_public_address(&mut text, public_address.as_ref())?;
-        let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
-        self.start.run(settings, Some(&text), role).await?;
-        if let Some(address) = &public_address
-            && let Some(remark) = reachability_remark(address, &admission)
-        {
-            print(remark)?;
-        }
+        warn_about_plain_traffic(&settings.load()?)?;
         Ok(ExitCode::SUCCESS)
     }
+}
 
-    /// Opens the firewall, and lets the issuer dial back. Returns the value for `public_address`, if the host needs one.
-    async fn open_and_test_ports(
-        &self,
-        token: &Token,
-        admission: &Admission,
-        config: &Config,
-    ) -> Result<Option<PublicAddress>> {
-        // The firewall comes first: a closed port would make this host count as hidden behind NAT.
-        self.start.open_firewall(config).await?;
-        Ok(find_public_address(token, admission, config).await?)
+/// Joins a host that has never been a node. `attempt` is the configuration of an earlier `join`.
+pub async fn join_as_new(
+    token: &Token,
+    text: ConfigText,
+    settings: &Settings,
+    start: &Start,
+    attempt: Option<&Config>,
+) -> Result<()> {
+    let is_host_name = is_host_name(&text, settings);
+    let draft = Draft::new(text, settings, start)?;
+    let host = Introduction {
+        node_name: draft.node_name.clone(),
+        is_host_name,
+        ..Introduction::default()
+    };
+    let mut admission = request_admission(token, &host).await?;
+    accept_name(&host, &mut admission)?;
+    if let Some(attempt) = attempt {
+        rejoin::keep_encryption(attempt, &mut admission);
     }
+    let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
+    resolve_reach(&config, None).await.map_err(unsuitable)?;
+    match attempt {
+        Some(attempt) => service::stop_daemon(settings, attempt).await?,
+        None => expect_free_ports(&config).await.map_err(unsuitable)?,
+    }
+    let test_ports = async {
+        // The firewall comes first: a closed port would make this host count as hidden behind NAT.
+        start.open_firewall(&config).await?;
+        Result::Ok(find_public_address(token, &admission, &config).await?)
+    };
+    let public_address = test_ports.await.inspect_err(|_| close_firewall(&config))?;
+    set_public_address(&mut text, public_address.as_ref())?;
+    if let Some(attempt) = attempt {
+        end_installation(attempt)?;
+    }
+    let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
+    start.run(settings, Some(&text), role).await?;
+    if let Some(address) = &public_address
+        && let Some(remark) = reachability_remark(address, &admission)
+    {
+        print(remark)?;
+    }
+    Ok(())
+}
+
+/// Whether the operator has written no name.
+pub fn is_host_name(text: &ConfigText, settings: &Settings) -> bool {
+    settings.node_name.is_none()
+        && !text.has_own("node_name")
+        && env::var_os("HEDDLE_NODE_NAME").is_none()
+}
+
+/// Adds a new name to the settings, and says what has become of the node with the wanted one.
+pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()> {
+    let wanted = &host.node_name;
+    let name = &admission.node_name;
+    if name != wanted {
+        print(&format!(
+            "another node is called {wanted}, so this host joins as {name}; if it replaces that node, run `heddle forget {wanted}` on another one"
+        ))?;
+        admission
+            .settings
+            .insert("node_name".into(), name.as_str().into());
+    }
+    if admission.admitted_as == Some(AdmittedAs::Successor) {
+        print(&format!(
+            "this host replaces the node {name}, which does not answer"
+        ))?;
+    }
+    Ok(())
 }
 
 /// Tells the operator how the other nodes reach this host, if the command has found that out.

@@ -1,25 +1,27 @@
 //! `heddle join` on a host whose configuration names a cluster: a repetition, or the return of a node that cannot come back by itself.
-//!
-//! The *standing* is what the host's stored gossip state says: the host has not met the cluster yet (`New`), is the
-//! node with a certain node key (`Member`), was removed or has a damaged state (`Ended`), or has lost its state
-//! (`Lost`). The *issuer* is the node that has created the token, and the *admission* is its answer. The *installation*
-//! is the stored state with the node key, which is the node's identity.
 
-use cli_common::output::{Failure, Result, print};
-use node_api::config::{Config, ConfigText, MembershipKind, Secret};
+use cli_common::output::{Failure, Result, print, print_error};
+use itertools::Itertools;
+use node_api::config::{Config, ConfigText, Encryption, MembershipKind, Secret};
+use node_api::status::{PeerState, Status};
 use node_host::host_addresses;
 use overlay_daemon::commands::{
-    Admission, AdmittedAs, Standing, Token, end_installation, request_admission, standing,
+    Admission, AdmittedAs, Introduction, Standing, Token, end_installation, request_admission,
+    standing,
 };
 use overlay_daemon::inspect::keys_in_force;
+use toml::Table;
 
-use super::draft::{AUTOMATIC_ELECTORS, expect_unchanged};
+use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, expect_unchanged, set_public_address};
+use super::join::{accept_name, is_host_name, join_as_new};
 use super::readiness::Role;
 use super::service::{self, Start};
 use crate::cli::Settings;
 
-/// Only starts the daemon if the node has a key of the token's cluster. Otherwise asks the issuer to admit the node again,
-/// and restarts the daemon with the settings in the answer.
+/// What a member does not take from the issuer. Other electors would count as a change by hand.
+const OWN_SETTINGS: [&str; 4] = ["electors", "network", "names_port", DIRECT_ACCESS];
+
+/// Starts the daemon. Only if the node does not work, it asks the issuer and takes its settings.
 pub async fn run(
     token: &Token,
     text: ConfigText,
@@ -30,45 +32,134 @@ pub async fn run(
     if config.membership != MembershipKind::Gossip {
         return Err(other_cluster(settings));
     }
-    // A node that still has its own key can prove with it that it is a member.
-    let node_key = match standing(&config) {
-        Standing::Ended | Standing::Lost => None,
-        Standing::New | Standing::Member(_) if has_key_of(token, &config)? => {
-            expect_unchanged(settings, start, None)?;
-            // The configuration stays as it is. No peer is awaited, because the node may be the only one.
-            start.run(settings, None, Role::Joining(0)).await?;
-            return Ok(());
-        }
-        // A host without a key of the token's cluster and without a node key was configured for another cluster.
-        Standing::New => return Err(other_cluster(settings)),
-        Standing::Member(key) => Some(key),
+    let has_gossip_key = has_key_of(token, &config)?;
+    let unchanged = expect_unchanged(settings, start, None);
+    let may_work = match standing(&config) {
+        Standing::New if !has_gossip_key => return Err(other_cluster(settings)),
+        Standing::New | Standing::Member(_) => unchanged.map(|()| has_gossip_key)?,
+        Standing::Lost => unchanged.map(|()| false)?,
+        Standing::Joining => has_gossip_key && unchanged.is_ok(),
+        Standing::Ended => false,
     };
-    expect_unchanged(settings, start, None)?;
-    let admission = request_admission(token, &config.node_name, node_key).await?;
-    print_succession(&admission, &config.node_name)?;
-    let text = with_admission(text, &admission)?;
-    let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
-    if admitted.cluster_identity() != config.cluster_identity() {
-        return Err(other_cluster(settings));
+    let repair = Repair {
+        token,
+        settings,
+        start,
+        config: &config,
+        has_gossip_key,
+    };
+    if !may_work {
+        return repair.run(text).await.map(drop);
     }
-    service::stop_daemon(settings, &config).await?;
-    // The host joins as a new node, so its former identity is void. That can only be removed while no daemon runs.
-    if !is_member(&admission) {
-        end_installation(&config)?;
+    // No peer is awaited, because the node may be the only one.
+    let first = start.run(settings, None, Role::Joining(0)).await;
+    if first
+        .as_ref()
+        .is_ok_and(|status| status.as_ref().is_none_or(works))
+    {
+        return Ok(());
     }
-    // The issuer has just answered, so there is at least one peer to wait for.
-    start.run(settings, Some(&text), Role::Joining(1)).await?;
-    Ok(())
+    match repair.run(text).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => {}
+        Err(failure) => print_error(&format!("warning: cannot repair this node: {failure}")),
+    }
+    first.map(drop)
 }
 
-/// Prints if this host takes the place of a node with its name, since the operator may have chosen that name by mistake.
-pub fn print_succession(admission: &Admission, name: &str) -> Result<()> {
-    if admission.admitted_as == Some(AdmittedAs::Successor) {
-        print(&format!(
-            "this host replaces the node {name}, which does not answer"
-        ))?;
+/// Hosts that have missed the same change reach each other, so one reached peer proves nothing.
+fn works(status: &Status) -> bool {
+    let mut states = status.peers.values().map(|peer| peer.state);
+    !states.any(|state| matches!(state, PeerState::Unreachable | PeerState::Failed))
+}
+
+struct Repair<'a> {
+    token: &'a Token,
+    settings: &'a Settings,
+    start: &'a Start,
+    config: &'a Config,
+    has_gossip_key: bool,
+}
+
+impl Repair<'_> {
+    /// Asks the issuer, and restarts the daemon with its answer. Returns false if nothing differs.
+    async fn run(&self, mut text: ConfigText) -> Result<bool> {
+        let Self {
+            token,
+            settings,
+            start,
+            config,
+            has_gossip_key,
+        } = *self;
+        let standing = standing(config);
+        if standing == Standing::Joining {
+            join_as_new(token, text, settings, start, Some(config)).await?;
+            return Ok(true);
+        }
+        let host = Introduction {
+            node_name: config.node_name.clone(),
+            is_host_name: standing != Standing::Lost && is_host_name(&text, settings),
+            node_key: match standing {
+                Standing::Member(key) => Some(key),
+                _ => None,
+            },
+            has_gossip_key,
+        };
+        let mut admission = request_admission(token, &host).await?;
+        keep_encryption(config, &mut admission);
+        accept_name(&host, &mut admission)?;
+        let is_member = admission.admitted_as == Some(AdmittedAs::Member);
+        let mut values = admission.settings;
+        if is_member {
+            self.keep_differences(&mut values)?;
+            if values.is_empty() {
+                return Ok(false);
+            }
+            print(&format!(
+                "taking the cluster's settings: {}",
+                values.keys().join(", ")
+            ))?;
+        } else {
+            // `heddle init` sets this key on the first node only, and the host now joins as a further one.
+            text.unset(AUTOMATIC_ELECTORS)?;
+            text.set(&Table::try_from(settings)?)?;
+            set_public_address(&mut text, start.public_address.as_ref())?;
+        }
+        text.set(&values)?;
+        let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
+        if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()
+        {
+            return Err(other_cluster(settings));
+        }
+        service::stop_daemon(settings, config).await?;
+        if !is_member {
+            end_installation(config)?;
+        }
+        // The issuer has just answered, so there is at least one peer to wait for.
+        start.run(settings, Some(&text), Role::Joining(1)).await?;
+        Ok(true)
     }
-    Ok(())
+
+    /// Reduces the issuer's settings to those that a member lacks.
+    fn keep_differences(&self, values: &mut Table) -> Result<()> {
+        let own = Table::try_from(self.config)?;
+        values.retain(|key, value| match key {
+            "keys" => !self.has_gossip_key,
+            _ => !OWN_SETTINGS.contains(&key) && own.get(key) != Some(value),
+        });
+        Ok(())
+    }
+}
+
+/// Removes a value of `encryption` that is lower than the host's. The issuer may be outdated.
+pub fn keep_encryption(own: &Config, admission: &mut Admission) {
+    admission.settings.retain(|key, value| {
+        key != "encryption"
+            || value
+                .clone()
+                .try_into()
+                .is_ok_and(|offered: Encryption| offered >= own.encryption)
+    });
 }
 
 /// Whether the token is for a cluster with a gossip key that this node has, in its file or in force.
@@ -77,24 +168,6 @@ fn has_key_of(token: &Token, config: &Config) -> Result<bool> {
     let in_force = keys_in_force(config)?;
     let keys = config.keys.iter().map(Secret::reveal);
     Ok(token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal()))))
-}
-
-/// Whether the issuer has recognised this host as the node that it was.
-fn is_member(admission: &Admission) -> bool {
-    admission.admitted_as == Some(AdmittedAs::Member)
-}
-
-/// The configuration with the settings of an admission. A member knows the electors, and takes only the gossip keys.
-fn with_admission(mut text: ConfigText, admission: &Admission) -> Result<ConfigText> {
-    let mut values = admission.settings.clone();
-    if is_member(admission) {
-        values.retain(|key, _| key == "keys");
-    } else {
-        // `heddle init` sets this key on the first node only, and the host now joins as a further one.
-        text.unset(AUTOMATIC_ELECTORS)?;
-    }
-    text.set(&values)?;
-    Ok(text)
 }
 
 fn other_cluster(settings: &Settings) -> Failure {

@@ -136,7 +136,7 @@ pub struct Config {
     pub gossip_port: u16,
     /// `gossip` and `etcd`: time without contact after which a node's CIDR may be granted to another node; at least 60. With `gossip`, the default means never.
     pub quarantine_seconds: u64,
-    /// Time after which the kernel state for a failed node is removed.
+    /// Time after which the kernel state for a failed node is removed, and an automatic elector is replaced.
     pub grace_seconds: u64,
     /// `etcd`: client URLs of the members.
     pub etcd_endpoints: Vec<String>,
@@ -241,7 +241,7 @@ pub enum Routing {
 }
 
 /// Whether packets between pods of different nodes are encrypted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Encryption {

@@ -1,5 +1,5 @@
 //! Keeps three electors until the operator chooses some, and passes the seat of a reinstalled host on to its new
-//! installation. A node that is only down keeps its seat.
+//! installation. In an automatic list, the seat of a node that stays down passes on too.
 //!
 //! A *seat* is an address in the list of electors, and its *holder* is the node that votes for it. A seat is *vacant*
 //! if its holder is known not to return; a running member with the holder's name or address is its *successor*. In each
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Machine;
 use crate::election::Holders;
 use crate::interface::Time;
-use crate::node::Reach;
+use crate::node::{Liveness, Reach};
 use crate::record::Record;
 use crate::transit::is_private;
 
@@ -41,6 +41,7 @@ impl Machine {
         }
         let next = if self.has_automatic_electors() {
             self.completed_list()
+                .or_else(|| self.list_without_absentee(now))
         } else {
             self.list_with_successors()
         };
@@ -79,6 +80,30 @@ impl Machine {
         let addresses = self.best_electors(|_| true);
         let holders = self.automatic_holders(&addresses);
         (addresses.len() == WANTED_ELECTORS).then_some((addresses, holders))
+    }
+
+    /// The list in which a candidate has the seat of an elector that has been down for the grace time.
+    ///
+    /// That seat is not vacant: its holder may only be cut off, so the change needs the ordinary vote.
+    fn list_without_absentee(&self, now: Time) -> Option<(Vec<SocketAddr>, Holders)> {
+        let absentee = self.seated().find(|record| {
+            self.members.get(&record.node.name).is_some_and(|member| {
+                member.state == Liveness::Down
+                    && now.monotonic.saturating_sub(member.since) >= self.settings.grace
+            })
+        })?;
+        // Electors are the relays, also of the hosts that have only one address family.
+        let has_its_families = |record: &Record| {
+            let own = &record.node.endpoints;
+            let mut needed = absentee.node.endpoints.iter();
+            needed.all(|needed| own.iter().any(|ip| ip.is_ipv4() == needed.is_ipv4()))
+        };
+        let addresses = self.best_electors(|record| {
+            record.id() != absentee.id() && (self.has_seat(record.id()) || has_its_families(record))
+        });
+        let holders = self.automatic_holders(&addresses);
+        let knows_all = self.seated().count() == WANTED_ELECTORS;
+        (knows_all && addresses.len() == WANTED_ELECTORS).then_some((addresses, holders))
     }
 
     /// The operator's list, in which successors have the vacant seats; `None` if there is no successor.

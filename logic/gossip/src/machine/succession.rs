@@ -3,7 +3,8 @@
 //!
 //! | the new installation has | the predecessor |
 //! |---|---|
-//! | its name, and a token or its address | is removed as soon as it has failed to answer |
+//! | its name, and its address; or a token, and the name from the operator | is removed as soon as it has failed to answer |
+//! | a token, and only its host name | stays, and the host needs another name |
 //! | only its name | loses the name, and is removed after the quarantine |
 //! | only its address | stays a member, because it may return at another address, but loses its seat |
 //!
@@ -15,7 +16,7 @@ use super::Machine;
 use super::name_owners::Sender;
 use crate::claim::Grant;
 use crate::election::Holders;
-use crate::interface::{Arrival, Newcomer, Predecessor, Time};
+use crate::interface::{Arrival, Naming, Newcomer, Predecessor, Time};
 use crate::node::Reach;
 use crate::record::Record;
 use crate::signature::PublicKey;
@@ -29,6 +30,12 @@ impl Machine {
     /// The state of the member with the newcomer's name, as the result of [`crate::Input::Examine`]. `None` while any
     /// examined member can still answer in time.
     pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
+        if self
+            .member_records()
+            .any(|record| newcomer.is_namesake_of(record))
+        {
+            return Some(Predecessor::Namesake);
+        }
         let mut predecessor = Predecessor::None;
         for record in self.replaceable_by(newcomer) {
             let is_silent = self.is_silent(record, now)?;
@@ -70,7 +77,9 @@ impl Machine {
     fn replaceable_by(&self, newcomer: &Newcomer) -> impl Iterator<Item = &Record> {
         self.peer_records().filter(move |record| {
             let has_address = newcomer.address.is_some_and(|ip| record.is_at(ip));
-            record.node.name == newcomer.name || (has_address && self.has_seat(record.id()))
+            let is_replaced =
+                record.node.name == newcomer.name || (has_address && self.has_seat(record.id()));
+            is_replaced && !newcomer.is_namesake_of(record)
         })
     }
 
@@ -137,5 +146,15 @@ impl Machine {
         self.owner
             .lose("this node was not an elector", now.monotonic);
         self.store(now);
+    }
+}
+
+impl Newcomer {
+    fn is_namesake_of(&self, member: &Record) -> bool {
+        let Naming::HostName { source, local } = self.naming else {
+            return false;
+        };
+        let has_address = member.is_at(source) && member.node.endpoints.contains(&local);
+        member.node.name == self.name && !has_address
     }
 }

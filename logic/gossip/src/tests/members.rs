@@ -286,6 +286,7 @@ fn token_replaces_a_node_only_if_it_does_not_answer() {
     let newcomer = Newcomer {
         name: "node-3".into(),
         address: Some(address(9).ip()),
+        naming: crate::Naming::Chosen,
     };
     for (expected, members) in [(Predecessor::Running, 4), (Predecessor::Gone, 3)] {
         net.command(0, Input::Examine(newcomer.clone()));
@@ -296,6 +297,33 @@ fn token_replaces_a_node_only_if_it_does_not_answer() {
         net.run(1);
         assert_eq!(net.nodes[&1].nodes().count(), members);
         net.nodes.remove(&3);
+    }
+}
+
+#[test]
+fn host_name_replaces_a_silent_node_only_at_its_address() {
+    let mut net = cluster(4);
+    net.nodes.remove(&3);
+    for (host, expected, members) in [(9, Predecessor::Namesake, 4), (3, Predecessor::Gone, 3)] {
+        let ip = address(host).ip();
+        let naming = crate::Naming::HostName {
+            source: ip,
+            local: ip,
+        };
+        let newcomer = Newcomer {
+            name: "node-3".into(),
+            address: Some(ip),
+            naming,
+        };
+        net.command(0, Input::Examine(newcomer.clone()));
+        net.run(6);
+        assert_eq!(
+            net.nodes[&0].predecessor(&newcomer, net.time()),
+            Some(expected)
+        );
+        net.command(0, Input::Admit(newcomer));
+        net.run(1);
+        assert_eq!(net.nodes[&1].nodes().count(), members);
     }
 }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use feature_types::members::count_changes;
-use gossip::{Arrival, ClaimState, Input, Newcomer, PersistentState};
+use gossip::{Arrival, ClaimState, Input, Naming, Newcomer, PersistentState};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngExt, SeedableRng};
@@ -136,6 +136,7 @@ impl Run {
             let newcomer = Newcomer {
                 name: self.world.hosts[host].name.clone(),
                 address: Some(self.world.hosts[host].address.ip()),
+                naming: Naming::Chosen,
             };
             self.world.input(issuer, Input::Examine(newcomer.clone()));
             self.advance(8 * SECOND);

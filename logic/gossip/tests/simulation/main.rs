@@ -13,6 +13,7 @@ mod faults;
 mod kept;
 mod measurements;
 mod routers;
+mod workers;
 mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -131,6 +132,20 @@ fn kept_slot_stays_with_its_owner_also_beside_the_previous_release() {
     );
     assert!(alone >= seeds / 2 && fenced >= seeds / 4);
     assert!(changes >= seeds / 2 && recoveries >= seeds / 10);
+}
+
+#[test]
+fn hosts_join_after_two_electors_have_vanished() {
+    workers::run(0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn seats_pass_among_namesakes_also_during_partitions() {
+    let changes = run_seeds(COMMAND_SEEDS, workers::run);
+    let (seeds, sum) = (changes.len() as u64, changes.iter().sum::<u64>());
+    println!("{seeds} seeds; {sum} lists were chosen during partitions");
+    assert!(sum >= seeds / 4);
 }
 
 /// The times are simulated, so the results do not depend on the machine.

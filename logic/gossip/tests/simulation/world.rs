@@ -147,6 +147,7 @@ pub struct World {
     /// Whether to check the invariants after every event.
     pub checked: bool,
     pub has_automatic_electors: bool,
+    pub grace: Duration,
     pub keeps_slots: bool,
 }
 
@@ -189,6 +190,7 @@ impl World {
             events: 0,
             checked: true,
             has_automatic_electors: false,
+            grace: Duration::from_secs(300),
             keeps_slots: false,
         }
     }
@@ -217,6 +219,7 @@ impl World {
             },
             discovers_address: host.private.is_some() && !host.is_hidden,
             has_automatic_electors: self.has_automatic_electors,
+            grace: self.grace,
             vtep_mac: [2, 0, 0, 0, (number >> 8) as u8, number as u8],
             pod_cidrs: Vec::new(),
             tunnel_keys: None,

@@ -26,6 +26,8 @@ use crate::system::random::random;
 pub enum Standing {
     /// The host has not met the cluster yet.
     New,
+    /// The host was admitted by a token, but has never had a CIDR, so it has nothing to lose.
+    Joining,
     /// The host is the node with this key, as far as it knows.
     Member(PublicKey),
     /// The host was removed, or its state is damaged.
@@ -46,6 +48,9 @@ pub fn standing(config: &Config) -> Standing {
     match state.private_key.as_ref().map(PrivateKey::public) {
         Some(key) if state.removals.iter().any(|removal| removal.key == key) => Standing::Ended,
         _ if state.claim.is_none() && state.arrival == Arrival::Lost => Standing::Lost,
+        _ if state.arrival == Arrival::Joined && !state.is_claim_kept && !was_node(config) => {
+            Standing::Joining
+        }
         // A host that has a claim or knows another node has met the cluster.
         Some(key) if state.claim.is_some() || !state.known.is_empty() => Standing::Member(key),
         _ => Standing::New,

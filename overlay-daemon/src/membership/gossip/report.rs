@@ -18,6 +18,7 @@ use node_api::status::Warning;
 use node_api::view::InvalidNode;
 use node_api::{Node, Problem, Severity};
 
+use super::edited_ranges::{contradiction, ungranted_cidr};
 use super::state_file::GossipFile;
 use super::warnings::{
     ignored_edit, missing_electors, no_gossip, older_version, scarce_cidrs, warnings,
@@ -47,6 +48,13 @@ pub(super) fn membership(
         // The default counts as not known yet, so the kernel state stays as it is while the original may still run.
         _ if gossip.may_be_clone() => return Membership::default(),
         _ => {}
+    }
+    // Only nodes with the same ranges can read each other's gossip.
+    let peers = || gossip.nodes().filter(|member| member.node.name != *name);
+    if peers().all(|peer| peer.state != Liveness::Alive)
+        && let Some(problem) = contradiction(peers().map(|peer| (&peer.node, peer.slot)), config)
+    {
+        return excluded(problem);
     }
     let mut membership = Membership {
         is_known: true,
@@ -159,7 +167,7 @@ fn add_peers(
     {
         let name = &member.node.name;
         known += 1;
-        if let Some(cidr) = ungranted_cidr(member, config) {
+        if let Some(cidr) = ungranted_cidr(&member.node, member.slot, config) {
             let reason = InvalidNode::NotGranted(cidr);
             membership.rejected.insert(name.clone(), reason);
             continue;
@@ -215,7 +223,7 @@ fn add_peers(
             ABOUT_GOSSIP,
             Severity::Error,
             format!("none of the {known} known peers is reachable"),
-            "check the underlay; run `heddle forget` for nodes that will never return",
+            "check the underlay; if the others work without this node, run `heddle join TOKEN`",
         ));
     }
 }
@@ -243,14 +251,6 @@ fn outage(member: &Member, endpoint: Option<IpAddr>, now: Time) -> Outage {
         endpoint,
         pod_cidrs: member.node.pod_cidrs.clone(),
     }
-}
-
-/// A CIDR that the node publishes although it does not correspond to its slot.
-fn ungranted_cidr(member: &Member, config: &Config) -> Option<IpNetwork> {
-    let slot = member.slot.filter(|slot| *slot < config.slots());
-    let granted = slot.map_or_else(Vec::new, |slot| config.cidrs_of_slot(slot));
-    let mut published = member.node.pod_cidrs.iter();
-    published.find(|cidr| !granted.contains(cidr)).copied()
 }
 
 /// The node CIDRs that correspond to the owned slot.

@@ -11,7 +11,8 @@ use gossip::PersistentState;
 use node_api::config::Config;
 use tokio::sync::watch;
 
-use crate::membership::source::Membership;
+use super::edited_ranges::contradiction;
+use crate::membership::source::{Membership, publish_problem};
 
 /// How long the node waits for an address before it uses the kept CIDRs. DHCP takes less. A clone is recognized only by
 /// its address, and must not use the CIDR of its original until it has one.
@@ -25,6 +26,14 @@ pub(super) async fn use_kept_cidrs(
     out: &watch::Sender<Membership>,
 ) -> Infallible {
     tokio::time::sleep(UPLINK_TIMEOUT).await;
+    let peers = state
+        .iter()
+        .flat_map(|state| &state.known)
+        .filter(|peer| !peer.forgotten);
+    if let Some(problem) = contradiction(peers.map(|peer| (&peer.node, peer.slot)), config) {
+        publish_problem(out, problem);
+        return std::future::pending().await;
+    }
     let slot = state
         .filter(|state| state.is_claim_kept && state.name.as_ref() == Some(&config.node_name))
         .and_then(|state| state.claim)

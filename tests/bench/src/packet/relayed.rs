@@ -172,6 +172,7 @@ fn greet(internet: &Internet, relay: &Member) -> Result {
             electors: vec![SocketAddr::from(([192, 0, 1, 11], config.gossip_port))],
             written_electors: Vec::new(),
             has_automatic_electors: false,
+            grace: Duration::from_secs(300),
             cluster: config.cluster_identity(),
             keys: vec![Key::from_secret(config.keys[0].reveal().as_bytes())],
             slots: config.slots(),

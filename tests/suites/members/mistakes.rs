@@ -1,0 +1,147 @@
+//! Ordinary mistakes, none of which costs a host.
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::{Internet, Member, PROGRAM};
+use lab::{Result, wait};
+
+use super::{cidrs, expect_traffic, hosts, power_on, wait_for_problem};
+
+const FILE: &str = "/etc/heddle/heddle.toml";
+const AS_NAMESAKE: [&str; 6] = [
+    "unshare",
+    "--uts",
+    "sh",
+    "-ec",
+    "hostname raspberrypi; exec \"$@\"",
+    "sh",
+];
+
+pub fn namesake_gets_a_suffix() -> Result {
+    let internet = Internet::new()?;
+    let mut first = internet.server("n1", 11)?;
+    first.init("")?;
+    let token = first.heddle("token create").ok()?;
+    let mut namesakes = Vec::new();
+    for (number, name) in [(12, "raspberrypi"), (13, "raspberrypi-2")] {
+        let mut host = internet.server(&format!("n{number}"), number)?;
+        let output = host
+            .node
+            .command("env")
+            .args(AS_NAMESAKE)
+            .args([PROGRAM, "join", "--no-install", &token])
+            .ok()?;
+        assert_eq!(output.contains(&format!("joins as {name}")), number == 13);
+        host.start_by(&AS_NAMESAKE)?;
+        let status = host.wait_for(name, |status| {
+            status["ready"] == true && status["node"] == name
+        })?;
+        first.wait_for(name, |own| {
+            own["peers"][name]["pod_cidrs"] == status["pod_cidrs"]
+        })?;
+        host.stop(true)?;
+        namesakes.push((host, status));
+    }
+    namesakes
+        .iter_mut()
+        .try_for_each(|(host, _)| host.start_by(&AS_NAMESAKE))?;
+    for (host, before) in &namesakes {
+        assert_eq!(host.wait_ready(2)?["pod_cidrs"], before["pod_cidrs"]);
+    }
+    Ok(())
+}
+
+pub fn join_repairs_a_refused_edit() -> Result {
+    let [n1, mut n2] = hosts("")?;
+    let (before, file) = (cidrs(&n2, 1)?, n2.sh(&format!("cat {FILE}"))?);
+    let token = n1.member()?.heddle("token create --uses 1").ok()?;
+    let join = |seconds: u8| format!("join --no-install --wait {seconds} {token}");
+    // This spends no use.
+    n2.member()?.heddle(&join(60)).ok()?;
+
+    n2.sh(&format!(
+        "sed -i 's/^node_prefix_v4 = 24/node_prefix_v4 = 23/' {FILE}"
+    ))?;
+    let report = n2.member()?.heddle("doctor").output()?.stdout;
+    ensure!(report.contains("node_prefix_v4"), "{report}");
+    n2.stop(false)?;
+    n2.power_off()?;
+    power_on(&mut n2)?;
+    wait_for_problem(&n2, "node_prefix_v4")?;
+
+    n2.member()?.heddle(&join(1)).ok()?;
+    n2.release_daemon()?;
+    n2.member_mut()?.start()?;
+    assert_eq!(
+        (cidrs(&n2, 1)?, n2.sh(&format!("cat {FILE}"))?),
+        (before, file)
+    );
+    expect_traffic(&n1, &n2, "web")?;
+
+    drop(n1);
+    n2.member()?.wait_for("a lost peer", |status| {
+        status["peers"]["n1"]["state"] == "down"
+    })?;
+    let report = n2.member()?.heddle("doctor -o wide").output()?.stdout;
+    ensure!(!report.contains("heddle forget"), "{report}");
+    Ok(())
+}
+
+pub fn join_repairs_an_unfinished_attempt_without_lowering_encryption() -> Result {
+    let internet = Internet::new()?;
+    let (mut first, mut second) = (internet.server("n1", 11)?, internet.server("n2", 12)?);
+    first.init("")?;
+    second.heddle(&second.join_command(&first)?).ok()?;
+    wait::until(wait::TIMEOUT, "a new key", || {
+        first.heddle("gossip-key rotate").ok()
+    })?;
+    let edit = |host: &Member, from, to| {
+        let line = |value| format!("encryption = \"{value}\"");
+        sh(
+            host.node.space(),
+            &format!(
+                "grep -x '{0}' {FILE}; sed -i 's/^{0}/{1}/' {FILE}",
+                line(from),
+                line(to)
+            ),
+        )
+    };
+    edit(&second, "off", "preferred")?;
+    second.heddle(&second.join_command(&first)?).ok()?;
+    edit(&second, "preferred", "off")?;
+    second.start()?;
+    second.wait_ready(1).map(drop)
+}
+
+pub fn init_avoids_the_site_and_warns_of_public_addresses() -> Result {
+    let internet = Internet::new()?;
+    let mut host = internet.server("n1", 11)?;
+    let space = host.node.space().clone();
+    sh(&space, "echo nameserver 10.40.0.2 >/etc/resolv.conf")?;
+    let login = "10.50.0.2 50000 192.0.1.11 22";
+    let output = host
+        .heddle("init --no-install")
+        .env("SSH_CONNECTION", login)
+        .ok()?;
+    ensure!(
+        output.contains("range is 10.64.0.0/12") && output.contains("read and forge"),
+        "{output}"
+    );
+    sh(
+        &space,
+        &format!("! grep -E '^(masquerade|state_dir) ' {FILE}"),
+    )?;
+
+    sh(
+        &space,
+        "echo nameserver fd00:32:0:ffff::2 >/etc/resolv.conf",
+    )?;
+    host.start()?;
+    host.wait_ready(0)?;
+    let report = host.heddle("doctor -o wide").output()?.stdout;
+    ensure!(
+        report.contains("name server fd00:32:0:ffff::2") && report.contains("read and forge"),
+        "{report}"
+    );
+    Ok(())
+}
