@@ -16,6 +16,8 @@ use crate::docker::networks::CREATE;
 /// The driver needs an event of Docker for the ports.
 const SETTLING: Duration = Duration::from_secs(10);
 const PORT: &str = "-p 8080:80";
+const IN_THE_LAN: &str =
+    "-o parent=eth0 --subnet 192.0.1.0/24 --gateway 192.0.1.1 --ip-range 192.0.1.128/28";
 
 pub fn containers_look_as_on_the_bridge() -> Result {
     let mut stories = Vec::new();
@@ -26,37 +28,31 @@ pub fn containers_look_as_on_the_bridge() -> Result {
     compare(&Site::new(1)?, &stories)
 }
 
-pub fn other_drivers_get_what_they_get_beside_the_bridge() -> Result {
+pub fn bridge_is_served_as_beside_the_bridge() -> Result {
+    compare_beside("bridge", "")
+}
+
+pub fn macvlan_is_served_as_beside_the_bridge() -> Result {
+    compare_beside("macvlan", IN_THE_LAN)
+}
+
+pub fn ipvlan_is_served_as_beside_the_bridge() -> Result {
+    compare_beside("ipvlan", IN_THE_LAN)
+}
+
+fn compare_beside(driver: &str, options: &str) -> Result {
     let site = Site::new(1)?;
-    let host = &site.hosts[0];
-    sh(
-        &host.space,
-        "ip link add lan0 up type veth peer name lan1; ip link set lan1 up",
-    )?;
+    let other = format!("other-{driver}");
+    let docker = &site.hosts[0].docker;
+    docker.run(&format!("network create -d {driver} {options} {other}"))?;
     let mut stories = Vec::new();
-    for (other, options) in [
-        ("bridge", ""),
-        (
-            "macvlan",
-            "-o parent=eth0 --subnet 192.0.1.0/24 --gateway 192.0.1.1 --ip-range 192.0.1.128/28",
-        ),
-        (
-            "ipvlan",
-            "-o parent=lan0 --subnet 172.29.0.0/24 --gateway 172.29.0.1",
-        ),
-    ] {
-        host.docker.run(&format!(
-            "network create -d {other} {options} other-{other}"
-        ))?;
-        for ports in ["", PORT] {
-            let other = format!("other-{other}");
-            stories.push(format!(
-                "{ports} --network name=@a,gw-priority=1 --network {other}, disconnect @a"
-            ));
-            stories.push(format!(
-                "{ports} --network @a, connect --gw-priority 1 {other}, disconnect {other}"
-            ));
-        }
+    for ports in ["", PORT] {
+        stories.push(format!(
+            "{ports} --network name=@a,gw-priority=1 --network {other}, disconnect @a"
+        ));
+        stories.push(format!(
+            "{ports} --network @a, connect --gw-priority 1 {other}, disconnect {other}"
+        ));
     }
     compare(&site, &stories)
 }
@@ -65,8 +61,8 @@ pub fn other_drivers_get_what_they_get_beside_the_bridge() -> Result {
 pub fn container_of_an_overlay_gets_its_gateway_back() -> Result {
     let site = Site::new(1)?;
     let docker = &site.hosts[0].docker;
-    // A bridge without an address names no gateway either, and needs no Swarm.
-    docker.run("network create -o com.docker.network.bridge.inhibit_ipv4=true --subnet 172.29.0.0/24 plain")?;
+    docker.run("swarm init --advertise-addr 192.0.1.11")?;
+    docker.run("network create -d overlay --attachable --subnet 172.29.0.0/24 plain")?;
     docker.run(&format!(
         "run -d --name box {PORT} --network heddle --network plain {IMAGE} sleep 600"
     ))?;

@@ -38,7 +38,9 @@ impl Site {
 
     /// With these programs, and options for dockerd.
     pub fn with(count: usize, programs: &Programs, options: &[&str]) -> Result<Site> {
-        let mut cluster = Cluster::new(&gossip_config(&[NODES[0].1[0]], "names = true"))?;
+        // Swarm needs the default port.
+        let settings = "names = true\ngossip_port = 7945";
+        let mut cluster = Cluster::new(&gossip_config(&[NODES[0].1[0]], settings))?;
         cluster.members.truncate(count);
         let server = Server::start(cluster.fabric.space(), ROUTER[0], OUTSIDE)?;
         let mut hosts = Vec::new();
