@@ -232,6 +232,7 @@ impl FakeDocker {
     /// Also the end of a container, if it is its last network.
     pub async fn disconnect(&self, container: &str, network: &str) {
         let (endpoint, pools) = self.state().remove_endpoint(container, network);
+        self.host.state().return_interface(&endpoint.id);
         self.call(
             "NetworkDriver.DeleteEndpoint",
             json!({"EndpointID": endpoint.id}),

@@ -52,6 +52,17 @@ pub struct HostState {
     pub work: usize,
 }
 
+impl HostState {
+    /// As Docker does with an interface that it has moved into a container.
+    pub fn return_interface(&mut self, id: &str) {
+        let moved = self
+            .files
+            .values()
+            .filter(|it| it.has_id(id) && !it.is_deferred());
+        self.links.extend(moved.map(Endpoint::link_name));
+    }
+}
+
 impl FakeHost {
     pub fn state(&self) -> MutexGuard<'_, HostState> {
         self.0.lock()
@@ -142,6 +153,7 @@ impl Host for FakeHost {
         state.held_ports.remove(attachment);
         state.added.remove(attachment);
         state.links.remove(&identity::host_link_name(attachment));
+        state.links.remove(&endpoint.link_name());
         for address in endpoint.leased() {
             state.leases.remove(&address);
             state.names.remove(&address);

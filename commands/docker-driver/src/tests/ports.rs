@@ -132,10 +132,16 @@ async fn ports_follow_the_gateway_to_another_driver_and_back() {
     wait_for_mappings(&docker, &["0.0.0.0:32768->80/tcp"]).await;
 
     docker.host.state().gateway = Some(Gateway::OtherDriver);
-    docker
-        .state()
-        .send_network_event("connect", "web", "bridge");
+    let connect_bridge = |priority: i64| {
+        let mut state = docker.state();
+        state.containers.get_mut("web").unwrap()["NetworkSettings"]["Networks"]["bridge"] =
+            json!({"EndpointID": "other", "GwPriority": priority});
+        state.send_network_event("connect", "web", "bridge");
+    };
+    connect_bridge(0);
     wait_for_mappings(&docker, &[]).await;
+    connect_bridge(-1);
+    wait_for_mappings(&docker, &["0.0.0.0:32768->80/tcp"]).await;
 
     docker.host.state().gateway = None;
     set_ports(&docker, &[], &["80/tcp 0.0.0.0 32770"]);
