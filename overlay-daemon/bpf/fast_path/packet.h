@@ -11,6 +11,7 @@
 #define ACK 0x10
 #define URG 0x20
 #define TCP_CHECKSUM 16
+#define MIN_TCP_WORDS 5
 // Packets up to this length fit every path: `min_pmtu` in Documentation/networking/ip-sysctl.rst.
 #define MIN_PATH_MTU 552
 #define LONGEST_SUM 32
@@ -27,6 +28,7 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 					   struct packet *packet)
 {
 	__u32 headers = network + sizeof(struct udphdr);
+	int is_consistent;
 	packet->flow.ports = transport->ports;
 	packet->total = skb->gso_size ? skb->len - start : total;
 	packet->is_plain = !skb->gso_size && total == skb->len - start;
@@ -34,6 +36,7 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 		if (skb->len < start + network + sizeof(*transport))
 			return 0;
 		headers = network + (transport->length >> 4) * 4;
+		is_consistent = transport->length >> 4 >= MIN_TCP_WORDS;
 		packet->unusual_flags = (transport->flags ^ ACK) & (FIN | SYN | RST | ACK | URG);
 		packet->has_zero_window = !transport->window;
 		packet->sequence = bpf_ntohl(transport->sequence);
@@ -41,13 +44,18 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 		packet->data = packet->total - headers;
 	} else if (packet->flow.protocol == IPPROTO_UDP) {
 		packet->unusual_flags = packet->has_zero_window = packet->sequence = packet->acknowledgement = packet->data = 0;
+		is_consistent = skb->gso_size || network + bpf_ntohs(transport->udp.len) == total;
 		if (!transport->udp.check)
 			packet->is_plain = 0;
 	} else {
 		return 0;
 	}
 	packet->length = skb->gso_size ? headers + skb->gso_size : packet->total;
-	return packet->total <= skb->len - start;
+	// Inconsistent lengths are left to the kernel. The checksum of UDP, for one, ends with the datagram, not with the packet.
+	if (is_consistent && headers <= packet->total && packet->total <= skb->len - start)
+		return 1;
+	packet->has_flow = 1;
+	return 0;
 }
 
 // For a first fragment, or a packet with options. It always takes the slow path, but the later packets of its flow have to follow it.

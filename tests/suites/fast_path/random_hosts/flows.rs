@@ -212,6 +212,7 @@ impl NewFlowDatagram {
                     16..24 => datagram.form = Form::Crafted(Oddity::NoChecksum),
                     // Fragments are rare, because the rest of their batch follows them through the device.
                     24 => datagram.length = 2000,
+                    25..33 => datagram.form = Form::Crafted(Oddity::Trailer),
                     _ => {}
                 }
                 all.push(Self {
@@ -255,6 +256,10 @@ pub enum Oddity {
     /// The IPv4 option Record Route, or a header with destination options.
     Options,
     NoChecksum,
+    /// The packet goes on after the datagram, as with UDP options (RFC 9868).
+    Trailer,
+    /// The length in the UDP header exceeds the packet.
+    Truncated,
     /// IPv6 has none, so its packet stays intact.
     WrongHeaderChecksum,
     ForgedSourceMac,
@@ -287,6 +292,8 @@ impl Datagram {
         let mut oddities = vec![
             Oddity::Options,
             Oddity::NoChecksum,
+            Oddity::Trailer,
+            Oddity::Truncated,
             Oddity::WrongHeaderChecksum,
         ];
         // No source check guards the outside, and NAT would give a forged source a random port.

@@ -1,18 +1,10 @@
 //! Sends frames that no UDP socket would send, and reads the headers of received ones.
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use etherparse::{EtherType, IpDscp, IpEcn, IpNumber, Ipv4Header, Ipv6Header, UdpHeader};
-use lab::{Result, Space};
-use nix::errno::Errno;
-use nix::ifaddrs::getifaddrs;
-use nix::libc::PACKET_OUTGOING;
-use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, bind, recvfrom, send,
-    setsockopt, socket, sockopt,
-};
+use lab::Result;
 
 use super::flows::{Datagram, Family, Form, Oddity};
 
@@ -29,57 +21,6 @@ const VXLAN_PORT: u16 = 8472;
 const VXLAN_HEADER: usize = 8;
 const ETHERNET_HEADER: usize = 14;
 const ICMP_HEADER: usize = 8;
-/// Enough for all headers of an ICMP error in VXLAN. The socket cuts longer frames.
-const CAPTURED_BYTES: usize = 256;
-const RECEIVE_BUFFER: usize = 32 << 20;
-
-/// A packet socket on one link.
-pub struct Tap(OwnedFd);
-
-impl Tap {
-    pub fn open(space: &Space, link: &str) -> Result<Self> {
-        Self::with_protocol(space, link, Some(SockProtocol::EthAll))
-    }
-
-    /// The tap receives nothing.
-    pub fn open_for_sending(space: &Space, link: &str) -> Result<Self> {
-        Self::with_protocol(space, link, None)
-    }
-
-    fn with_protocol(space: &Space, link: &str, protocol: Option<SockProtocol>) -> Result<Self> {
-        space.run(|| {
-            let mut entries = getifaddrs()?.filter(|entry| entry.interface_name == link);
-            let address = entries.find_map(|entry| entry.address?.as_link_addr().copied());
-            let address = address.with_context(|| format!("there is no link {link}"))?;
-            let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-            let socket = socket(AddressFamily::Packet, SockType::Raw, flags, protocol)?;
-            bind(socket.as_raw_fd(), &address)?;
-            setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER)?;
-            Ok(Self(socket))
-        })
-    }
-
-    pub fn send(&self, frame: &[u8]) -> Result {
-        send(self.0.as_raw_fd(), frame, MsgFlags::empty())?;
-        Ok(())
-    }
-
-    /// Takes the beginnings of the frames that have arrived on the link since the last call.
-    pub fn take_frames(&self) -> Result<Vec<Vec<u8>>> {
-        let mut frames = Vec::new();
-        let mut buffer = [0; CAPTURED_BYTES];
-        loop {
-            let (length, address) = match recvfrom::<LinkAddr>(self.0.as_raw_fd(), &mut buffer) {
-                Err(Errno::EAGAIN) => return Ok(frames),
-                received => received?,
-            };
-            let address = address.context("a frame has no address")?;
-            if address.pkttype() != PACKET_OUTGOING {
-                frames.push(buffer[..length].to_vec());
-            }
-        }
-    }
-}
 
 /// The addresses of a crafted frame.
 #[derive(Clone, Copy)]
@@ -104,7 +45,7 @@ impl Addressing {
                 self.source
                     .set_ip(family.select("10.32.1.99", "fd32:0:0:1::99"));
             }
-            Oddity::Options | Oddity::NoChecksum | Oddity::WrongHeaderChecksum => {}
+            _ => {}
         }
     }
 }
@@ -117,6 +58,11 @@ pub fn craft(mut addressing: Addressing, datagram: Datagram, payload: &[u8]) -> 
     let source_port = addressing.source.port();
     let destination_port = addressing.destination.port();
     let has_options = datagram.form == Form::Crafted(Oddity::Options);
+    let trailer: &[u8] = match datagram.form {
+        Form::Crafted(Oddity::Trailer) => b"trailer",
+        _ => &[],
+    };
+    let length = UdpHeader::LEN + payload.len() + trailer.len();
     let mut frame = [addressing.destination_mac, addressing.source_mac].concat();
     let mut udp = match (addressing.source.ip(), addressing.destination.ip()) {
         (IpAddr::V4(source), IpAddr::V4(destination)) => {
@@ -132,7 +78,7 @@ pub fn craft(mut addressing: Addressing, datagram: Datagram, payload: &[u8]) -> 
             if has_options {
                 ip.options = IPV4_OPTIONS.into();
             }
-            ip.set_payload_len(UdpHeader::LEN + payload.len())?;
+            ip.set_payload_len(length)?;
             ip.header_checksum = ip.calc_header_checksum();
             if datagram.form == Form::Crafted(Oddity::WrongHeaderChecksum) {
                 ip.header_checksum ^= 1;
@@ -155,7 +101,7 @@ pub fn craft(mut addressing: Addressing, datagram: Datagram, payload: &[u8]) -> 
                 ip.next_header = IpNumber::IPV6_DESTINATION_OPTIONS;
                 options = &IPV6_OPTIONS;
             }
-            ip.set_payload_length(options.len() + UdpHeader::LEN + payload.len())?;
+            ip.set_payload_length(options.len() + length)?;
             frame.extend(EtherType::IPV6.0.to_be_bytes());
             frame.extend(ip.to_bytes());
             frame.extend(options);
@@ -163,11 +109,14 @@ pub fn craft(mut addressing: Addressing, datagram: Datagram, payload: &[u8]) -> 
         }
         _ => bail!("the addresses are of different families"),
     };
-    if datagram.form == Form::Crafted(Oddity::NoChecksum) {
-        udp.checksum = 0;
+    match datagram.form {
+        Form::Crafted(Oddity::NoChecksum) => udp.checksum = 0,
+        Form::Crafted(Oddity::Truncated) => udp.length += 2,
+        _ => {}
     }
     frame.extend(udp.to_bytes());
     frame.extend(payload);
+    frame.extend(trailer);
     Ok(frame)
 }
 

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use anyhow::{Context, ensure};
 use lab::inspect::{sh, wait_for_final_addresses};
 use lab::overlay::{Cluster, Member, NODES, Placed};
+use lab::probe::Tap;
 use lab::{Node, Result, Space};
 use netlink::{Link, Mac};
 
 use super::flows::{Family, Party};
-use super::frames::{MacAddress, Tap};
+use super::frames::MacAddress;
 use super::processors::Processors;
 use super::shape::{Place, SECOND_ROUTER, Shape, Uplink};
 use crate::fast_path::gate::Gate;
