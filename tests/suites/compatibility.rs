@@ -4,6 +4,7 @@
 mod configurations;
 mod docker_networks;
 mod feature_state;
+mod guards;
 mod interface;
 mod joined_cluster;
 mod journals;
@@ -70,6 +71,9 @@ pub fn cases() -> Vec<Case> {
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         older_gossip::signed_datagrams_of_all_releases_are_accepted,
         older_gossip::only_authentic_datagrams_keep_routes,
+        guards::random_packets_are_dropped_as_before: [PREVIOUS],
+        guards::unencrypted_packets_are_dropped_as_before: [PREVIOUS],
+        guards::packets_to_tunnels_are_dropped_as_before: [PREVIOUS, Need::Link("wireguard")],
         joined_cluster::upgrade_under_traffic_keeps_every_feature: [PREVIOUS],
         joined_cluster::upgrade_from_v0_2_keeps_every_feature: [V0_2],
         upgrade::cluster_is_upgraded_and_returns_without_loss: [PREVIOUS],

@@ -78,8 +78,8 @@ pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker
         }
         // The table outlives the daemon, and any user can then bind the port. The responses of such a user are dropped.
         if geteuid().is_root() {
-            let forged = Expr::source((*address).into(), Op::Equal)
-                .then(Expr::source_port(port, Op::Equal))
+            let forged = Expr::source_port(port, Op::Equal)
+                .then(Expr::source((*address).into(), Op::Equal))
                 .then(Expr::sender_is_root(Op::NotEqual));
             transaction.add_rule(RESPONSES, forged.then(Expr::drop_packet()), None);
         }
@@ -143,7 +143,8 @@ fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
         &[KeyPart::Destination, KeyPart::Protocol, KeyPart::Port],
     );
     for (chain, _) in NAT_CHAINS {
-        transaction.add_rule(chain, destination.dnat(map.name), None);
+        let rule = Expr::destination_port(DNS_PORT).then(destination.dnat(map.name));
+        transaction.add_rule(chain, rule, None);
     }
 }
 

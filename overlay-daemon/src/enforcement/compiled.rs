@@ -7,7 +7,7 @@
 //! *shared* if several selectors use it; each element then includes the number of its selector, and so does the rule's
 //! key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use netlink::nft::{Element, Expr, IpFamily, Key, Transaction, Type, Value};
@@ -120,6 +120,22 @@ fn change_entries(
             .collect();
         change(transaction, operation, map(direction, family), &elements);
     }
+}
+
+/// As [`change`], with those of `addresses` that have the set's family.
+pub fn change_addresses(
+    transaction: &mut Transaction,
+    operation: Operation,
+    family: IpFamily,
+    set: &str,
+    addresses: &BTreeSet<IpAddr>,
+) {
+    let elements: Vec<Element> = addresses
+        .iter()
+        .filter(|address| IpFamily::of(**address) == family)
+        .map(|address| Key::from(*address).into())
+        .collect();
+    change(transaction, operation, set, &elements);
 }
 
 /// Adds `elements` to a set or map, or deletes them.

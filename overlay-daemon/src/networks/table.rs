@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
 use ipnetwork::{IpNetwork, Ipv6Network};
-use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
+use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction, Type};
 use node_api::gateway;
 use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
@@ -80,8 +80,10 @@ pub(super) fn fill(
         None,
     );
     add_query_rules(transaction, node);
-    for rule in IpFamily::ALL.into_iter().flat_map(compiled::jumps) {
-        transaction.add_rule(PREROUTING, rule, None);
+    for family in IpFamily::ALL {
+        for jump in compiled::jumps(family) {
+            transaction.add_rule(PREROUTING, Expr::may_be_of(family).then(jump), None);
+        }
     }
     for cidr in &node.pod_cidrs {
         transaction.add_rule(HOST_SOURCES, host_source_rule(*cidr, &node.endpoints), None);
@@ -129,12 +131,13 @@ fn change_members(
     addresses: &BTreeSet<IpAddr>,
 ) {
     for family in IpFamily::ALL {
-        let elements: Vec<Element> = addresses
-            .iter()
-            .filter(|address| IpFamily::of(**address) == family)
-            .map(|address| Key::from(*address).into())
-            .collect();
-        compiled::change(transaction, operation, member_set(family), &elements);
+        compiled::change_addresses(
+            transaction,
+            operation,
+            family,
+            member_set(family),
+            addresses,
+        );
     }
 }
 
@@ -152,8 +155,9 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
     // Before version 26, dockerd forwards the queries of internal containers from this namespace. Heddle's Docker
     // driver has marked them as to be repeated (see `commands/docker-driver/src/queries.rs`), and they must not reach
     // the host's own resolver.
-    let mut forwarded = Expr::output_interface("lo", Op::Equal)
-        .then(Expr::udp_destination_port(DNS_PORT))
+    let mut forwarded = Expr::destination_port(DNS_PORT)
+        .then(Expr::udp())
+        .then(Expr::output_interface("lo", Op::Equal))
         .then(Expr::dns_message_to_be_repeated());
     if node.names_port == DNS_PORT {
         // A redirected query has the same port, and must pass.
@@ -205,7 +209,9 @@ fn gateways(node: &Surroundings) -> impl Iterator<Item = IpNetwork> {
 fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
     [Protocol::Udp, Protocol::Tcp].map(|protocol| {
         let ports = Expr::destination_ports(protocol.number(), port, port);
-        Expr::destination(server, Op::Equal).then(ports)
+        Expr::destination_port(port)
+            .then(Expr::destination(server, Op::Equal))
+            .then(ports)
     })
 }
 

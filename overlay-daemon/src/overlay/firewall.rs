@@ -85,6 +85,8 @@ pub struct Firewall {
     has_multicast: bool,
     /// The UDP ports that the guard [`overlay_ports`] protects.
     ports: Vec<u16>,
+    /// Those of them that WireGuard uses on the underlay.
+    tunnel_ports: Vec<u16>,
     /// The underlay address at which most VXLAN packets arrive.
     endpoint: Option<IpAddr>,
     /// The bridge of the pods.
@@ -130,6 +132,7 @@ impl Firewall {
             vni: config.vni,
             has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
+            tunnel_ports: config.wireguard_ports(),
             endpoint: underlay.endpoints.first().copied(),
             bridge: config.bridge.clone(),
             uplink: underlay.name.clone(),
@@ -214,8 +217,7 @@ impl Firewall {
         self.add_redirect_filter(&mut rules);
         self.add_port_guard(&mut rules);
         self.add_access_guard(&mut rules);
-        self.add_overlay_source(&mut rules);
-        self.add_masquerading(&mut rules);
+        self.add_source_nat(&mut rules);
         rules.into_list()
     }
 

@@ -32,6 +32,8 @@ struct FixedSets {
     family: IpFamily,
     /// Addresses of local pods.
     known: &'static str,
+    /// Those of them that no policy selects.
+    unselected: &'static str,
     /// Pairs of a local pod's address and itself, for hairpin traffic.
     own: &'static str,
 }
@@ -40,11 +42,13 @@ const FIXED_SETS: [FixedSets; 2] = [
     FixedSets {
         family: IpFamily::Ipv4,
         known: "known4",
+        unselected: "unselected4",
         own: "own4",
     },
     FixedSets {
         family: IpFamily::Ipv6,
         known: "known6",
+        unselected: "unselected6",
         own: "own6",
     },
 ];
@@ -57,6 +61,8 @@ pub(super) struct LocalNetwork {
     pub pod_cidrs: Vec<IpNetwork>,
     /// The addresses of the pods of all nodes, as far as they are configured.
     pub cluster_cidrs: Vec<IpNetwork>,
+    /// Whether a policy selects a local pod outside `pod_cidrs`, such as one of an earlier network.
+    pub has_stray_pods: bool,
     pub reset: ServiceReset,
     /// The nflog group for refused packets; `None` if the kernel cannot log them.
     pub log_group: Option<u16>,
@@ -82,6 +88,7 @@ pub(super) fn fill(
 ) {
     for sets in &FIXED_SETS {
         transaction.add_set(sets.known, Type::address(sets.family));
+        transaction.add_set(sets.unselected, Type::address(sets.family));
         transaction.add_set(sets.own, sets.family.choose(Type::Ipv4Pair, Type::Ipv6Pair));
     }
     if network.log_group.is_some() {
@@ -125,6 +132,41 @@ pub(super) fn change_known<'a>(
     }
 }
 
+/// Changes the sets of the pods that no policy selects.
+pub(super) fn change_unselected(
+    transaction: &mut Transaction,
+    old: &BTreeSet<IpAddr>,
+    new: &BTreeSet<IpAddr>,
+) {
+    for (operation, addresses) in [(Operation::Delete, old - new), (Operation::Add, new - old)] {
+        for sets in &FIXED_SETS {
+            compiled::change_addresses(
+                transaction,
+                operation,
+                sets.family,
+                sets.unselected,
+                &addresses,
+            );
+        }
+    }
+}
+
+/// The forwarded packets that the chain [`PODS`] may stop. Others cost one lookup for each local pod.
+fn screens(network: &LocalNetwork) -> Vec<Expr> {
+    if network.has_stray_pods {
+        return vec![Expr::default()];
+    }
+    let [ipv4, ipv6] = &FIXED_SETS;
+    let of_range = |&cidr: &IpNetwork| {
+        let set = IpFamily::of(cidr.ip()).choose(ipv4, ipv6).unselected;
+        [
+            Expr::may_come_from(cidr).then(Expr::source_missing_in_set(cidr, set)),
+            Expr::may_go_to(cidr).then(Expr::destination_missing_in_set(cidr, set)),
+        ]
+    };
+    network.pod_cidrs.iter().flat_map(of_range).collect()
+}
+
 /// The rules that do not depend on policies, in their order, each with its chain. They pass replies, drop the packets
 /// of unknown pods, and jump to the chains of the source and the destination.
 fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
@@ -132,12 +174,14 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     for chain in [FORWARD, INPUT, OUTPUT] {
         // Each packet of the original direction is evaluated, so that a change ends existing connections, too.
-        rules.extend([
-            (chain, Expr::ct_direction_reply().then(Expr::accept())),
-            (chain, Expr::ct_state_related().then(Expr::accept())),
-        ]);
+        rules.push((chain, Expr::ct_direction_reply().then(Expr::accept())));
     }
-    rules.push((FORWARD, Expr::jump(PODS)));
+    for chain in [PODS, INPUT] {
+        rules.push((chain, Expr::ct_state_related().then(Expr::accept())));
+    }
+    for packets in screens(network) {
+        rules.push((FORWARD, packets.then(Expr::goto(PODS))));
+    }
     for sets in &FIXED_SETS {
         // These rules jump to the egress chain of the source, and to the ingress chain of the destination.
         let [from, to] = compiled::jumps(sets.family);

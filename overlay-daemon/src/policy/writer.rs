@@ -23,6 +23,8 @@ pub(super) struct TableWriter<T> {
     log_group: u16,
     /// The addresses of pods outside Kubernetes in the table; `None` if the table was written for another `network`.
     others: Option<BTreeSet<IpAddr>>,
+    /// The addresses of the local pods that no policy selects.
+    unselected: BTreeSet<IpAddr>,
 }
 
 /// What a write has done.
@@ -39,6 +41,7 @@ impl<T: ManagedTable> TableWriter<T> {
             bridge: config.bridge.clone(),
             pod_cidrs: Vec::new(),
             cluster_cidrs: config.cluster_cidrs.clone(),
+            has_stray_pods: false,
             reset: ServiceReset::Rewritten,
             log_group: None,
         };
@@ -47,6 +50,7 @@ impl<T: ManagedTable> TableWriter<T> {
             network,
             log_group: config.flow_log_group,
             others: None,
+            unselected: BTreeSet::new(),
         }
     }
 
@@ -73,6 +77,7 @@ impl<T: ManagedTable> TableWriter<T> {
         book: &mut Book,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
     ) -> netlink::Result<WriteOutcome> {
+        let were_unselected = self.note_selection(rules, others.clone());
         // A patch needs an intact table with the same pod CIDRs and the same pods outside Kubernetes.
         if let Some(written) = &self.others
             && written.iter().eq(others.clone())
@@ -90,6 +95,7 @@ impl<T: ManagedTable> TableWriter<T> {
                     // The addresses of pods outside Kubernetes are in the sets already, and must stay there.
                     table::change_known(transaction, operation, known.difference(written));
                 }
+                table::change_unselected(transaction, &were_unselected, &self.unselected);
                 compiled::update(transaction, changes, rules);
                 grants::change(transaction, &grants);
             });
@@ -102,6 +108,26 @@ impl<T: ManagedTable> TableWriter<T> {
         self.others = Some(others);
         self.replace(&known, rules, &book.take_all())?;
         Ok(WriteOutcome::Table)
+    }
+
+    /// Updates what depends on the pods that policies select, and returns the former `unselected`.
+    fn note_selection<'a>(
+        &mut self,
+        rules: &RuleSet,
+        others: impl Iterator<Item = &'a IpAddr>,
+    ) -> BTreeSet<IpAddr> {
+        let mut unselected = rules.known.clone();
+        unselected.extend(others);
+        let mut has_stray_pods = false;
+        for pod in rules.ingress.keys().chain(rules.egress.keys()) {
+            unselected.remove(pod);
+            has_stray_pods |= !self.pod_cidrs().iter().any(|cidr| cidr.contains(*pod));
+        }
+        if has_stray_pods != self.network.has_stray_pods {
+            self.network.has_stray_pods = has_stray_pods;
+            self.others = None;
+        }
+        std::mem::replace(&mut self.unselected, unselected)
     }
 
     /// Writes the whole table. Leaves out what the kernel does not allow, as far as the policies do not need it.
@@ -117,6 +143,7 @@ impl<T: ManagedTable> TableWriter<T> {
                 .replace_with_log(self.log_group, |transaction, log_group| {
                     self.network.log_group = log_group;
                     table::fill(transaction, &self.network, known, rules);
+                    table::change_unselected(transaction, &BTreeSet::new(), &self.unselected);
                     grants::change(transaction, grants);
                 })
         };

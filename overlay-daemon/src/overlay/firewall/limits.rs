@@ -89,11 +89,14 @@ impl Firewall {
         for cidr in &self.masqueraded_cidrs {
             for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
                 // The node itself has addresses of the range, for example for kubelet's probes.
-                let pods = Expr::source(*cidr, Op::Equal).then(Expr::source_is_local(Op::NotEqual));
+                let pods = Expr::may_come_from(*cidr)
+                    .then(Expr::source(*cidr, Op::Equal))
+                    .then(Expr::source_is_local(Op::NotEqual));
                 rules.add(chain, pods, Expr::jump(POD_CONNECTIONS));
             }
         }
-        for family in IpFamily::ALL {
+        for cidr in &self.masqueraded_cidrs {
+            let family = IpFamily::of(cidr.ip());
             let blocked = Expr::source_in_set(family, family.choose(BLOCKED_V4, BLOCKED_V6));
             rules.drop(POD_CONNECTIONS, blocked, guard);
         }
@@ -116,7 +119,8 @@ impl Firewall {
         if let Some(port) = self.status_port
             && extras >= Extras::RateLimits
         {
-            let flood = Expr::new_tcp_connection(port)
+            let flood = Expr::destination_port(port)
+                .then(Expr::new_tcp_connection(port))
                 .then(Expr::sender_is_root(Op::NotEqual))
                 .then(Expr::over_rate(MAX_STATUS_RATE, MAX_STATUS_BURST));
             rules.drop(OUTPUT, flood, Guard::StatusRate);

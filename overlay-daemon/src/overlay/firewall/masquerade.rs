@@ -11,9 +11,22 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 1] =
     [(SOURCE_NAT, Some(Hook::LATE_SNAT_POSTROUTING))];
 
 impl Firewall {
+    pub(super) fn add_source_nat(&self, rules: &mut FirewallRules) {
+        if !self.has_overlay_source && self.masqueraded_cidrs.is_empty() {
+            return;
+        }
+        // Most connections are between pods, and no later rule translates them.
+        for &range in &self.cluster_cidrs {
+            let inside = Expr::source(range, Op::Equal).then(Expr::destination(range, Op::Equal));
+            rules.add(SOURCE_NAT, inside, Expr::accept());
+        }
+        self.add_overlay_source(rules);
+        self.add_masquerading(rules);
+    }
+
     /// Gives the host's connections to other nodes' pods the address of its VXLAN device. All that
     /// the cluster sends then has a source in its ranges, and firewalls need to accept no other.
-    pub(super) fn add_overlay_source(&self, rules: &mut FirewallRules) {
+    fn add_overlay_source(&self, rules: &mut FirewallRules) {
         if !self.has_overlay_source {
             return;
         }
@@ -33,7 +46,7 @@ impl Firewall {
     }
 
     /// Adds the rules for source NAT, unless masquerading is off or this node has no pod CIDR.
-    pub(super) fn add_masquerading(&self, rules: &mut FirewallRules) {
+    fn add_masquerading(&self, rules: &mut FirewallRules) {
         if self.masqueraded_cidrs.is_empty() {
             return;
         }

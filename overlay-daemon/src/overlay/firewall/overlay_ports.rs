@@ -64,10 +64,17 @@ impl Firewall {
             .then(Expr::ct_state_untracked())
             .then(self.on_uplink());
         rules.add(INPUT, of_peers, Expr::accept());
+        // WireGuard packets that no rule below would drop.
+        for &port in &self.tunnel_ports {
+            let addresses = self.pod_ranges().iter().copied().map(Expr::surely_avoids);
+            let of_hosts = addresses
+                .fold(Expr::source_port(port, Op::Equal), Expr::then)
+                .then(self.on_uplink());
+            rules.add_for_port(INPUT, port, of_hosts, Expr::accept());
+        }
         let own_ports = self.ports.iter().chain([&self.local_vxlan_port]);
         for port in own_ports.sorted().dedup() {
-            let datagrams = Expr::udp_destination_port(*port);
-            rules.add(INPUT, datagrams, Expr::goto(OWN_PORTS));
+            rules.add_for_port(INPUT, *port, Expr::udp(), Expr::goto(OWN_PORTS));
         }
 
         let accept =
@@ -140,8 +147,12 @@ impl Firewall {
     /// after destination NAT. Replies are not affected.
     fn add_sender_rules(&self, rules: &mut FirewallRules) {
         for port in &self.ports {
-            let datagrams = Expr::udp_destination_port(*port);
-            rules.add(NEW_CONNECTIONS, datagrams, Expr::goto(REMOTE_PORTS));
+            rules.add_for_port(
+                NEW_CONNECTIONS,
+                *port,
+                Expr::udp(),
+                Expr::goto(REMOTE_PORTS),
+            );
         }
 
         let skip = |rules: &mut FirewallRules, packets| {

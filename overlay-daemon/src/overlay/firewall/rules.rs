@@ -25,6 +25,11 @@ impl<'a> FirewallRules<'a> {
         self.list.push((chain, packets.then(action)));
     }
 
+    /// As [`Self::add`], for packets that all have this destination port, which is their screen.
+    pub fn add_for_port(&mut self, chain: &'static str, port: u16, packets: Expr, action: Expr) {
+        self.add(chain, Expr::destination_port(port).then(packets), action);
+    }
+
     /// Counts and drops the packets, unless the guard is disabled.
     pub fn drop(&mut self, chain: &'static str, packets: Expr, guard: Guard) {
         if self.has(guard) {

@@ -16,30 +16,34 @@ use super::rules::FirewallRules;
 use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
 
 const SOURCE_CHECK: &str = "source-check";
+/// The packets that any of the rules may concern.
+const UNUSUAL: &str = "unusual";
 const FROM_UPLINK: &str = "from-uplink";
 const VXLAN_PEERS: &str = "vxlan-peers";
 /// Uplink packets with a pod source address that fail the reverse-path check.
 const FORGED: &str = "forged";
-pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
+pub(super) const CHAINS: [(&str, Option<Hook>); 5] = [
     (FORGED, None),
     (FROM_UPLINK, None),
     (VXLAN_PEERS, None),
+    (UNUSUAL, None),
     (SOURCE_CHECK, Some(Hook::RAW_PREROUTING)),
 ];
 
 impl Firewall {
     /// Adds all rules of this module.
     pub(super) fn add_source_checks(&self, rules: &mut FirewallRules) {
+        self.add_screens(rules);
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
         // Connection tracking is useless for VXLAN packets: the ports of both directions differ.
-        rules.add(OUTPUT, self.vxlan().then(Expr::notrack()), Expr::accept());
+        let untracked = Expr::notrack().then(Expr::accept());
+        rules.add_for_port(OUTPUT, self.vxlan_port, self.vxlan(), untracked);
     }
 
-    /// Fills the base chain. Its first rule accepts nearly all VXLAN packets, and the second one nearly all packets of pods. Reading the name of
-    /// an interface costs more than a field of a header, so each packet does that as seldom as possible.
-    fn add_dispatch(&self, rules: &mut FirewallRules) {
+    /// Fills the base chain. Its first rule accepts nearly all VXLAN packets.
+    fn add_screens(&self, rules: &mut FirewallRules) {
         if self.is_port_replaced() {
             // Packets straight to the replacement port would bypass the rules for the port on the underlay.
             let other = self
@@ -48,33 +52,43 @@ impl Firewall {
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
             // Without the VNI: the datagrams of a peer itself are accepted with any.
-            let received = Expr::udp_destination_port(self.vxlan_port)
+            let received = Expr::destination_port(self.vxlan_port)
+                .then(Expr::udp())
                 .then(self.on_uplink())
                 .then(from_peer(IpFamily::of(own)))
                 .then(Expr::destination_address(own));
             rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
         }
-        let ordinary = Expr::other_destination_port(self.vxlan_port)
-            .then(Expr::other_destination_port(self.probe_port))
-            .then(Expr::input_interface(&self.uplink, Op::NotEqual));
-        rules.add(SOURCE_CHECK, ordinary, Expr::accept());
-        rules.add(SOURCE_CHECK, self.on_uplink(), Expr::jump(FROM_UPLINK));
+        let ports = [self.vxlan_port, self.probe_port].map(Expr::destination_port);
+        let forged = self.cluster_cidrs.iter().map(|cidr| {
+            Expr::may_come_from(*cidr)
+                .then(self.on_uplink())
+                .then(Expr::return_route_missing())
+        });
+        for packets in ports.into_iter().chain(forged) {
+            rules.add(SOURCE_CHECK, packets, Expr::goto(UNUSUAL));
+        }
+    }
+
+    /// Sorts the packets by the interface on which they have arrived.
+    fn add_dispatch(&self, rules: &mut FirewallRules) {
+        rules.add(UNUSUAL, self.on_uplink(), Expr::jump(FROM_UPLINK));
         let from = |interface: &str| Expr::input_interface(interface, Op::Equal);
-        rules.add(SOURCE_CHECK, from(&self.bridge), Expr::goto(FROM_PODS));
+        rules.add(UNUSUAL, from(&self.bridge), Expr::goto(FROM_PODS));
         for device in [DEVICE, TUNNEL] {
             let decapsulated = Expr::input_interface_prefix(device, Op::Equal);
-            rules.add(SOURCE_CHECK, decapsulated, Expr::accept());
+            rules.add(UNUSUAL, decapsulated, Expr::accept());
         }
 
         // From other interfaces, for example those of containers that another program has connected.
         let forged = self.vxlan().then(Expr::return_route_missing());
-        rules.drop(SOURCE_CHECK, forged, Guard::VxlanSource);
-        rules.add(SOURCE_CHECK, self.vxlan(), Expr::jump(VXLAN_PEERS));
+        rules.drop(UNUSUAL, forged, Guard::VxlanSource);
+        rules.add(UNUSUAL, self.vxlan(), Expr::jump(VXLAN_PEERS));
         // This node may masquerade these packets, and its peers would accept them.
         for port in [self.vxlan_port, self.probe_port] {
             for peer in to_peers() {
                 let datagrams = Expr::udp_destination_port(port).then(peer);
-                rules.drop(SOURCE_CHECK, datagrams, Guard::OverlayPorts);
+                rules.drop(UNUSUAL, datagrams, Guard::OverlayPorts);
             }
         }
     }

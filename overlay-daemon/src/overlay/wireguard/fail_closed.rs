@@ -22,6 +22,8 @@ use crate::nft::{KernelTable, ManagedTable};
 use crate::overlay::reject_routes;
 use crate::overlay::rule_comment::rule_comment;
 
+const POSTROUTING: &str = "postrouting";
+const PREROUTING: &str = "prerouting";
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
 /// Received packets for a transit address.
@@ -98,8 +100,10 @@ fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Resul
 }
 
 fn fill(transaction: &mut Transaction, config: &Config) {
-    transaction.add_base_chain(SENT, Hook::LAST_POSTROUTING);
-    transaction.add_base_chain(RECEIVED, Hook::EARLY_RAW_PREROUTING);
+    transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
+    transaction.add_base_chain(PREROUTING, Hook::EARLY_RAW_PREROUTING);
+    transaction.add_regular_chain(SENT);
+    transaction.add_regular_chain(RECEIVED);
     if config.relayed_ports().is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
@@ -114,8 +118,9 @@ fn fill(transaction: &mut Transaction, config: &Config) {
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
-    let mut rules = transit_rules(config);
-    // Packets on the tunnels, the bridge and the loopback interface pass. The most frequent ones are first.
+    let mut rules = screens(config);
+    rules.extend(transit_rules(config));
+    // Packets on the tunnels, the bridge and the loopback interface pass.
     rules.push((
         SENT,
         accept(Expr::output_interface_prefix(TUNNEL, Op::Equal)),
@@ -148,6 +153,36 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         drop(vxlan.then(Expr::destination_is_remote(Op::NotEqual))),
     ));
     rules.extend(cidrs().map(|cidr| (RECEIVED, drop(Expr::source(cidr, Op::Equal)))));
+    rules
+}
+
+/// The rules of the base chains. They pass on all packets that the others may drop, and few more.
+fn screens(config: &Config) -> Vec<(&'static str, Expr)> {
+    let mut sent = Vec::new();
+    let mut received = vec![Expr::destination_port(config.vxlan_port)];
+    for &cidr in &config.cluster_cidrs {
+        sent.push(
+            Expr::may_go_to(cidr)
+                .then(Expr::output_interface_prefix(TUNNEL, Op::NotEqual))
+                .then(Expr::output_interface(&config.bridge, Op::NotEqual)),
+        );
+        sent.push(Expr::may_leave(cidr));
+        received.push(
+            Expr::may_come_from(cidr)
+                .then(Expr::input_interface_prefix(TUNNEL, Op::NotEqual))
+                .then(Expr::input_interface(&config.bridge, Op::NotEqual)),
+        );
+    }
+    if config.relayed_ports().is_some() {
+        received.push(Expr::may_go_to(transit::PREFIX));
+        received.push(Expr::may_come_from(transit::PREFIX));
+    }
+    let mut rules = Vec::new();
+    for (chain, screens, target) in [(POSTROUTING, sent, SENT), (PREROUTING, received, RECEIVED)] {
+        for screen in screens {
+            rules.push((chain, screen.then(Expr::goto(target))));
+        }
+    }
     rules
 }
 

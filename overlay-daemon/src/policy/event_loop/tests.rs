@@ -483,3 +483,19 @@ async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
     sleep(MIRROR_GRACE).await;
     assert!(daemon.decide(CLIENT).await.is_refused());
 }
+
+#[tokio::test(start_paused = true)]
+async fn pod_bypasses_the_rules_only_until_a_policy_selects_it() {
+    let daemon = Daemon::in_force().await;
+    let bypasses = || daemon.table.has_element("unselected4", &ip(SERVER).into());
+    assert!(bypasses());
+    daemon.set_policy(json!([]));
+    daemon.describe().await;
+    assert_eq!(daemon.table.writes(), [Write::Patch]);
+    assert!(!bypasses());
+
+    // The screens would miss a pod outside the node's range.
+    daemon.set_pod("stray", "n1", "10.9.0.2", Some(6));
+    daemon.describe().await;
+    assert_eq!(daemon.table.writes(), [Write::Replace]);
+}

@@ -153,10 +153,8 @@ impl Expr {
     pub fn redirect(family: IpFamily) -> Self {
         const ICMP_REDIRECT: u8 = 5;
         const ND_REDIRECT: u8 = 137;
-        match family {
-            IpFamily::Ipv4 => Self::icmp(IPPROTO_ICMP, ICMP_REDIRECT),
-            IpFamily::Ipv6 => Self::icmp(ICMPV6, ND_REDIRECT),
-        }
+        let (protocol, kind) = family.choose((IPPROTO_ICMP, ICMP_REDIRECT), (ICMPV6, ND_REDIRECT));
+        Self::may_have_type(kind).then(Self::icmp(protocol, kind))
     }
 
     /// Matches ICMP or ICMPv6 messages of one type, which is the first byte of their header.

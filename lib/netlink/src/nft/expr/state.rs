@@ -101,14 +101,6 @@ impl Expr {
         ])
     }
 
-    /// `th dport != PORT`.
-    pub fn other_destination_port(port: u16) -> Self {
-        Self(vec![
-            load_destination_port(),
-            compare_with(port.to_be_bytes().to_vec(), Op::NotEqual),
-        ])
-    }
-
     /// `meta mark VALUE`, or `!= VALUE`.
     pub fn mark(value: u32, op: Op) -> Self {
         Self(vec![
