@@ -10,39 +10,22 @@ const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
 /// The ids of rows in the results, with their descriptions in README.
-const FIGURES: [(&str, &str); 11] = [
+const FIGURES: [(&str, &str); 6] = [
+    ("pod.add.v4/reference-1.10.0", "attach a container"),
     (
-        "pod.add.v4/reference-1.10.0",
-        "attach a container (`bridge`, `host-local`)",
+        "packet.vxlan.v4.chart.trip",
+        "round trip on a busy connection, VXLAN",
+    ),
+    ("packet.vxlan.v4.chart.connect", "short connection, VXLAN"),
+    (
+        "packet.direct.v4.chart.connect",
+        "short connection, direct route",
     ),
     (
-        "pod.del.v4/reference-1.10.0",
-        "detach it, until the call returns",
+        "packet.near.v4.chart.connect",
+        "short connection within a node",
     ),
-    (
-        "pod.finished.v4/reference-1.10.0",
-        "detach it, until the link is freed",
-    ),
-    (
-        "packet.fast_path.tcp.p50",
-        "TCP round trip over VXLAN, with eBPF",
-    ),
-    ("packet.tcp.p50", "TCP round trip over VXLAN, without eBPF"),
-    (
-        "packet.fast_path.stream",
-        "one TCP stream over VXLAN, with eBPF",
-    ),
-    ("packet.direct.tcp.p50", "TCP round trip on a direct route"),
-    ("encryption.tcp.p50", "TCP round trip, encrypted"),
     ("served.memory.10", "memory of the daemon with 10 peers"),
-    (
-        "services.100.memory",
-        "memory of the daemon with 100 Services",
-    ),
-    (
-        "start.size/reference-1.10.0",
-        "size of all 17 plugins; of 3 reference ones",
-    ),
 ];
 
 #[derive(Deserialize)]
@@ -90,8 +73,6 @@ pub fn figures(results: &str) -> Result<Vec<Figure>> {
 fn with_unit(value: f64, unit: &str) -> String {
     match unit {
         "µs" if value >= 1e3 => format!("{:.1} ms", value / 1e3),
-        "1,000 instructions" => format!("{value:.0} thousand instructions"),
-        "bytes" => format!("{:.1} MB", value / 1e6),
         _ => format!("{value:.1} {unit}"),
     }
 }

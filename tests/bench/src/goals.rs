@@ -12,17 +12,19 @@ pub const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 11] = [
-    ("packet.udp.p50", 1.0),
-    ("packet.tcp.p50", 1.0),
-    ("packet.crr.p50", 1.0),
-    ("packet.cpu", 1.0),
-    ("packet.near.crr.p50", 1.0),
-    ("packet.fast_path.udp.p50", 0.62),
-    ("packet.fast_path.tcp.p50", 0.62),
-    ("encryption.udp.p50", 1.0),
-    ("encryption.tcp.p50", 1.0),
-    ("encryption.megabyte", 1.0),
+const LIMITS: [(&str, f64); 13] = [
+    ("packet.vxlan.v4.chart.trip", 0.58),
+    ("packet.direct.v4.chart.trip", 0.72),
+    ("packet.near.v4.chart.trip", 0.85),
+    ("packet.vxlan.v4.chart.connect", 1.0),
+    ("packet.near.v4.chart.connect", 1.28),
+    ("packet.direct.v4.chart.connect", 1.22),
+    ("packet.near.v4.plain.connect", 1.16),
+    ("packet.direct.v4.plain.connect", 1.19),
+    ("packet.near.v4.slow.connect", 1.07),
+    ("packet.direct.v4.slow.connect", 1.07),
+    ("encryption.v4.plain.connect", 1.13),
+    ("encryption.v4.plain.trip", 1.11),
     ("docker_crowd.start", 1.5),
 ];
 /// The beginnings of the ids of the workloads. No workload may cost more than with any of its peers.

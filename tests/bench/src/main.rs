@@ -80,7 +80,7 @@ enum Section {
 }
 
 /// The sections, in the order of the results.
-const SECTIONS: [(&str, Section); 36] = [
+const SECTIONS: [(&str, Section); 35] = [
     ("start", WithPlugins(start::run)),
     ("pod", WithPlugins(pod::run)),
     ("leases", WithPlugins(leases::run)),
@@ -94,14 +94,13 @@ const SECTIONS: [(&str, Section); 36] = [
     ("served", Native(served::run)),
     ("api", Native(api::run)),
     ("api_load", Native(api::load::run)),
-    ("packet", Native(packet::run)),
+    ("packet", Native(packet::unencrypted::run)),
     ("workloads", Native(packet::workloads::run)),
     (
         "virtio",
         Emulated(Machines::Pair, packet::workloads::virtio::run),
     ),
     ("busy_pod", Native(packet::busy_pod::run)),
-    ("checks", Native(packet::checks::run)),
     (
         "encryption",
         Emulated(Machines::One, packet::encrypted::run),

@@ -7,11 +7,12 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::Cluster;
 
-use super::{CONNECTIONS, ROUNDS, TestPath, connect, exchange, joined, paths};
+use super::{CONNECTIONS, TestPath, connect, exchange, joined, paths};
 use crate::progress;
 use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
+const ROUNDS: usize = 31;
 /// Each socket sends a datagram to this number of ports.
 const PORTS: u16 = 1000;
 const SOCKETS: u16 = 60;
@@ -21,7 +22,7 @@ const FLOWS: u32 = PORTS as u32 * SOCKETS as u32;
 pub fn run() -> Result<Findings> {
     let mut sides = Vec::new();
     for name in ["Heddle", "without flows"] {
-        let cluster = paths::heddle(paths::Families::Both, "")?;
+        let cluster = paths::with_gossip(None, paths::Families::Both, "")?;
         let path = paths::between_pods(name, &cluster)?;
         sides.push((cluster, path, Times::default()));
     }

@@ -14,6 +14,7 @@ use lab::{Need, Result};
 use node_api::config::Config;
 use node_api::names::vtep_mac;
 
+use super::turns::{self, Entry};
 use super::{TestPath, encrypted};
 use crate::progress;
 use crate::row::{Findings, Row};
@@ -67,7 +68,15 @@ fn traffic() -> Result<Vec<Row>> {
             address: to.addresses[0],
             service: None,
         });
-    let mut rows = encrypted::compare(&paths)?;
+    let relayed = [Entry {
+        id: "packet".to_owned(),
+        what: "between pods".to_owned(),
+        path: paths[0].clone(),
+    }];
+    let mut rows = Vec::new();
+    for (work, rounds) in encrypted::WORKS {
+        rows.extend(turns::compare(&paths[1], &relayed, work, rounds)?);
+    }
 
     let mut longest = [0.0_f64; 3];
     for round in 0..FAILURES {

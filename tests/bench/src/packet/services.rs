@@ -1,20 +1,18 @@
 //! Paths to a ClusterIP whose endpoint is the pod on the other node. They have nodes of their own, so that other paths do not pass the
 //! rules for Services.
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use anyhow::Context;
 use lab::inspect::sh;
 use lab::kubernetes::{self, FakeApiServer, FakeObjects};
-use lab::overlay::{CLUSTER, Cluster, NODES};
+use lab::overlay::{CLUSTER, Cluster, Placed};
 use lab::{Daemon, Node, Result, find, wait};
 use serde_json::json;
 
-use super::paths::{self, Families, NodePair};
-use super::{TestPath, cpu_time};
+use super::paths::{self, Families, KUBECONFIG, write_kubeconfig};
+use super::{TestPath, cpu_time, flannel};
 use crate::flanneld::Backend;
-use crate::release::Programs;
 
 pub const OWN: &str = "Heddle's Services";
 pub const OWN_SLOW: &str = "Heddle's Services, without eBPF";
@@ -25,9 +23,7 @@ pub const TARGET_PORT: u16 = 8080;
 
 const CLUSTER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 80));
 const VXLAN: &str = "routing = \"vxlan\"";
-const KUBECONFIG: &str = "/run/kubeconfig";
 /// On each node.
-const SERVER_OF_HEDDLE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8000));
 const SERVER_OF_KUBE_PROXY: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8002));
 
@@ -35,26 +31,26 @@ const SERVER_OF_KUBE_PROXY: SocketAddr =
 pub struct ServicePath {
     pub path: TestPath,
     pub cluster: Option<Cluster>,
-    _flannel: Option<NodePair>,
+    _flannel: Option<[Placed; 3]>,
 }
 
 impl ServicePath {
-    /// `name` is one of the constants above. `programs` replace those of this build.
-    pub fn new(programs: Option<&Programs>, name: &'static str) -> Result<Self> {
+    /// `name` is one of the constants above.
+    pub fn new(name: &'static str) -> Result<Self> {
         if name == FLANNEL {
-            let pair = paths::flannel(Backend::Vxlan)?;
+            let pods = flannel::pods(Backend::Vxlan)?;
             let path = with_kube_proxy(
-                paths::between_pair(name, &pair),
-                [&pair[0].0, &pair[1].0],
+                paths::between(name, &pods[0], &pods[2]),
+                [pods[0].pod.node(), pods[2].pod.node()],
                 "10.99.0.0/16",
             )?;
             return Ok(Self {
                 path,
                 cluster: None,
-                _flannel: Some(pair),
+                _flannel: Some(pods),
             });
         }
-        let (cluster, path) = with_heddle(programs, name).context(name)?;
+        let (cluster, path) = with_heddle(name).context(name)?;
         Ok(Self {
             path,
             cluster: Some(cluster),
@@ -72,53 +68,19 @@ impl ServicePath {
     }
 }
 
-/// Appends paths, and returns their nodes.
-pub fn add_paths(
-    programs: Option<&Programs>,
-    names: &[&'static str],
-    all: &mut Vec<TestPath>,
-) -> Result<Vec<ServicePath>> {
-    let sides = names
-        .iter()
-        .map(|name| ServicePath::new(programs, name))
-        .collect::<Result<Vec<_>>>()?;
-    all.extend(sides.iter().map(|side| side.path.clone()));
-    Ok(sides)
-}
-
-fn with_heddle(programs: Option<&Programs>, name: &'static str) -> Result<(Cluster, TestPath)> {
+fn with_heddle(name: &'static str) -> Result<(Cluster, TestPath)> {
     let config = match name {
         KUBE_PROXY => "",
         OWN_SLOW => "services = true\nfast_path = false",
         _ => "services = true",
     };
-    let mut cluster = paths::not_started(
-        programs,
-        Families::Ipv4,
-        &format!("membership = \"kubernetes\"\nkubeconfig = \"{KUBECONFIG}\"\n{VXLAN}\n{config}"),
-    )?;
     let objects = FakeObjects::default();
-    for member in &cluster.members {
-        let nodes = NODES[..2].iter().map(|(name, endpoints, number)| {
-            let (name, mut node) = kubernetes::new_node(name, &endpoints.join(","), *number);
-            node["spec"]["podCIDRs"] = json!([node["spec"]["podCIDR"]]);
-            // The peer writes the annotation only to its own server.
-            node["metadata"]["annotations"] = json!({"heddle.dev/endpoints": endpoints.join(",")});
-            (name, node)
-        });
-        FakeApiServer::start_with(
-            member.node.space(),
-            SERVER_OF_HEDDLE,
-            nodes.collect(),
-            &objects,
-        )?;
-        write_kubeconfig(&member.node, SERVER_OF_HEDDLE)?;
-    }
-    cluster.start()?;
-    // In a pair of virtual machines, one of the nodes reaches no peer.
-    for member in &cluster.members {
-        member.wait_for("readiness", |status| status["ready"] == true)?;
-    }
+    let cluster = paths::on_kubernetes(
+        None,
+        Families::Ipv4,
+        &format!("{VXLAN}\n{config}"),
+        &objects,
+    )?;
     let path = paths::between_pods(name, &cluster)?;
     let nodes = [0, 1].map(|index: usize| &cluster.members[index].node);
     if name == KUBE_PROXY {
@@ -162,10 +124,6 @@ fn with_kube_proxy(path: TestPath, nodes: [&Node; 2], cluster_cidr: &str) -> Res
         .with_context(|| kube_proxy.log().unwrap_or_default())?;
     }
     Ok(path)
-}
-
-fn write_kubeconfig(node: &Node, server: SocketAddr) -> Result {
-    Ok(node.run(|| fs::write(KUBECONFIG, FakeApiServer::kubeconfig(server)))?)
 }
 
 /// Adds a Service for the far end of a path, which is on `node`, and returns the path through it.

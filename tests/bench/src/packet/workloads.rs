@@ -1,5 +1,6 @@
 //! The CPU time of whole workloads to a ClusterIP, with that of the daemons.
 mod client;
+mod clocks;
 mod server;
 pub mod virtio;
 
@@ -10,9 +11,9 @@ use anyhow::Context;
 use lab::{Result, find};
 
 use self::client::{Client, WORKLOADS, Workload};
+use self::clocks::Clocks;
 use self::server::Server;
 use super::services::{FLANNEL, KUBE_PROXY, OWN, OWN_SLOW, ServicePath};
-use super::streams::Clocks;
 use crate::progress;
 use crate::row::{Findings, Row};
 
@@ -28,7 +29,7 @@ pub fn run() -> Result<Findings> {
         return Ok(findings);
     }
     let sides = SIDES
-        .map(|name| ServicePath::new(None, name))
+        .map(ServicePath::new)
         .into_iter()
         .collect::<Result<Vec<_>>>()?;
     let servers = sides

@@ -25,16 +25,24 @@ const QUESTIONS: [(&str, &[(&str, &str)]); 5] = [
         ],
     ),
     (
-        "How fast are pods between nodes?",
+        "What do packets between nodes cost?",
         &[
-            ("packet.fast_path.tcp.p50", "VXLAN: TCP round trip"),
-            ("packet.tcp.p50", "VXLAN: TCP round trip without eBPF"),
-            ("packet.fast_path.crr.p50", "VXLAN: short TCP connection"),
-            ("packet.fast_path.stream", "VXLAN: one TCP stream"),
-            ("packet.direct.tcp.p50", "direct route: TCP round trip"),
-            ("packet.direct.stream", "direct route: one TCP stream"),
-            ("encryption.tcp.p50", "encrypted: TCP round trip"),
-            ("encryption.megabyte", "encrypted: a megabyte of a stream"),
+            ("packet.vxlan.v4.chart.trip", "VXLAN: busy round trip"),
+            ("packet.vxlan.v4.chart.connect", "VXLAN: short connection"),
+            (
+                "packet.vxlan.segmented.v4.chart.megabyte",
+                "VXLAN: a megabyte of a stream",
+            ),
+            (
+                "packet.direct.v4.chart.trip",
+                "direct route: busy round trip",
+            ),
+            (
+                "packet.direct.v4.chart.connect",
+                "direct route: short connection",
+            ),
+            ("encryption.v4.init.trip", "encrypted: busy round trip"),
+            ("encryption.v4.init.connect", "encrypted: short connection"),
         ],
     ),
     (

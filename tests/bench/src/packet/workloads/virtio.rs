@@ -39,7 +39,7 @@ pub fn run() -> Result<Findings> {
     let mut findings = Findings::default();
     let mut times = [[Duration::ZERO; SIDES.len()]; WORKLOADS.len()];
     for (position, name) in SIDES.into_iter().enumerate() {
-        let mut side = ServicePath::new(None, name)?;
+        let mut side = ServicePath::new(name)?;
         if let Some(unused) = side
             .cluster
             .as_mut()

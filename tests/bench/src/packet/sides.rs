@@ -1,0 +1,208 @@
+//! The pairs of nodes that are compared. They are alike in all that neither product decides: the
+//! uplink and its offloads, the MTU of pods, hairpin mode and br_netfilter.
+use lab::inspect::sh;
+use lab::kubernetes::FakeObjects;
+use lab::overlay::{Cluster, Placed};
+use lab::probe::ping;
+use lab::{Result, wait};
+use netlink::nft::IpFamily;
+use serde_json::json;
+
+use super::paths::{self, Families};
+use super::turns::{self, Entry, Work};
+use super::{TestPath, flannel};
+use crate::flanneld::Backend;
+use crate::policy::pair::add_pod;
+use crate::progress;
+use crate::release::Programs;
+use crate::row::Row;
+
+/// Fits every backend of both products.
+const POD_MTU: u16 = 1420;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Settings {
+    Flannel,
+    Chart(Families),
+    Init,
+    /// Those of `init`, with the pods in an isolated network.
+    Isolated,
+    /// The defaults of the configuration file, with IPv4.
+    Plain,
+    WithoutEbpf,
+}
+
+impl Settings {
+    /// A part of an id, and a description.
+    fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Flannel => ("control", "control: flannel again"),
+            Self::Chart(_) => ("chart", "the chart"),
+            Self::Init => ("init", "`heddle init`"),
+            Self::Isolated => ("isolated", "an isolated network"),
+            Self::Plain => ("plain", "without policies"),
+            Self::WithoutEbpf => ("slow", "without policies and eBPF"),
+        }
+    }
+
+    fn is_measured_with(self, family: IpFamily) -> bool {
+        match self {
+            Self::Flannel | Self::Init | Self::Isolated => true,
+            Self::Chart(Families::Both) => family == IpFamily::Ipv6,
+            Self::Chart(Families::Ipv4) | Self::Plain | Self::WithoutEbpf => {
+                family == IpFamily::Ipv4
+            }
+        }
+    }
+}
+
+/// Where packets go, with the beginning of its ids and its description.
+pub struct Way {
+    pub id: &'static str,
+    pub what: &'static str,
+    pub is_within_node: bool,
+}
+
+pub struct Side {
+    settings: Settings,
+    /// A client, a server on its node, and one on the other node.
+    pods: [Placed; 3],
+    pub cluster: Option<Cluster>,
+}
+
+impl Side {
+    /// `programs` replace those of this build.
+    pub fn new(settings: Settings, backend: Backend, programs: Option<&Programs>) -> Result<Self> {
+        progress(&format!("nodes for {}", settings.names().1));
+        let (path, config, options) = match backend {
+            Backend::Vxlan => ("vxlan", "routing = \"vxlan\"", ""),
+            Backend::HostGateway => ("direct", "", ""),
+            Backend::Wireguard => ("wireguard", "", "--encrypt"),
+        };
+        let objects = FakeObjects::default();
+        objects.set("namespaces", json!({"metadata": {"name": "default"}}));
+        let with = |more: &str| format!("{config}\n{more}");
+        let with_gossip = |more| paths::with_gossip(programs, Families::Ipv4, &with(more));
+        let cluster = match settings {
+            Settings::Flannel => return Self::connected(settings, flannel::pods(backend)?, None),
+            Settings::Chart(families) => {
+                let config = with("network_policy = true\nhttp = \"127.0.0.1:7948\"");
+                paths::on_kubernetes(programs, families, &config, &objects)?
+            }
+            Settings::Init | Settings::Isolated => paths::initialised(programs, options, config)?,
+            Settings::Plain if backend == Backend::Wireguard => {
+                with_gossip("encryption = \"required\"")?
+            }
+            Settings::Plain => with_gossip("")?,
+            Settings::WithoutEbpf => with_gossip("fast_path = false")?,
+        };
+        cluster.ready()?;
+        paths::wait_for_path(&cluster, path)?;
+        let [first, second] = [0, 1].map(|index: usize| &cluster.members[index]);
+        let add = |member, name| match settings {
+            Settings::Chart(_) => add_pod(&objects, member, "default", name),
+            Settings::Isolated => {
+                member.add_pod_with_args(name, "IgnoreUnknown=1;HEDDLE_NETWORKS=shop")
+            }
+            _ => member.add_pod(name),
+        };
+        let pods = [
+            add(first, "client")?,
+            add(first, "near")?,
+            add(second, "far")?,
+        ];
+        if backend != Backend::Wireguard {
+            paths::wait_for_fast_path(first, 2)?;
+            paths::wait_for_fast_path(second, 1)?;
+        }
+        Self::connected(settings, pods, Some(cluster))
+    }
+
+    fn connected(settings: Settings, pods: [Placed; 3], cluster: Option<Cluster>) -> Result<Self> {
+        for placed in &pods {
+            sh(
+                placed.pod.space(),
+                &format!("ip link set eth0 mtu {POD_MTU}"),
+            )?;
+        }
+        for &address in pods[1..].iter().flat_map(|server| &server.addresses) {
+            wait::until(wait::TIMEOUT, "an echo", || {
+                ping(pods[0].pod.space(), address)
+            })?;
+        }
+        Ok(Self {
+            settings,
+            pods,
+            cluster,
+        })
+    }
+
+    /// `None` if these settings are not measured with this family.
+    fn entry(&self, way: &Way, family: IpFamily) -> Option<Entry> {
+        let (id, what) = self.settings.names();
+        let version = family.choose(4, 6);
+        self.settings.is_measured_with(family).then(|| Entry {
+            id: format!("{}.v{version}.{id}", way.id),
+            what: format!("{}, IPv{version}, {what}", way.what),
+            path: self.path(what, way, family),
+        })
+    }
+
+    fn path(&self, name: &'static str, way: &Way, family: IpFamily) -> TestPath {
+        let [client, near, far] = &self.pods;
+        let server = if way.is_within_node { near } else { far };
+        TestPath {
+            address: server.addresses[family.choose(0, 1)],
+            ..paths::between(name, client, server)
+        }
+    }
+
+    /// Makes the uplinks split and merge large packets, which a veth pair passes whole.
+    pub fn segment(&self) -> Result {
+        for server in &self.pods[1..] {
+            sh(server.pod.node().space(), "ethtool -K eth0 tso off gro on")?;
+        }
+        Ok(())
+    }
+}
+
+/// Sides that take turns with one peer.
+pub struct Contest {
+    pub peer: Side,
+    pub peer_name: &'static str,
+    pub sides: Vec<Side>,
+}
+
+impl Contest {
+    /// A second pair with flannel's path is the control.
+    pub fn with_flannel(backend: Backend, settings: &[Settings]) -> Result<Self> {
+        let side = |&settings| Side::new(settings, backend, None);
+        let with_control = [Settings::Flannel].iter().chain(settings);
+        Ok(Self {
+            peer: side(&Settings::Flannel)?,
+            peer_name: "flannel's path",
+            sides: with_control.map(side).collect::<Result<_>>()?,
+        })
+    }
+
+    /// Each work comes with its number of rounds.
+    pub fn measure(&self, way: &Way, works: &[(Work, usize)]) -> Result<Vec<Row>> {
+        progress(&format!("packet: {}", way.what));
+        let mut rows = Vec::new();
+        for family in IpFamily::ALL {
+            let entries: Vec<_> = self
+                .sides
+                .iter()
+                .filter_map(|side| side.entry(way, family))
+                .collect();
+            if entries.is_empty() {
+                continue;
+            }
+            let peer = self.peer.path(self.peer_name, way, family);
+            for &(work, rounds) in works {
+                rows.extend(turns::compare(&peer, &entries, work, rounds)?);
+            }
+        }
+        Ok(rows)
+    }
+}
