@@ -132,6 +132,14 @@ impl Driver {
         let endpoint = self.find(|endpoint| endpoint.has_id(id));
         let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         endpoint.set_description(description);
+        if endpoint.details.leaves_ports_to_docker && !endpoint.details.is_additional {
+            // CHECK reads the stored result, and would miss the route via the node's gateway.
+            endpoint
+                .result
+                .routes
+                .retain(|route| route.dst.prefix() > 0 || route.dst.is_ipv6());
+            self.save(&endpoint)?;
+        }
         // `heddle doctor` calls CHECK for an endpoint with `netns`. CHECK cannot succeed if another network has eth0 or
         // the default route, so the path is only kept if CHECK passes with it.
         endpoint.conf.netns = endpoint.details.sandbox.clone();
