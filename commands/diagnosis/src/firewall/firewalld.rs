@@ -112,9 +112,13 @@ pub(super) fn commands(refused: &[Opening], has_trusted_rules: bool) -> Vec<Stri
         commands = vec!["heddle init".to_owned()];
     }
     if !policy_rules.is_empty() {
+        // firewall-cmd accepts one kind of change in a call.
+        let edit = |option: &str| format!("firewall-cmd --permanent --policy={POLICY} {option}");
         commands.extend([
             format!("firewall-cmd --permanent --new-policy={POLICY}"),
-            format!("firewall-cmd --permanent --policy={POLICY} --add-ingress-zone=ANY --add-egress-zone={TRUSTED_ZONE} {}", policy_rules.join(" ")),
+            edit("--add-ingress-zone=ANY"),
+            edit(&format!("--add-egress-zone={TRUSTED_ZONE}")),
+            edit(&policy_rules.join(" ")),
             "firewall-cmd --reload".to_owned(),
         ]);
     }
