@@ -29,7 +29,7 @@ pub fn conditions(config: &Config) -> String {
         None => "machines with a route reach all ports of containers".to_owned(),
         Some([]) => "machines outside the cluster reach only published ports".to_owned(),
         Some(networks) => format!(
-            "machines outside the cluster and {} reach only published ports",
+            "machines outside the cluster reach only published ports, except those in {}",
             networks.iter().join(", ")
         ),
     };

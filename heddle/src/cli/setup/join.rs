@@ -58,13 +58,14 @@ impl Join {
 }
 
 /// Joins a host that has never been a node. `attempt` is the configuration of an earlier `join`.
+/// Returns false if that attempt goes on.
 pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
     settings: &Settings,
     start: &Start,
     attempt: Option<&Config>,
-) -> Result<()> {
+) -> Result<bool> {
     let is_host_name = is_host_name(&text, settings);
     let draft = Draft::new(text, settings, start)?;
     let host = Introduction {
@@ -81,6 +82,8 @@ pub async fn join_as_new(
     // This only checks that a name in `public_address` resolves. There is no earlier address to prefer.
     resolve_reach(&config, None).await.map_err(unsuitable)?;
     match attempt {
+        // Nothing would start the daemon again.
+        Some(attempt) if !service::has_unit(settings) && *attempt == config => return Ok(false),
         Some(attempt) => service::stop_daemon(settings, attempt).await?,
         None => expect_free_ports(&config).await.map_err(unsuitable)?,
     }
@@ -101,7 +104,7 @@ pub async fn join_as_new(
     {
         print(remark)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Whether the operator has written no name.

@@ -93,8 +93,7 @@ impl Repair<'_> {
         } = *self;
         let standing = standing(config);
         if standing == Standing::Joining {
-            join_as_new(token, text, settings, start, Some(config)).await?;
-            return Ok(true);
+            return join_as_new(token, text, settings, start, Some(config)).await;
         }
         let host = Introduction {
             node_name: config.node_name.clone(),

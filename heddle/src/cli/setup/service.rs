@@ -164,7 +164,7 @@ async fn daemon_process(config: &Config) -> Option<Pid> {
 }
 
 /// Whether systemd manages this host (`sd_booted(3)`), and its unit uses this configuration.
-fn has_unit(settings: &Settings) -> bool {
+pub fn has_unit(settings: &Settings) -> bool {
     Path::new("/run/systemd/system").is_dir() && settings.config == Path::new(UNIT_CONFIG)
 }
 
