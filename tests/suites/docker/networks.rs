@@ -144,17 +144,12 @@ impl Site {
     /// A container that routes through its interface in `docker_gwbridge` reaches neither another network nor the outside.
     fn gwbridge_carries_nothing(&self, remote: &Containers) -> Result {
         let app = self.docker.network_of("app")?;
-        let format = "{{(index .IPAM.Config 0).Gateway}}";
-        let mut inspect = self
-            .docker
-            .client("network inspect docker_gwbridge --format");
-        let gateway = inspect.arg(format).ok()?;
         let plain = remote["plain"].ipv4().to_string();
         for (address, server) in [
             (plain.as_str(), remote["plain"].space()),
             (SERVER.0, self.cluster.fabric.space()),
         ] {
-            let route = format!("{address} via {} dev gw0", gateway.trim());
+            let route = format!("{address} via 198.18.0.1 dev gw0");
             sh(&app, &format!("ip link set gw0 up; ip route add {route}"))?;
             expect_datagram(&app, address, server, false)?;
             sh(&app, "ip link set gw0 down")?;
