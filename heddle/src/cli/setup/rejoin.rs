@@ -32,7 +32,7 @@ pub async fn run(
     if config.membership != MembershipKind::Gossip {
         return Err(other_cluster(settings));
     }
-    let has_gossip_key = has_key_of(token, &config)?;
+    let has_gossip_key = has_key_of(token, &config);
     let unchanged = expect_unchanged(settings, start, None);
     let may_work = match standing(&config) {
         Standing::New if !has_gossip_key => return Err(other_cluster(settings)),
@@ -162,11 +162,12 @@ pub fn keep_encryption(own: &Config, admission: &mut Admission) {
 }
 
 /// Whether the token is for a cluster with a gossip key that this node has, in its file or in force.
-fn has_key_of(token: &Token, config: &Config) -> Result<bool> {
+fn has_key_of(token: &Token, config: &Config) -> bool {
+    // A damaged state has no keys, and the join replaces it.
+    let in_force = keys_in_force(config).unwrap_or_default();
     // The keys in the file may have been replaced, but they identify the token with which this node joined.
-    let in_force = keys_in_force(config)?;
     let keys = config.keys.iter().map(Secret::reveal);
-    Ok(token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal()))))
+    token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal())))
 }
 
 fn other_cluster(settings: &Settings) -> Failure {
