@@ -59,11 +59,6 @@ impl Firewall {
 
     /// Adds the rules that drop the datagrams of pods to the guarded ports of this node.
     fn add_receiver_rules(&self, rules: &mut FirewallRules) {
-        // The VXLAN packets of peers, which the source check has accepted and exempted from tracking.
-        let of_peers = Expr::destination_port(self.local_vxlan_port)
-            .then(Expr::ct_state_untracked())
-            .then(self.on_uplink());
-        rules.add(INPUT, of_peers, Expr::accept());
         // WireGuard packets that no rule below would drop.
         for &port in &self.tunnel_ports {
             let addresses = self.pod_ranges().iter().copied().map(Expr::surely_avoids);
@@ -72,6 +67,11 @@ impl Firewall {
                 .then(self.on_uplink());
             rules.add_for_port(INPUT, port, of_hosts, Expr::accept());
         }
+        // The VXLAN packets of peers, which the source check has accepted and exempted from tracking.
+        let of_peers = Expr::destination_port(self.local_vxlan_port)
+            .then(Expr::ct_state_untracked())
+            .then(self.on_uplink());
+        rules.add(INPUT, of_peers, Expr::accept());
         let own_ports = self.ports.iter().chain([&self.local_vxlan_port]);
         for port in own_ports.sorted().dedup() {
             rules.add_for_port(INPUT, *port, Expr::udp(), Expr::goto(OWN_PORTS));

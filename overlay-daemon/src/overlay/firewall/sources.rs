@@ -42,7 +42,7 @@ impl Firewall {
         rules.add_for_port(OUTPUT, self.vxlan_port, self.vxlan(), untracked);
     }
 
-    /// Fills the base chain. Its first rule accepts nearly all VXLAN packets.
+    /// Fills the base chain. Without encryption, its first rule accepts nearly all VXLAN packets.
     fn add_screens(&self, rules: &mut FirewallRules) {
         if self.is_port_replaced() {
             // Packets straight to the replacement port would bypass the rules for the port on the underlay.
@@ -57,7 +57,13 @@ impl Firewall {
                 .then(self.on_uplink())
                 .then(from_peer(IpFamily::of(own)))
                 .then(Expr::destination_address(own));
-            rules.add(SOURCE_CHECK, received, Expr::notrack().then(Expr::accept()));
+            let has_encryption = !self.tunnel_ports.is_empty();
+            let chain = if has_encryption {
+                UNUSUAL
+            } else {
+                SOURCE_CHECK
+            };
+            rules.add(chain, received, Expr::notrack().then(Expr::accept()));
         }
         let ports = [self.vxlan_port, self.probe_port].map(Expr::destination_port);
         let forged = self.cluster_cidrs.iter().map(|cidr| {

@@ -164,13 +164,13 @@ fn screens(config: &Config) -> Vec<(&'static str, Expr)> {
         sent.push(
             Expr::may_go_to(cidr)
                 .then(Expr::output_interface_prefix(TUNNEL, Op::NotEqual))
-                .then(Expr::output_interface(&config.bridge, Op::NotEqual)),
+                .nor_named(&config.bridge),
         );
         sent.push(Expr::may_leave(cidr));
         received.push(
             Expr::may_come_from(cidr)
                 .then(Expr::input_interface_prefix(TUNNEL, Op::NotEqual))
-                .then(Expr::input_interface(&config.bridge, Op::NotEqual)),
+                .nor_named(&config.bridge),
         );
     }
     if config.relayed_ports().is_some() {

@@ -12,8 +12,8 @@ use crate::served;
 
 /// Emulation is slow, and counts vary less than times.
 pub const WORKS: [(Work, usize); 3] = [
-    (Work::Connection, 40),
-    (Work::RoundTrip, 40),
+    (Work::Connection, 60),
+    (Work::RoundTrip, 25),
     (Work::Megabyte, 5),
 ];
 

@@ -16,6 +16,7 @@ use super::{
     mask,
 };
 use crate::attributes::octets;
+use crate::nft::Key;
 
 const WORD: u8 = 4;
 
@@ -56,6 +57,15 @@ impl Expr {
         differs(AddressField::Source).then(differs(AddressField::Destination))
     }
 
+    /// After a match of an interface's name: excludes `name` too, without loading the name again.
+    #[must_use]
+    pub fn nor_named(self, name: &str) -> Self {
+        self.then(Self(vec![compare_with(
+            Key::interface(name).0,
+            Op::NotEqual,
+        )]))
+    }
+
     /// A screen for ICMP messages of one type.
     pub(super) fn may_have_type(message_type: u8) -> Self {
         Self(vec![
@@ -84,6 +94,12 @@ fn word(field: AddressField, network: IpNetwork, index: u8, op: Op) -> Expr {
     let start = index * WORD;
     let bytes = |address| octets(address)[start.into()..][..WORD.into()].to_vec();
     let offset = field.offset(IpFamily::of(network.ip())) + u32::from(start);
+    // The usual ranges need no mask.
+    if let length @ (8 | 16) = network.prefix() {
+        let prefix = bytes(network.network())[..(length / 8).into()].to_vec();
+        let load = load_payload(NETWORK_HEADER, offset, (length / 8).into());
+        return Expr(vec![load, compare_with(prefix, op)]);
+    }
     Expr(vec![
         load_payload(NETWORK_HEADER, offset, WORD.into()),
         mask(bytes(network.mask())),
