@@ -61,9 +61,14 @@ pub fn mark_in(json: &str) -> Result<Option<Mark>> {
         }));
     }
     let mut findings = report.as_array().into_iter().flatten();
-    // The check `sources` prints the table of source validation, which is no diagnosis of a fault.
-    let finding =
-        findings.find(|finding| finding["verdict"] != "good" && finding["check"] != "sources");
+    // These are no diagnoses: the table of source validation, and the notes about the lab's settings.
+    let is_general = |finding: &Value| {
+        ["sources", "access"]
+            .iter()
+            .any(|check| finding["check"] == *check)
+            || text(&finding["text"]).contains("public addresses")
+    };
+    let finding = findings.find(|finding| finding["verdict"] != "good" && !is_general(finding));
     Ok(finding.map(|finding| Mark {
         text: text(&finding["text"]),
         remedy: text(&finding["remedy"]),

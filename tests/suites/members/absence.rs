@@ -55,7 +55,7 @@ fn boot_a_year_later(machine: &mut Machine) -> Result {
 pub fn dead_host_is_listed_until_it_is_forgotten_and_stays_removed() -> Result {
     let [mut n1, n2, mut n3] = hosts("--cidr 10.32.0.0/22")?;
     let taken_away = cidrs(&n3, 2)?;
-    n1.sh("sed -i 's/^grace_seconds.*/grace_seconds = 1/' /etc/heddle/heddle.toml")?;
+    n1.sh("sed -i '1i grace_seconds = 1' /etc/heddle/heddle.toml")?;
     n3.power_off()?;
     n1.stop(false)?;
     n1.member_mut()?.start()?;

@@ -70,7 +70,7 @@ fn lock_out(options: &str) -> Result {
     let [command] = blocks("Remove a stolen host")?;
     let output = run(&n1, &command)?;
     ensure!(output.contains("the new key: n1, n2\n"), "{output}");
-    ensure!(output.contains("when they return: n4\n"), "{output}");
+    ensure!(output.contains("run `heddle forget n4` now"), "{output}");
     for number in [13, 33] {
         n3.move_to(place(number))?;
         let member = n2.member()?;

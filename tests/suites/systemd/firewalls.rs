@@ -236,7 +236,7 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
     expect_containers(&host, &twin, "after join")?;
     let findings = host.sh("heddle doctor")?;
     ensure!(
-        !findings.contains("drops or") && !findings.contains("heddle init"),
+        !findings.contains("drops or") && !findings.contains("-> heddle init"),
         "{findings}"
     );
     host.sh("heddle check")?;
