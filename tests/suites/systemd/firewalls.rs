@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
 use lab::inspect::sh;
+use lab::probe::dns::Server;
 use lab::systemd::Machine;
 use lab::{Case, Fabric, Need, Node, Result, guide, wait};
 
@@ -239,7 +240,8 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
         !findings.contains("drops or") && !findings.contains("-> heddle init"),
         "{findings}"
     );
-    host.sh("heddle check")?;
+    let _outside = Server::start(fabric.space(), "192.0.1.1", [198, 51, 100, 1].into())?;
+    host.sh("echo nameserver 192.0.1.1 >/etc/resolv.conf; heddle check")?;
 
     host.sh(kind.reload)?;
     twin.sh(kind.reload)?;
