@@ -79,7 +79,7 @@ fn each_change_causes_an_event() {
     assert_eq!(
         events(&Status::default(), &old),
         [
-            good(EventKind::PodCidrs, "n1: has the pod CIDRs 10.32.1.0/24"),
+            good(EventKind::PodCidrs, "n1: has the subnets 10.32.1.0/24"),
             good(
                 EventKind::Underlay,
                 "n1: has the underlay addresses 192.0.2.9 on eth0"
@@ -114,7 +114,7 @@ fn each_change_causes_an_event() {
         [
             note(
                 EventKind::PodCidrs,
-                "n1: pod CIDRs changed from 10.32.1.0/24 to 10.32.9.0/24"
+                "n1: subnets changed from 10.32.1.0/24 to 10.32.9.0/24"
             ),
             note(
                 EventKind::Underlay,

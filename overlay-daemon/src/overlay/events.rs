@@ -1,5 +1,5 @@
 //! Events of this node's addresses, of its peers and of kernel objects, from the differences
-//! between two status documents.
+//! between two status documents. The texts suit both Kubernetes and plain hosts.
 
 use std::collections::BTreeMap;
 
@@ -41,18 +41,18 @@ fn pod_cidr_event(old: &Status, new: &Status) -> Option<EventDetails> {
     let event =
         |severity, text, remedy| node_event(new, EventKind::PodCidrs, severity, text, remedy);
     Some(if old.pod_cidrs.is_empty() {
-        event(Severity::Ok, format!("has the pod CIDRs {now}"), None)
+        event(Severity::Ok, format!("has the subnets {now}"), None)
     } else if new.pod_cidrs.is_empty() {
         event(
             Severity::Error,
-            format!("lost its pod CIDRs {before}"),
+            format!("lost its subnets {before}"),
             Some("`heddle status` shows why there are no new ones"),
         )
     } else {
         event(
             Severity::Warning,
-            format!("pod CIDRs changed from {before} to {now}"),
-            Some("delete the pods with addresses from the old ones, which `heddle pods` shows"),
+            format!("subnets changed from {before} to {now}"),
+            Some("recreate what has an address from the old ones, which `heddle pods` shows"),
         )
     })
 }
@@ -107,7 +107,7 @@ fn mtu_event(old: &Status, new: &Status) -> Option<EventDetails> {
         EventKind::Underlay,
         Severity::Warning,
         format!("overlay MTU changed from {before} to {now}"),
-        Some("recreate the pods to apply it to their interfaces"),
+        Some("existing pods and containers keep theirs until you recreate them"),
     ))
 }
 
@@ -295,7 +295,7 @@ fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerEvent<'a
         severity: Severity::Warning,
         text,
         details: is_filtered
-            .then(|| "packets with pod addresses are lost on the direct path".to_owned()),
+            .then(|| "packets with overlay addresses are lost on the direct path".to_owned()),
         remedy: is_filtered.then(|| "heddle doctor".to_owned()),
     })
 }
@@ -309,7 +309,7 @@ fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<Pee
     let (severity, text, remedy) = match new.state {
         PeerState::Probing => return None,
         PeerState::Established => (Severity::Ok, "established", None),
-        PeerState::Waiting => (Severity::Warning, "has no pod CIDR yet", None),
+        PeerState::Waiting => (Severity::Warning, "has no subnet yet", None),
         PeerState::Unreachable => {
             let trace = new.pod_cidrs.first().map(|cidr| {
                 let address = cidr.network();

@@ -17,7 +17,7 @@ pub fn changes_are_reported_with_object_and_remedy() -> Result {
     let conflist = "/etc/cni/net.d/10-heddle.conflist";
     for (kind, object, text) in [
         ("daemon", "n1", "heddle "),
-        ("pod_cidrs", "n1", "has the pod CIDRs 10.32.1.0/24"),
+        ("pod_cidrs", "n1", "has the subnets 10.32.1.0/24"),
         ("underlay", "n1", "has the underlay addresses 192.0.1.11"),
         (
             "peer_appeared",
