@@ -116,9 +116,11 @@ fn lost_packets(counters: Counters) -> Option<String> {
         rx_lost,
         tx_packets,
         tx_lost,
+        rx_expected_drops,
         tx_expected_drops,
         ..
     } = counters;
+    let rx_lost = rx_lost - rx_expected_drops;
     let tx_lost = tx_lost - tx_expected_drops;
     (rx_lost + tx_lost > 0).then(|| {
         format!(

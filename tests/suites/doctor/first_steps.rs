@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Internet, Member};
+use lab::probe::Tap;
 use lab::{Result, wait};
 use serde_json::Value;
 
@@ -59,11 +60,18 @@ fn expect_no_drops_for_multicasts(member: &Member) -> Result {
     Ok(())
 }
 
+/// The pods count this frame, with which some switches look for loops, as dropped.
+fn broadcast_unknown_protocol(member: &Member) -> Result {
+    let frame = [&[0xff; 6][..], &[2; 6], &[0x88, 0x99], &[0; 46]].concat();
+    Tap::open_for_sending(member.node.space(), "cbr0")?.send(&frame)
+}
+
 pub fn trace_shows_only_real_drops() -> Result {
     let cluster = Cluster::fixed("")?;
     let first = &cluster.members[0];
     let client = first.add_pod("client")?;
     let web = cluster.members[2].add_pod("web")?;
+    broadcast_unknown_protocol(first)?;
     wait_for_dropped_multicast(first)?;
     let command = format!("trace {} {}", client.addresses[0], web.addresses[0]);
     let trace = expect_output(first, &command, true, &["vxlan.heddle"])?;

@@ -115,6 +115,9 @@ pub struct Counters {
     pub tx_bytes: u64,
     /// Packets that were dropped or had an error instead of being sent.
     pub tx_lost: u64,
+    /// The part of `rx_lost` that a healthy interface has too.
+    #[serde(skip)]
+    pub rx_expected_drops: u64,
     /// The part of `tx_lost` that a healthy interface has too.
     #[serde(skip)]
     pub tx_expected_drops: u64,
@@ -123,9 +126,12 @@ pub struct Counters {
 impl Counters {
     pub(super) fn new(link_kind: Option<&str>, counters: link::Counters) -> Self {
         // A host sends multicasts, such as MLD reports, on each interface. A VXLAN device has no
-        // FDB entry for them, and a bridge or veth drops them while it has no carrier. Real faults
-        // of these kinds have hops of their own, or count at the receiving end of the veth.
+        // FDB entry for them, and a bridge or veth drops them while it has no carrier. A missing
+        // entry or carrier, and a smaller MTU, are problems of their hops.
         let drops_multicasts = matches!(link_kind, Some("vxlan" | "bridge" | "veth"));
+        // `rx_dropped` includes frames of unknown protocols, such as a switch's LLDP, and those
+        // that reach a veth while Docker moves it into its container. Tunnels receive neither.
+        let is_tunnel = matches!(link_kind, Some("vxlan" | "wireguard"));
         Self {
             rx_packets: counters.rx_packets,
             rx_bytes: counters.rx_bytes,
@@ -133,6 +139,7 @@ impl Counters {
             tx_packets: counters.tx_packets,
             tx_bytes: counters.tx_bytes,
             tx_lost: counters.tx_dropped + counters.tx_errors,
+            rx_expected_drops: if is_tunnel { 0 } else { counters.rx_dropped },
             tx_expected_drops: if drops_multicasts {
                 counters.tx_dropped
             } else {
@@ -310,5 +317,18 @@ mod tests {
         let bridge = Counters::new(Some("bridge"), counters);
         assert_eq!((bridge.tx_lost, bridge.tx_expected_drops), (10, 9));
         assert_eq!(Counters::new(None, counters).tx_expected_drops, 0);
+    }
+
+    #[test]
+    fn only_tunnels_are_expected_to_process_all_received_frames() {
+        let counters = link::Counters {
+            rx_dropped: 2,
+            rx_errors: 1,
+            ..link::Counters::default()
+        };
+        for (kind, expected) in [(Some("veth"), 2), (None, 2), (Some("vxlan"), 0)] {
+            let link = Counters::new(kind, counters);
+            assert_eq!((link.rx_lost, link.rx_expected_drops), (3, expected));
+        }
     }
 }
