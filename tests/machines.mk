@@ -39,10 +39,11 @@ test-firewalls: runtime-deps programs packages ## Machines with ufw, firewalld a
 	@$(AS_ROOT) tests/fresh.sh firewalls
 	HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(call run_part,firewalls)
 
-# Without optimisation, so that most dependencies are already built.
+# Without optimisation, so that most dependencies are already built. No directory in TOOLS may have the name of a
+# program: make would find it on the PATH, and try to run it.
 cargo-install: compiler # The programs of the last commit, as `cargo install` builds them for a user.
 	CARGO_BUILD_BUILD_DIR=$(OUTPUT) cargo install --locked --git file://$(CURDIR) --rev $$(git rev-parse HEAD) heddle heddle-cni \
-	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/cargo
+	--debug --root $(TOOLS)/user/.cargo --target-dir $(TOOLS)/user-target
 
 machine-deps: # For the tests in a new Debian.
 	@scripts/require.sh debootstrap:debootstrap ip:iproute2 nft:nftables unshare:util-linux git:git rpmbuild:rpm
