@@ -77,8 +77,9 @@ upload: compiler ## Makes the files in dist/release a release of the project's r
 LAB_RELEASE := RELEASE_VARIANT=lab REGISTRY=192.0.1.5:5000/team RELEASE_URL=https://192.0.1.5/download
 LAB_PUBLISHING = HEDDLE_XTASK="$(abspath $(OUTPUT))/debug/xtask" HEDDLE_DOWNLOADING_SYSTEM="$(CURDIR)/target/fresh/publishing"
 
+# nginx needs the directories of its package, which the copy in TOOLS lacks.
 test-publishing: machine-deps release-deps programs kubernetes other-architecture ## A release on a registry and a web server of the lab: machines and clusters install it
-	@scripts/require.sh docker-registry:docker-registry nginx:nginx-light
+	@scripts/require.sh docker-registry:docker-registry /usr/sbin/nginx:nginx-light
 	@$(AS_ROOT) tests/fresh.sh publishing
 	$(LAB_RELEASE) cargo xtask release
 	$(LAB_PUBLISHING) RUST_TEST_THREADS=4 $(call run_part,publishing)
