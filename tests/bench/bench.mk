@@ -23,6 +23,7 @@ previous-dist: compiler
 bench: kubernetes previous-dist ## Heddle beside its peers, into docs/develop/benchmarks (BENCH=pod,chain: prints only those, and with KEEP=1 stores them; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
 	-@$(CURRENT_DOCKER)
+	-@scripts/require.sh wg:wireguard-tools
 	-@$(MAKE) --no-print-directory kernel-deps
 	@mkdir -p target/kernels
 	cargo build --locked --quiet --profile measuring -p bench --features program
