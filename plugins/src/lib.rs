@@ -37,6 +37,7 @@
 //! - `rules`, `shared_table`, `masquerade`, `mac_spoof`, `source_check`: nftables rules with an
 //!   owner, and three uses of them
 //! - `lock`, `stale`: lock between concurrent calls; detect leftovers in GC
+//! - `host_links`: tell whether a pod still exists
 //! - `reuse`, `features`: remove what the previous pod with an address left; probe the kernel for
 //!   STATUS
 //! - `reference`: remove what the plugins of containernetworking left behind
@@ -56,6 +57,7 @@ mod features;
 mod firewall;
 mod forwarding;
 mod host_device;
+mod host_links;
 mod interface;
 mod ipam;
 mod ipvlan;

@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cni::{AddResult, Attachment, Call, CniArgs, Result, Version, files, identity};
-use netlink::{Handle, Link};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::error::{io_error, kernel};
+use crate::error::io_error;
+use crate::host_links::{HostLinks, has_own_veth};
 use crate::shared_table::owner_comment;
 use crate::stale;
 use crate::undo::Undo;
@@ -204,28 +204,26 @@ impl AddRecord {
 
     /// Whether the pod had a veth pair of ours, which `links` lack. An unreadable record proves
     /// nothing.
-    pub fn has_lost_its_link(&self, links: &[Link]) -> bool {
-        if has_link(&self.owner, links) {
+    pub fn has_lost_its_link(&self, links: &HostLinks) -> bool {
+        if links.has_attachment(&self.owner) {
             return false;
         }
-        matches!(self.read(), Ok(Some(call)) if has_own_veth(&call) && !has_host_links(&call, links))
+        matches!(self.read(), Ok(Some(call)) if has_own_veth(&call) && !links.has_all_of(&call))
     }
 
     /// Whether the pod has ended without DEL. With another program's link, only the loss of its
     /// namespace proves that, which the daemon cannot see from its container.
-    pub fn has_vanished(&self, links: &[Link]) -> bool {
-        if has_link(&self.owner, links) {
+    pub fn has_vanished(&self, links: &HostLinks) -> bool {
+        if links.has_attachment(&self.owner) {
             return false;
         }
         let Ok(Some(call)) = self.read() else {
             return false;
         };
         if has_own_veth(&call) {
-            return !has_host_links(&call, links);
+            return !links.has_all_of(&call);
         }
-        let has_veth = host_link_names(&call)
-            .any(|name| links.iter().any(|link| link.name == name && is_veth(link)));
-        !has_veth
+        !links.has_veth_of(&call)
             && call
                 .netns
                 .is_some_and(|path| matches!(path.try_exists(), Ok(false)))
@@ -248,58 +246,17 @@ pub fn is_known(label: &str) -> Result<bool> {
         .map(record)
         .into_iter()
         .find(|record| record.path().exists());
-    let links = host_links()?;
+    let links = HostLinks::read()?;
     if let Some(record) = record {
         return Ok(!record.has_vanished(&links));
     }
-    if has_link(label, &links) {
+    if links.has_attachment(label) {
         return Ok(true);
     }
     let cached = cni::runtime::cached_calls(Path::new(cni::runtime::CACHE_DIR));
     Ok(cached
         .iter()
-        .any(|call| owner_comment(call) == label && has_host_links(call, &links)))
-}
-
-pub fn host_links() -> Result<Vec<Link>> {
-    Handle::new()
-        .and_then(|mut host| host.links())
-        .map_err(kernel)
-}
-
-/// Whether the attachment with this label has a host link of ours.
-pub fn has_link(label: &str, links: &[Link]) -> bool {
-    // The `ifb` of the plugin `bandwidth` has the label too, but outlasts the pod.
-    let mut aliases = links
-        .iter()
-        .filter(|link| is_veth(link))
-        .filter_map(|link| link.alias.as_deref());
-    aliases.any(|alias| identity::same_attachment(alias, label))
-}
-
-/// Whether the links on the host that the result of a recorded call names exist. The links are gone
-/// if the pod has ended without DEL, and in another network namespace that shares the directory.
-pub fn has_host_links(call: &Call, links: &[Link]) -> bool {
-    host_link_names(call).all(|name| links.iter().any(|link| link.name == name))
-}
-
-/// Whether the previous result of a call names a veth pair of our `bridge` or `ptp`.
-pub fn has_own_veth(call: &Call) -> bool {
-    let own = identity::host_link_name(&call.attachment);
-    host_link_names(call).any(|name| name == own)
-}
-
-fn host_link_names(call: &Call) -> impl Iterator<Item = &str> {
-    call.conf
-        .prev_result
-        .iter()
-        .flat_map(|result| &result.interfaces)
-        .filter(|interface| interface.sandbox.as_deref().is_none_or(str::is_empty))
-        .map(|interface| interface.name.as_str())
-}
-
-fn is_veth(link: &Link) -> bool {
-    link.kind.as_deref() == Some("veth")
+        .any(|call| owner_comment(call) == label && links.has_all_of(call)))
 }
 
 /// The file of a record. The name can be converted back, because no part of a label contains a

@@ -10,13 +10,13 @@ use std::path::Path;
 
 use cni::runtime::{CACHE_DIR, cached_calls};
 use cni::{Call, Error, Result};
-use netlink::Link;
 use netlink::nft::{Handle, Table, Transaction};
 
 use crate::contents::Contents;
 use crate::error::{Failures, kernel};
+use crate::host_links::HostLinks;
 pub use crate::portmap::exempt_ipvs_services;
-use crate::records::{self, AddRecord, RulePlugin, has_link};
+use crate::records::{self, AddRecord, RulePlugin};
 use crate::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
 use crate::{bridge, firewall, portmap, ptp, rules, source_check};
 
@@ -133,14 +133,12 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
     if records.is_empty() {
         return Ok(());
     }
-    let links = records::host_links()?;
+    let links = HostLinks::read()?;
     let mut nft = rules::open()?;
     for record in records {
         // A record is skipped while ADD writes it, after DEL, and if the pod's host links are gone.
         let restored = record.read().and_then(|call| match call {
-            Some(call) if records::has_host_links(&call, &links) => {
-                firewall::restore(&mut nft, &call)
-            }
+            Some(call) if links.has_all_of(&call) => firewall::restore(&mut nft, &call),
             _ => Ok(false),
         });
         match restored {
@@ -156,7 +154,7 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
 
 /// What is known about the attachments of this host.
 struct Attachments {
-    links: Vec<Link>,
+    links: HostLinks,
     records: Vec<AddRecord>,
     /// The calls for the running attachments without records.
     cached: Vec<(RulePlugin, Call)>,
@@ -170,13 +168,13 @@ impl Attachments {
         // ADD creates the link before the record, so in this order no new pod seems to have
         // vanished.
         let mut records = records::list()?;
-        let links = records::host_links()?;
+        let links = HostLinks::read()?;
         records.retain(|record| !record.has_lost_its_link(&links));
         let mut labels: HashSet<String> =
             records.iter().map(|record| record.owner.clone()).collect();
         let mut cached = Vec::new();
         for call in cached_calls(Path::new(CACHE_DIR)) {
-            if !records::has_host_links(&call, &links) {
+            if !links.has_all_of(&call) {
                 // The pod has ended without DEL.
                 continue;
             }
@@ -203,7 +201,7 @@ impl Attachments {
     }
 
     fn exists(&self, label: &str) -> bool {
-        self.labels.contains(label) || has_link(label, &self.links)
+        self.labels.contains(label) || self.links.has_attachment(label)
     }
 
     /// Fills the transaction that makes the table correct.
@@ -219,7 +217,7 @@ impl Attachments {
             // A record is skipped while ADD writes it, after DEL, and if the pod's host links are
             // gone.
             let described = record.read().and_then(|call| match call {
-                Some(call) if records::has_host_links(&call, &self.links) => {
+                Some(call) if self.links.has_all_of(&call) => {
                     self.describe(record.kind, &call, &mut contents)
                 }
                 _ => Ok(()),
@@ -252,10 +250,10 @@ impl Attachments {
 
 /// The plugin of a cached call, if it is one of ours. A standard name counts if the attachment has
 /// a link of ours.
-fn own_plugin(call: &Call, links: &[Link]) -> Option<RulePlugin> {
+fn own_plugin(call: &Call, links: &HostLinks) -> Option<RulePlugin> {
     let name = match call.conf.plugin_type.strip_prefix("heddle-") {
         Some(name) => name,
-        None if has_link(&owner_comment(call), links) => &call.conf.plugin_type,
+        None if links.has_attachment(&owner_comment(call)) => &call.conf.plugin_type,
         None => return None,
     };
     RulePlugin::ALL.into_iter().find(|kind| kind.name() == name)

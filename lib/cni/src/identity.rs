@@ -101,25 +101,41 @@ pub fn parse_label(label: &str) -> Option<(String, Attachment)> {
     Some((network.to_owned(), attachment))
 }
 
-/// Whether two labels are those of attachments of the same container. Each of them may contain
-/// hashes.
-pub fn same_container(label: &str, other: &str) -> bool {
-    match (container_part(label), container_part(other)) {
-        (Some(one), Some(two)) => one == two || hashed(one) == two || one == hashed(two),
-        _ => false,
+/// What the labels of one attachment have in common, in networks of any name, and with or without
+/// hashes. To compute it takes a hash, so many labels are compared through a set of their keys.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct AttachmentKey {
+    hashed_container: String,
+    ifname: String,
+}
+
+impl AttachmentKey {
+    /// `None` if the text is no [`label`].
+    pub fn of(label: &str) -> Option<Self> {
+        let container = label.strip_prefix("heddle/")?.split('/').nth(1)?;
+        let (_, ifname) = label.rsplit_once('/')?;
+        let hashed_container = if container.starts_with('#') {
+            container.to_owned()
+        } else {
+            hashed(container)
+        };
+        Some(Self {
+            hashed_container,
+            ifname: ifname.to_owned(),
+        })
     }
 }
 
-/// The container id in a [`label`], or its hash.
-fn container_part(label: &str) -> Option<&str> {
-    label.strip_prefix("heddle/")?.split('/').nth(1)
+/// Whether two labels are those of attachments of the same container. Each of them may contain
+/// hashes.
+pub fn same_container(label: &str, other: &str) -> bool {
+    let keys = AttachmentKey::of(label).zip(AttachmentKey::of(other));
+    keys.is_some_and(|(one, two)| one.hashed_container == two.hashed_container)
 }
 
-/// Whether two labels are those of the same attachment, in networks of any name. Each of them may
-/// contain hashes.
+/// Whether two labels have the same [`AttachmentKey`].
 pub fn same_attachment(label: &str, other: &str) -> bool {
-    let ifname = |label: &str| label.rsplit('/').next().map(str::to_owned);
-    same_container(label, other) && ifname(label) == ifname(other)
+    AttachmentKey::of(label).is_some_and(|key| Some(key) == AttachmentKey::of(other))
 }
 
 /// The short form of a network or a container id in a [`label`].

@@ -2,20 +2,21 @@
 
 use cni::{Call, Error, Result};
 use ipnetwork::IpNetwork;
-use netlink::{Link, Mac};
+use netlink::Mac;
 
 use super::conf::BridgeConf;
 use super::port;
 use crate::contents::Contents;
+use crate::host_links::HostLinks;
 use crate::interface::check::{attachment_ips, is_container_interface, previous};
 use crate::source_check::{self, PodSources};
 use crate::{mac_spoof, masquerade};
 
-/// Describes the rules of the attachment. `links` are those of the host.
+/// Describes the rules of the attachment.
 ///
 /// # Errors
 /// If the configuration or the result is invalid.
-pub fn describe(call: &Call, links: &[Link], contents: &mut Contents) -> Result<()> {
+pub fn describe(call: &Call, links: &HostLinks, contents: &mut Contents) -> Result<()> {
     let conf = BridgeConf::from_call(call)?;
     let result = previous(call)?;
     let addresses: Vec<IpNetwork> = attachment_ips(call, result).map(|ip| ip.address).collect();
@@ -40,7 +41,7 @@ pub fn describe(call: &Call, links: &[Link], contents: &mut Contents) -> Result<
             addresses: &addresses.iter().map(IpNetwork::ip).collect::<Vec<_>>(),
             exemption: &conf.exemption,
         };
-        let bridge = links.iter().find(|link| link.name == conf.bridge);
+        let bridge = links.get(&conf.bridge);
         let is_snooping = bridge
             .and_then(|link| link.bridge.as_ref())
             .is_some_and(|info| info.multicast_snooping);

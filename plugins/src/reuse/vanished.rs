@@ -7,6 +7,7 @@ use cni::{AddResult, Call, Plugin, Result};
 use crate::bandwidth::Bandwidth;
 use crate::error::Failures;
 use crate::firewall::Firewall;
+use crate::host_links::{HostLinks, has_own_veth};
 use crate::portmap::Portmap;
 use crate::records::{self, AddRecord, RulePlugin};
 use crate::shared_table::owner_comment;
@@ -33,7 +34,7 @@ impl<P: Plugin> Plugin for AfterCleanup<P> {
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {
-        if !records::has_own_veth(call) {
+        if !has_own_veth(call) {
             remove_rules(call);
         }
         self.0.add(call)
@@ -63,7 +64,7 @@ fn remove_all_except(own: &str) -> Result<()> {
         return Ok(());
     }
     // ADD creates the link before the record, so in this order no new pod seems to have vanished.
-    let links = records::host_links()?;
+    let links = HostLinks::read()?;
     let mut failures = Failures::default();
     for record in records.iter().filter(|record| record.has_vanished(&links)) {
         failures.record(remove(record));
@@ -73,7 +74,7 @@ fn remove_all_except(own: &str) -> Result<()> {
 
 fn remove(record: &AddRecord) -> Result<()> {
     // The runtime may have attached the same container again since the links were read.
-    if !record.has_vanished(&records::host_links()?) {
+    if !record.has_vanished(&HostLinks::read()?) {
         return Ok(());
     }
     let Some(mut call) = record.read()? else {
