@@ -90,7 +90,7 @@ pub fn claim_survives_an_outage_of_the_elector() -> Result {
         let status = cluster.members[2].status()?;
         let problems = status["problems"].to_string();
         ensure!(
-            status["ready"] == false && problems.contains("assigns no new pod addresses"),
+            status["ready"] == false && problems.contains("assigns no new addresses"),
             "{status:#}"
         );
         Ok(status)

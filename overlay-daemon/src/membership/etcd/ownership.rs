@@ -62,7 +62,7 @@ impl Ownership {
             Err(JsonError::Damaged(error)) => {
                 let problem = Problem::new(path.display(), format!("the file is damaged: {error}"));
                 return Err(
-                    problem.with_remedy("restore it, or remove it if this node has no pods")
+                    problem.with_remedy("restore it, or remove it if this node has no containers")
                 );
             }
             Err(JsonError::Unreadable(error)) => {

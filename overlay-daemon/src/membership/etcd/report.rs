@@ -118,7 +118,7 @@ impl EtcdDriver {
             }
             (None, Some(FailureStreak { error, .. })) if !self.ownership.is_valid() => {
                 let cause = format!(
-                    "it assigns no new pod addresses, because etcd has not confirmed its pod CIDR for too long: {error}"
+                    "it assigns no new addresses, because etcd has not confirmed its pod CIDR for too long: {error}"
                 );
                 Problem::new("this node", cause).with_remedy(error.remedy())
             }

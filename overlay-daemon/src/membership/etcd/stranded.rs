@@ -81,9 +81,9 @@ impl Stranded {
             ABOUT_ETCD,
             Severity::Error,
             format!(
-                "pods of this node are not reachable and may have duplicate addresses: {address} is in {cidr}"
+                "containers of this node are not reachable and may have duplicate addresses: {address} is in {cidr}"
             ),
-            "delete the pods that `heddle pods` lists, then create them again",
+            "delete the containers that `heddle ps` lists, then create them again",
         ))
     }
 }

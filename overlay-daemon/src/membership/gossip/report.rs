@@ -296,7 +296,7 @@ fn claim_problem(
             Some(Problem::new("this node", cause).with_remedy(remedy))
         }
         ClaimState::Fenced { reason, .. } => {
-            let cause = format!("it assigns no new pod addresses: {reason}");
+            let cause = format!("it assigns no new addresses: {reason}");
             Some(Problem::new("this node", cause))
         }
         ClaimState::Exhausted => {

@@ -56,7 +56,7 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
         "no node can join".to_owned()
     } else {
         format!(
-            "no node can join, and this one assigns no new pod addresses after at most {limit} without a majority"
+            "no node can join, and this one assigns no new addresses after at most {limit} without a majority"
         )
     };
     let restore = "start the daemon there, or run `heddle doctor` there";
