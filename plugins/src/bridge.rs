@@ -49,7 +49,7 @@ impl Plugin for Bridge {
     fn add(&self, call: &Call) -> Result<AddResult> {
         let conf = BridgeConf::from_call(call)?;
         if let Some(file) = &conf.status_file {
-            node_status::require_ready(file)?;
+            node_status::require_ready(file, call.conf.raw())?;
         }
         undo::on_failure(|undo| add(call, &conf, undo))
     }

@@ -18,6 +18,7 @@ pub fn cases() -> Vec<Case> {
         those_of_cilium_are_named,
         neighbours_and_later_routes_leave_the_node_ready,
         own_objects_do_not_hinder_other_pod_cidrs,
+        conflist_with_former_pod_cidrs_adds_no_pod,
         missing_pod_cidr_is_in_the_condition,
         later_service_of_ipvs_is_exempt_from_host_ports,
         services_work_without_br_netfilter: [Need::Program("iptables")],
@@ -147,6 +148,32 @@ fn own_objects_do_not_hinder_other_pod_cidrs() -> Result {
         .members
         .iter()
         .try_for_each(|member| publishing_pod(member, "new", 443).map(drop))
+}
+
+/// The runtime reads the conflist of the previous boot, and calls the plugin when the node is ready.
+fn conflist_with_former_pod_cidrs_adds_no_pod() -> Result {
+    let (mut cluster, server) = started_after("true")?;
+    cluster.ready()?;
+    let member = &mut cluster.members[0];
+    member.stop(true)?;
+    sh(
+        member.node.space(),
+        "cp -r /etc/cni/net.d /run/former; rm /run/heddle/cni-status",
+    )?;
+    let (name, endpoints, _) = NODES[0];
+    let mut nodes =
+        NODES.map(|(name, endpoints, number)| new_node(name, &endpoints.join(","), number));
+    nodes[0] = new_node(name, &endpoints.join(","), 9);
+    server.update_nodes(nodes.into());
+    member.start()?;
+    member.wait_ready(2)?;
+
+    let pod = member.node.pod("early")?;
+    let mut add = pod.cnitool("add", "heddle");
+    let refusal = add.env("NETCONFPATH", "/run/former").ok().err();
+    let refusal = format!("{:#}", refusal.context("the pod has a former address")?);
+    ensure!(refusal.contains("no longer owns"), "{refusal}");
+    expect_connected_pods(&cluster)
 }
 
 fn missing_pod_cidr_is_in_the_condition() -> Result {

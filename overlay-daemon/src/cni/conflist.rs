@@ -150,16 +150,18 @@ impl Conflist {
                 return Ok(());
             }
         }
-        if replaces(pod_cidrs, &old) {
+        if old.iter().any(|old| replaces(pod_cidrs, *old)) {
             bridge::delete(&self.bridge, &old, pod_cidrs)?;
         }
         Ok(())
     }
 
-    /// Whether one of these pod CIDRs replaces one of the file. Running pods are not affected by a
-    /// family that is added or removed.
-    pub(super) fn has_other_cidrs(&self, pod_cidrs: &[IpNetwork]) -> bool {
-        replaces(pod_cidrs, &self.cidrs_of(&self.stored()))
+    /// The pod CIDRs of the file that these replace. Running pods are not affected by a family that
+    /// is added or removed.
+    pub(super) fn replaced_cidrs(&self, pod_cidrs: &[IpNetwork]) -> Vec<IpNetwork> {
+        let mut old = self.cidrs_of(&self.stored());
+        old.retain(|old| replaces(pod_cidrs, *old));
+        old
     }
 
     /// The content of the file; `null` if it is missing or unusable.
@@ -347,9 +349,8 @@ impl Conflist {
     }
 }
 
-fn replaces(new: &[IpNetwork], old: &[IpNetwork]) -> bool {
-    old.iter()
-        .any(|old| same_family(new, *old).is_some_and(|new| new != *old))
+fn replaces(new: &[IpNetwork], old: IpNetwork) -> bool {
+    same_family(new, old).is_some_and(|new| new != old)
 }
 
 /// The content of a conflist; `None` if the file is missing, or as useless to a runtime as a

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use cni::files::{self, Durability};
+use ipnetwork::IpNetwork;
 use node_api::Problem;
 use node_api::config::Config;
 use serde_json::json;
@@ -17,6 +18,14 @@ use crate::core::health::Verdict;
 /// The error codes of STATUS in the CNI specification.
 const PLUGIN_NOT_AVAILABLE: u32 = 50;
 const LIMITED_CONNECTIVITY: u32 = 51;
+
+#[derive(Debug, PartialEq)]
+pub struct NodeStatus {
+    pub verdict: Verdict,
+    /// The plugin refuses an ADD with one of these pod CIDRs. A runtime can read the conflist
+    /// before the daemon replaces it, and call the plugin after the node has become ready.
+    pub former_cidrs: Vec<IpNetwork>,
+}
 
 /// The status file. It is below `/run`, so that it survives a restart of the daemon, but not a
 /// reboot.
@@ -35,8 +44,9 @@ impl StatusFile {
     /// Writes the response that the CNI specification defines (section STATUS): code 50 if no pod
     /// can be added, 51 if existing pods have limited connectivity, an empty object otherwise. An
     /// unknown verdict keeps the old response.
-    pub fn write(&self, verdict: &Verdict) -> Result<(), Problem> {
-        let response = match verdict {
+    pub fn write(&self, status: &NodeStatus) -> Result<(), Problem> {
+        let verdict = &status.verdict;
+        let mut response = match verdict {
             Verdict::Unknown => return Ok(()),
             Verdict::Ok => json!({}),
             Verdict::Failing(Condition { impact, problem }) => {
@@ -48,6 +58,9 @@ impl StatusFile {
                 json!({"code": code, "msg": problem.to_string()})
             }
         };
+        if !status.former_cidrs.is_empty() {
+            response["formerCIDRs"] = json!(status.former_cidrs);
+        }
         // Readable by runtimes of other users.
         let response = response.to_string();
         let written = files::replace(&self.0, response.as_bytes(), 0o644, Durability::None);

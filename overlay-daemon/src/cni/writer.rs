@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::conflist::Conflist;
-use super::status_file::StatusFile;
+use super::status_file::{NodeStatus, StatusFile};
 use crate::core::conditions::{Condition, Impact};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
@@ -75,8 +75,10 @@ struct FileWriter {
     health: watch::Receiver<Health>,
     conflist: Conflist,
     status_file: StatusFile,
-    /// The verdict in the status file, or why it cannot be written.
-    written: Result<Verdict, Problem>,
+    /// The pod CIDRs that the last change of the conflist has replaced.
+    former_cidrs: Vec<IpNetwork>,
+    /// The content of the status file, or why it cannot be written.
+    written: Result<NodeStatus, Problem>,
 }
 
 impl FileWriter {
@@ -88,7 +90,11 @@ impl FileWriter {
             state,
             conflist: Conflist::new(config),
             status_file: StatusFile::new(config),
-            written: Ok(Verdict::Unknown),
+            former_cidrs: Vec::new(),
+            written: Ok(NodeStatus {
+                verdict: Verdict::Unknown,
+                former_cidrs: Vec::new(),
+            }),
         }
     }
 
@@ -149,7 +155,7 @@ impl FileWriter {
     }
 
     /// Writes or keeps the conflist. Returns its path, or why no pod can start with it.
-    async fn update_conflist(&self, inputs: &ConflistInputs) -> Result<String, Problem> {
+    async fn update_conflist(&mut self, inputs: &ConflistInputs) -> Result<String, Problem> {
         let path = self.conflist.path().display().to_string();
         let cidrs = inputs.cidrs.clone();
         self.conflist.reveal()?;
@@ -171,15 +177,17 @@ impl FileWriter {
         }
         match inputs.mtu {
             Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {
+                let replaced = self.conflist.replaced_cidrs(&cidrs);
                 let conflist = self.conflist.clone();
                 spawn_blocking(move || conflist.write(&cidrs, mtu))
                     .await
                     .map_err(|panic| Problem::new("conflist", panic))??;
+                self.former_cidrs = replaced;
                 self.record_written_conflist();
             }
             // With the file of a former CIDR, a pod would get an address that this node no longer
             // owns.
-            None if !self.conflist.exists() || self.conflist.has_other_cidrs(&cidrs) => {
+            None if !self.conflist.exists() || !self.conflist.replaced_cidrs(&cidrs).is_empty() => {
                 return missing("not written yet: the kernel state is incomplete");
             }
             // An existing conflist stays: running pods are not affected, and the runtime needs it
@@ -200,10 +208,14 @@ impl FileWriter {
                 problem: fenced_problem(),
             });
         }
-        if self.written.as_ref() == Ok(&verdict) && self.status_file.path().is_file() {
+        let status = NodeStatus {
+            verdict,
+            former_cidrs: self.former_cidrs.clone(),
+        };
+        if self.written.as_ref() == Ok(&status) && self.status_file.path().is_file() {
             return;
         }
-        let written = self.status_file.write(&verdict).map(|()| verdict);
+        let written = self.status_file.write(&status).map(|()| status);
         if written.as_ref().err() != self.written.as_ref().err() {
             self.record_write_problem(written.as_ref().err());
         }

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use cni::{Code, Error, Result, files};
 use serde::Deserialize;
+use serde_json::Value;
 
 /// The content of the file: an error as in a reply to STATUS; code 0 means no error.
 #[derive(Debug, Default, Deserialize)]
@@ -16,6 +17,9 @@ use serde::Deserialize;
 struct NodeStatus {
     code: u32,
     msg: String,
+    /// The subnets that the daemon has replaced in its conflist.
+    #[serde(rename = "formerCIDRs")]
+    former_cidrs: Vec<Value>,
 }
 
 /// Returns the error in the file, for STATUS.
@@ -23,6 +27,39 @@ struct NodeStatus {
 /// # Errors
 /// Code 50 if the file does not exist; otherwise the code in the file, which is 50 or 51.
 pub fn status(file: &Path) -> Result<()> {
+    let status = read(file)?;
+    match status.code {
+        0 => Ok(()),
+        code => Err(Error::new(Code::from(code), status.msg)),
+    }
+}
+
+/// Rejects an ADD while the node cannot serve pods. After a boot, the configuration file from the
+/// previous boot exists before the network works, and may contain node CIDRs that another node owns
+/// by now. The runtime may have read `conf`, the plugin's configuration, from that file.
+///
+/// # Errors
+/// Code 11, so that the runtime tries again, if [`status`] returns code 50 or `conf` is outdated.
+pub fn require_ready(file: &Path, conf: &Value) -> Result<()> {
+    let later = |message: String| Error::new(Code::TryAgainLater, message);
+    let status = read(file).map_err(|error| later(error.msg))?;
+    // Code 51 means limited connectivity, with which a pod can still start.
+    if Code::from(status.code) == Code::NotAvailable {
+        return Err(later(status.msg));
+    }
+    let sets = conf["ipam"]["ranges"].as_array().into_iter().flatten();
+    let mut subnets = sets.map(|set| &set[0]["subnet"]);
+    match subnets.find(|subnet| status.former_cidrs.contains(subnet)) {
+        Some(subnet) => Err(later(format!(
+            "this node no longer owns the \"subnet\" {subnet}: start the container again, so that its runtime reads the current conflist"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// # Errors
+/// Code 50 if the file is missing or unusable.
+fn read(file: &Path) -> Result<NodeStatus> {
     let path = file.display();
     let text = files::read(file).map_err(|error| match error.kind() {
         ErrorKind::NotFound => Error::new(
@@ -34,30 +71,10 @@ pub fn status(file: &Path) -> Result<()> {
             format!("\"statusFile\": cannot read {path}: {error}"),
         ),
     })?;
-    let status: NodeStatus = serde_json::from_slice(&text).map_err(|error| {
+    serde_json::from_slice(&text).map_err(|error| {
         Error::new(
             Code::NotAvailable,
             format!("\"statusFile\": {path} was not written by the heddle daemon: {error}"),
         )
-    })?;
-    match status.code {
-        0 => Ok(()),
-        code => Err(Error::new(Code::from(code), status.msg)),
-    }
-}
-
-/// Rejects an ADD while the node cannot serve pods. After a boot, the configuration file from the
-/// previous boot exists before the network works, and may contain node CIDRs that another node owns
-/// by now.
-///
-/// # Errors
-/// Code 11, so that the runtime tries again, if [`status`] returns code 50.
-pub fn require_ready(file: &Path) -> Result<()> {
-    match status(file) {
-        Err(error) if error.code == Code::NotAvailable => {
-            Err(Error::new(Code::TryAgainLater, error.msg))
-        }
-        // Code 51 means limited connectivity, with which a pod can still start.
-        _ => Ok(()),
-    }
+    })
 }
