@@ -51,7 +51,9 @@ pub fn uninstall(
     kubectl.run("delete daemonset web")?;
     Kubectl::retry(TIMEOUT, "removal of the pods", || {
         for worker in &cluster.kubernetes.workers {
-            let veths = inspect::ip(worker.node().space(), "link show type veth master cbr0")?;
+            // A job repeats its attempt, and so may have removed the bridge already.
+            let mut veths = inspect::ip(worker.node().space(), "link show type veth")?;
+            veths.retain(|link| link["master"] == "cbr0");
             ensure!(
                 veths.is_empty(),
                 "{} pods remain on {}",
