@@ -189,7 +189,7 @@ fn distinct_flows() -> Result<Row> {
         coverage["lost"]
     );
     pair.stop()?;
-    Ok(Row::new("flows.memory", what, "MB", growth))
+    Ok(Row::new("flows.memory", what, "MiB", growth))
 }
 
 fn listing(member: &Member, port: u16) -> Result<Value> {

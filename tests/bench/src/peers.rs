@@ -63,7 +63,7 @@ pub fn run() -> Result<Findings> {
         findings.rows.push(Row::new(
             format!("peers.memory.{size}"),
             what("the daemon's memory"),
-            "MB",
+            "MiB",
             memory,
         ));
         if size == IDLE {

@@ -46,7 +46,7 @@ pub fn run() -> Result<Findings> {
             pods / PODS_PER_POLICY
         );
         let memory = pair.members[1].memory()?;
-        let row = Row::new(format!("policy.memory.{pods}"), what, "MB", memory);
+        let row = Row::new(format!("policy.memory.{pods}"), what, "MiB", memory);
         findings.rows.push(row.floor(plain.members[1].memory()?));
     }
     let rows = revocation::run(largest, "policy.revocation", "among 10000 pods")?;
@@ -55,7 +55,7 @@ pub fn run() -> Result<Findings> {
     for (pair, pods) in pairs.into_iter().zip(SIZES) {
         let what = format!("{pods} pods: the kernel's memory for the rules");
         let id = format!("policy.kernel_memory.{pods}");
-        let row = Row::new(id, what, "MB", pair.delete_rules()?);
+        let row = Row::new(id, what, "MiB", pair.delete_rules()?);
         // The rules for the smallest cluster need less than the machine's memory varies.
         if pods != SIZES[0] {
             findings.rows.push(row);

@@ -187,7 +187,12 @@ fn from_api_server(programs: &Both<Vec<u8>>, size: u16) -> Result<Vec<Row>> {
     )];
     thread::sleep(SETTLING);
     let memory = [members[0].memory()?, members[1].memory()?];
-    rows.push(row(id("memory"), what("the daemon's memory"), "MB", memory));
+    rows.push(row(
+        id("memory"),
+        what("the daemon's memory"),
+        "MiB",
+        memory,
+    ));
     if size == IDLE {
         let idle = [
             Idle::of(members[0].running()?)?,
@@ -240,7 +245,7 @@ fn with_policies(programs: &Both<Vec<u8>>) -> Result<Vec<Row>> {
     let mut rows = vec![row(
         "policy.memory".into(),
         what("the daemon's memory"),
-        "MB",
+        "MiB",
         memory,
     )];
     rows.extend(percentiles(

@@ -167,7 +167,7 @@ fn rows(findings: &mut Findings, size: u16, ours: &Figures, theirs: Option<&(&st
         &|of| Some(millis(of.empty)),
     );
     add(
-        row("memory", "the daemon's memory", "MB", ours.memory),
+        row("memory", "the daemon's memory", "MiB", ours.memory),
         &|of| Some(of.memory),
     );
     if let Some(idle) = &ours.idle {

@@ -112,7 +112,7 @@ fn measure(server: &mut ApiServer, mut member: Member, pods: usize) -> Result<Ve
         "ms",
         member.running()?.work()?.cpu.as_secs_f64() * 1e3,
     ));
-    figures.push(("memory", "resident memory", "MB", member.memory()?));
+    figures.push(("memory", "resident memory", "MiB", member.memory()?));
 
     progress("api_load: new pods");
     thread::sleep(SETTLING);

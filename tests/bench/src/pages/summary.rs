@@ -13,7 +13,6 @@ const ABOUT_GAPS: &str = "## Where is Heddle behind?
 The largest gap to another program in each part of the benchmark, if it exceeds 5 %. The
 [complete list](details.md) also has the smaller ones and the 99th percentiles, which vary between runs.
 ";
-const MB_PER_MIB: f64 = 1.048_576;
 const NOT_MEASURED: &str = "not measured";
 
 /// Each question with its answers: the id of a row, and a description.
@@ -164,7 +163,6 @@ fn with_unit(value: f64, unit: &str) -> String {
             format!("{} million instructions", figure(value / 1e3))
         }
         KILO_INSTRUCTIONS => format!("{} thousand instructions", figure(value)),
-        "MiB" => format!("{} MB", figure(value * MB_PER_MIB)),
         "count" => figure(value),
         _ => format!("{} {unit}", figure(value)),
     }

@@ -111,7 +111,7 @@ impl Pair {
     }
 
     /// Stops the daemons, deletes the rules of the second node, and returns how much memory the
-    /// kernel needed for them, in MB.
+    /// kernel needed for them, in MiB.
     pub fn delete_rules(mut self) -> Result<f64> {
         self.stop()?;
         let before = kernel_memory()?;
@@ -240,7 +240,7 @@ pub fn set_address(pod: &mut Value, address: IpAddr) {
     pod["status"] = json!({"phase": "Running", "podIPs": [{"ip": address}]});
 }
 
-/// The memory that the kernel has allocated for its objects, in MB.
+/// The memory that the kernel has allocated for its objects, in MiB.
 fn kernel_memory() -> Result<f64> {
     let text = fs::read_to_string("/proc/meminfo")?;
     let sizes = text.lines().filter_map(|line| {
