@@ -10,7 +10,7 @@ export PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
 # The last release, from which the tests upgrade and with which the benchmark compares.
-PREVIOUS := 0b3aa207
+PREVIOUS := b69c4c3d
 # The checks of the machine come before the builds. Cargo itself uses all processors.
 .NOTPARALLEL:
 

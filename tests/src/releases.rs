@@ -7,7 +7,9 @@ use anyhow::ensure;
 use crate::{Result, find};
 
 /// The last release.
-pub const PREVIOUS: &str = "0b3aa207";
+pub const PREVIOUS: &str = "b69c4c3d";
+/// 0.3.0, the last release that lets Docker create `docker_gwbridge`.
+pub const V0_3: &str = "0b3aa207";
 /// 0.2.0, the last release whose plugins save no records.
 pub const V0_2: &str = "4c1992c0";
 /// The last release without networks and relays.

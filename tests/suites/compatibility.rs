@@ -28,6 +28,7 @@ use lab::{Case, Need, cases, docker, nat, releases};
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
 const BIRD: [Need; 1] = [Need::Program("bird")];
 const PREVIOUS: Need = Need::Release(releases::PREVIOUS);
+const V0_3: Need = Need::Release(releases::V0_3);
 const V0_2: Need = Need::Release(releases::V0_2);
 const OLDER: Need = Need::Release(releases::OLDER);
 const OLDEST: Need = Need::Release(releases::OLDEST);
@@ -80,6 +81,8 @@ pub fn cases() -> Vec<Case> {
         upgrade::cluster_is_upgraded_and_returns_without_loss: [PREVIOUS],
         upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER],
         upgrade::plugins_check_and_delete_each_others_pods: [PREVIOUS, Need::Program("nft")],
+        upgrade::v0_3_cluster_is_upgraded_and_returns_without_loss: [V0_3],
+        upgrade::v0_3_plugins_check_and_delete_each_others_pods: [V0_3, Need::Program("nft")],
         upgrade::v0_2_cluster_is_upgraded_and_returns_without_loss: [V0_2],
         upgrade::v0_2_plugins_check_and_delete_each_others_pods: [V0_2, Need::Program("nft")],
         upgrade::older_cluster_is_upgraded_and_returns_without_loss: [OLDER],

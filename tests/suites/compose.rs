@@ -10,7 +10,7 @@ mod site;
 mod upgrade;
 
 use lab::docker::{self, Release};
-use lab::releases::{PREVIOUS, V0_2};
+use lab::releases::{PREVIOUS, V0_2, V0_3};
 use lab::{Case, Need, cases, overlay};
 
 pub fn cases() -> Vec<Case> {
@@ -28,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         inside::ipvlan_is_served_as_beside_the_bridge: [Need::Link("ipvlan")],
         inside::container_of_an_overlay_gets_its_gateway_back,
         upgrade::previous_containers_keep_their_connections: [Need::Release(PREVIOUS)],
+        upgrade::v0_3_containers_keep_their_connections: [Need::Release(V0_3)],
         upgrade::v0_2_containers_keep_their_connections: [Need::Release(V0_2)],
         upgrade::restored_container_with_three_networks_restarts,
         programs::nginx_keeps_its_upstreams_on_other_hosts: [Need::Program("nginx")],

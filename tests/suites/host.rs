@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use anyhow::Context;
 use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed, gossip_config};
-use lab::releases::{PREVIOUS, V0_2};
+use lab::releases::{PREVIOUS, V0_2, V0_3};
 use lab::{Case, Need, Result, cases, resolved};
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ pub fn cases() -> Vec<Case> {
         access::outsiders_reach_only_published_ports,
         access::boundary_holds_without_masquerading,
         access::listed_networks_and_routers_reach_containers,
-        access::upgrade_keeps_the_connections_of_the_lan: [Need::Release(PREVIOUS)],
+        access::upgrade_keeps_the_connections_of_the_lan: [Need::Release(V0_3)],
         access::advice_opens_no_published_port,
         access::new_cluster_gets_the_setting_unless_a_port_is_taken,
         blockades::join_fails_until_the_printed_rules_are_added,

@@ -5,7 +5,7 @@ use lab::docker::IMAGE;
 use lab::inspect::sh;
 use lab::overlay::PROGRAM;
 use lab::probe::{TcpEcho, echo_byte, open_echo};
-use lab::releases::{PREVIOUS, V0_2};
+use lab::releases::{PREVIOUS, V0_2, V0_3};
 use lab::{Result, wait};
 use nix::sys::signal::Signal;
 
@@ -15,6 +15,10 @@ use crate::docker::networks::CREATE;
 
 pub fn previous_containers_keep_their_connections() -> Result {
     expect_kept_connections(PREVIOUS)
+}
+
+pub fn v0_3_containers_keep_their_connections() -> Result {
+    expect_kept_connections(V0_3)
 }
 
 pub fn v0_2_containers_keep_their_connections() -> Result {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Internet, Placed};
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, echo_byte, exchange, open_echo, ping};
-use lab::releases::PREVIOUS;
+use lab::releases::V0_3;
 use lab::{Result, Space, wait};
 
 use super::blockades::findings;
@@ -97,7 +97,7 @@ pub fn listed_networks_and_routers_reach_containers() -> Result {
 pub fn upgrade_keeps_the_connections_of_the_lan() -> Result {
     let mut cluster = single_node("")?;
     sh(cluster.members[0].node.space(), "iptables -P FORWARD DROP")?;
-    Programs::of_release(PREVIOUS)?.install(&cluster.members[0])?;
+    Programs::of_release(V0_3)?.install(&cluster.members[0])?;
     start(&mut cluster)?;
     let (web, _server) = routed_server(&cluster)?;
     let (lan, target) = (
