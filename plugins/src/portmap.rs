@@ -15,6 +15,7 @@ mod conntrack;
 mod description;
 mod ipvs;
 mod localhost;
+mod order;
 mod plan;
 mod reference;
 mod remove;

@@ -31,6 +31,8 @@ pub fn cases() -> Vec<Case> {
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
         services::translated_ones_come_first,
+        services::those_of_iptables_come_first: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
+        services::rule_of_a_runtime_comes_last,
         services::address_of_kube_ipvs0_is_exempt,
         services::those_of_ipvs_come_first: lab::ipvs::NEEDS,
         vanished::next_owner_of_the_address_inherits_nothing,

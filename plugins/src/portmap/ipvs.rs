@@ -13,12 +13,12 @@ use base::{IpFamily, Protocol};
 use cni::{Result, files};
 use netlink::nft::{Element, Handle, Key};
 
-use super::table::{self, IPVS_SERVICES, Order, PORT_MAPS, PREROUTING};
+use super::order::{IPVS_LINK, Order};
+use super::table::{self, IPVS_SERVICES, PORT_MAPS, PREROUTING};
 use crate::error::{io_error, kernel};
 use crate::rules;
 use crate::shared_table::TABLE;
 
-const LINK: &str = "kube-ipvs0";
 const IPVS_TABLE: &str = "/proc/thread-self/net/ip_vs";
 
 /// The number of a protocol, and a port.
@@ -80,7 +80,7 @@ fn update_sets(nft: &mut Handle, addresses: &[IpAddr]) -> Result<()> {
 
 fn service_addresses() -> netlink::Result<Vec<IpAddr>> {
     let mut host = netlink::Handle::new()?;
-    let Some(link) = host.link(LINK)? else {
+    let Some(link) = host.link(IPVS_LINK)? else {
         return Ok(Vec::new());
     };
     let addresses = host.addresses(Some(link.index))?;

@@ -10,7 +10,8 @@ use netlink::nft::{Expr, Op};
 use netlink::{Handle, Link};
 
 use super::conf::{Mapping, PortmapConf, mappings};
-use super::table::{self, Location, Order, PortMaps};
+use super::order::Order;
+use super::table::{self, Location, PortMaps};
 use crate::error::kernel;
 use crate::interface::check::attachment_ips;
 use crate::rules;
@@ -108,7 +109,7 @@ impl Plan {
             policies,
             mark_bit: conf.snat.then_some(conf.mark_bit),
             localhost_link,
-            order: order(call).map_err(kernel)?,
+            order: Order::choose(call).map_err(kernel)?,
         }))
     }
 
@@ -117,15 +118,6 @@ impl Plan {
         let mut policies = self.policies.iter();
         policies.find(|policy| policy.family == maps.service.family)
     }
-}
-
-/// Docker publishes the ports of our driver's containers through `docker_gwbridge`.
-fn order(call: &Call) -> netlink::Result<Order> {
-    let is_of_kubernetes = call.args.value("K8S_POD_UID").is_some();
-    if !is_of_kubernetes && Handle::new()?.link("docker_gwbridge")?.is_some() {
-        return Ok(Order::BeforeDocker);
-    }
-    Ok(Order::Last)
 }
 
 /// Fails with code 7 if a mapping has a host port that the node itself uses.

@@ -6,6 +6,7 @@
 use cni::{Attachment, Call, Result};
 use netlink::nft::{Handle, RuleHandle, Table};
 
+use super::order::is_for_kubernetes;
 use crate::error::Failures;
 use crate::reference;
 
@@ -16,11 +17,18 @@ const CHAIN_DIGITS: usize = 21;
 /// The chains of the table `cni_hostport` that contain rules of containers.
 const HOSTPORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
-/// Removes the mappings of the attachment's container in this network.
-/// It is not an error if there are no mappings.
+/// Removes the mappings of the attachment's container in this network, or in all networks if it
+/// [ends](ends_pod). It is not an error if there are no mappings.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let chain = chain_name(&call.conf.name, &call.attachment);
-    let is_own = |rule: &RuleHandle| rule.jump.as_ref() == Some(&chain);
+    let id_comment = format!("\" id: \"{}\"", call.attachment.container_id);
+    let is_own = |rule: &RuleHandle| {
+        let has_id = rule
+            .comment
+            .as_ref()
+            .is_some_and(|comment| comment.ends_with(&id_comment));
+        rule.jump.as_ref() == Some(&chain) || (has_id && ends_pod(call))
+    };
     let mut failures = Failures::default();
     for table in reference::tables("nat") {
         failures.record(reference::delete_rules_and_chains(
@@ -59,18 +67,24 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
+/// Whether this DEL ends a Kubernetes pod. containerd sends it to the current network, even if a
+/// former one attached the pod. After any other DEL, the container may live on in other networks.
+fn ends_pod(call: &Call) -> bool {
+    is_for_kubernetes(call) && call.attachment.ifname == "eth0"
+}
+
 fn chain_name(network: &str, attachment: &Attachment) -> String {
     reference::object_name(CHAIN_PREFIX, CHAIN_DIGITS, network, attachment)
 }
 
 /// Removes the rules with the container's id. If the runtime passes `prevResult`, only those with
-/// an address from it: the container can have mappings in other networks.
+/// an address from it: a container that lives on can have mappings in other networks.
 fn remove_hostport_rules(nft: &mut Handle, table: Table, call: &Call) -> Result<()> {
     let addresses = reference::pod_addresses(call);
     let is_own = |rule: &RuleHandle| {
         let has_address = |address| rule.values.contains(address);
         rule.comment.as_ref() == Some(&call.attachment.container_id)
-            && (addresses.is_empty() || addresses.iter().any(has_address))
+            && (ends_pod(call) || addresses.is_empty() || addresses.iter().any(has_address))
     };
     reference::delete_rules(nft, table, &HOSTPORT_CHAINS, is_own)
 }

@@ -21,6 +21,7 @@ use base::IpFamily;
 use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
 
 use super::conf::DEFAULT_MARK_BIT;
+use super::order::Order;
 use crate::shared_table::TablePart;
 use crate::subnet::LOOPBACK_V4;
 
@@ -42,25 +43,6 @@ const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
 /// Sets of the addresses and ports that IPVS serves, for IPv4 and IPv6: see [`super::ipvs`].
 pub const IPVS_SERVICES: [&str; 2] = ["hostport_services4", "hostport_services6"];
-
-/// Whether the mappings precede the NAT rules of other programs. Of chains with equal priority, the
-/// newer one would win.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// Docker has rules for the ports of our driver's containers, which lead to an unplugged link.
-    BeforeDocker,
-    /// As with the reference plugin, kube-proxy's Services come first.
-    Last,
-}
-
-impl Order {
-    fn of(self, hook: Hook) -> Hook {
-        match self {
-            Self::BeforeDocker => hook.shifted(-1),
-            Self::Last => hook.shifted(1),
-        }
-    }
-}
 
 /// The maps for the host ports of one address family, either on all addresses of the host or on a
 /// given one.

@@ -34,6 +34,33 @@ pub fn translated_ones_come_first() -> Result {
     Ok(())
 }
 
+pub fn those_of_iptables_come_first() -> Result {
+    for iptables in ["iptables-nft", "iptables-legacy"] {
+        let chain = Chain::new()?;
+        let (pod, backend) = (chain.attach("pod")?, chain.attach("backend")?);
+        let _servers = serve(&backend, 8443)?;
+        sh(chain.node.space(), &format!(
+            "{iptables} -t nat -N KUBE-SERVICES; {iptables} -t nat -A PREROUTING -j KUBE-SERVICES
+                 {iptables} -t nat -A KUBE-SERVICES -p tcp --dport 443 -j DNAT --to {}:8443", backend.address(0)?))?;
+        chain.add(&portmap(&[(443, 80, "tcp", "")], json!({})), &pod)?;
+        source_seen(chain.world.space(), socket_address("192.0.2.1", 443)?)?;
+    }
+    Ok(())
+}
+
+/// podman and Docker publish the same port through another interface of the container.
+pub fn rule_of_a_runtime_comes_last() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let _servers = serve(&pod, 80)?;
+    sh(
+        chain.node.space(),
+        "nft 'table ip netavark { chain c { type nat hook prerouting priority -100; tcp dport 443 dnat to 10.89.0.2; }; }'",
+    )?;
+    chain.add(&portmap(&[(443, 80, "tcp", "")], json!({})), &pod)?;
+    source_seen(chain.world.space(), socket_address("192.0.2.1", 443)?).map(drop)
+}
+
 /// Only the pod with the host port listens.
 pub fn address_of_kube_ipvs0_is_exempt() -> Result {
     let chain = Chain::new()?;

@@ -1,0 +1,75 @@
+//! The place of the host ports among the NAT rules of other programs.
+
+use base::IpFamily;
+use cni::Call;
+use foreign_rules::LegacyTable;
+use netlink::nft::{self, Hook};
+
+use crate::reference;
+
+/// The link that has the addresses of Services in kube-proxy's mode `ipvs`.
+pub const IPVS_LINK: &str = "kube-ipvs0";
+const SERVICES_CHAIN: &str = "KUBE-SERVICES";
+
+/// One order applies to all mappings of the host. Neither has the standard priority, at which the
+/// newer chain would win.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Docker and podman have their own rules for a container's ports. Those lead to an unplugged
+    /// link, or to another interface than the one that carries the replies.
+    First,
+    /// As with the reference plugin, kube-proxy's Services take precedence.
+    Last,
+}
+
+impl Order {
+    pub fn choose(call: &Call) -> netlink::Result<Self> {
+        if is_for_kubernetes(call) {
+            return Ok(Self::Last);
+        }
+        let mut host = netlink::Handle::new()?;
+        // Behind Docker's rules, no port of our driver's containers would answer.
+        if host.link("docker_gwbridge")?.is_some() {
+            return Ok(Self::First);
+        }
+        // A container of another runtime must not move the pods' ports ahead of the Services.
+        if host.link(IPVS_LINK)?.is_some() || has_kube_proxy_rules()? {
+            return Ok(Self::Last);
+        }
+        Ok(Self::First)
+    }
+
+    pub fn of(self, hook: Hook) -> Hook {
+        match self {
+            Self::First => hook.shifted(-1),
+            Self::Last => hook.shifted(1),
+        }
+    }
+}
+
+/// Whether the call is for a Kubernetes pod. cri-dockerd passes no UID, and podman passes
+/// `K8S_POD_NAME` too.
+pub fn is_for_kubernetes(call: &Call) -> bool {
+    ["K8S_POD_UID", "K8S_POD_NAMESPACE"]
+        .iter()
+        .any(|key| call.args.value(key).is_some())
+}
+
+fn has_kube_proxy_rules() -> netlink::Result<bool> {
+    let mut nft = nft::Handle::new()?;
+    for table in reference::tables("nat") {
+        if nft.chain(table, SERVICES_CHAIN)?.is_some() {
+            return Ok(true);
+        }
+    }
+    for table in reference::tables("kube-proxy") {
+        if nft.has_table(table)? {
+            return Ok(true);
+        }
+    }
+    // A user namespace can hide iptables-legacy, which is no reason to refuse a container.
+    Ok(IpFamily::ALL
+        .into_iter()
+        .filter_map(|family| LegacyTable::read(family, "nat").ok().flatten())
+        .any(|table| table.chain_length(SERVICES_CHAIN).is_some()))
+}
