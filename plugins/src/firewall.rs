@@ -56,6 +56,11 @@ impl Plugin for Firewall {
     fn check(&self, call: &Call) -> Result<()> {
         let previous = call.require_prev_result()?;
         let conf = FirewallConf::of(call)?;
+        // A pod that is older than this entry of the conflist has no rules. A missing ingress
+        // policy is still reported, since the operator relies on its protection.
+        if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
+            return Ok(());
+        }
         let addresses = addresses(call, previous);
         let mut nft = rules::open()?;
         forward::check(&mut nft, call, &conf, &addresses)?;

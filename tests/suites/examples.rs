@@ -4,7 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
-use lab::chain::world;
+use lab::chain::{drop_forwarded_packets, world};
 use lab::inspect::{ip, sh};
 use lab::probe::{TcpEcho, exchange, ping};
 use lab::{Case, Need, Node, Plugins, Pod, Result, Snapshot, find, shipped};
@@ -176,6 +176,8 @@ fn address(result: &Value, index: usize, key: &str) -> Result<IpAddr> {
 /// outside host.
 fn pods_are_routed(file: &str, families: usize) -> Result {
     let testbed = Testbed::new(file)?;
+    // As Docker does.
+    drop_forwarded_packets(testbed.node.space())?;
     testbed.test_lifecycle(&testbed.pods, |results| {
         let [a, b] = &testbed.pods;
         for (index, outside) in ["192.0.2.2", "2001:db8::2"][..families].iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Keys that a network's configuration has gained since ADD of an attachment.
+//! Keys and plugins that a network's configuration has gained since ADD of an attachment.
 //!
 //! The specification requires CHECK to have the configuration of ADD (section 3, "Checking an
 //! attachment"), but runtimes pass the current one, to which an upgrade may have added keys. CHECK
@@ -10,8 +10,8 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
-use crate::runtime::cache;
-use crate::{Attachment, go_json};
+use crate::runtime::{CACHE_DIR, cache};
+use crate::{Attachment, Call, go_json};
 
 /// Keys that the runtime adds to a plugin's configuration.
 const RUNTIME_KEYS: [&str; 5] = ["args", "cniVersion", "name", "prevResult", "runtimeConfig"];
@@ -28,6 +28,21 @@ pub fn gained_keys(
         Some(list) => missing_in(&list, plugin),
         None => Vec::new(),
     }
+}
+
+/// Whether the network had no plugin with this standard name, with or without our prefix, when the
+/// call's attachment was added.
+pub fn is_gained_plugin(call: &Call, name: &str) -> bool {
+    let Some(list) = cache::configuration(CACHE_DIR.as_ref(), &call.conf.name, &call.attachment)
+    else {
+        return false;
+    };
+    list["plugins"].as_array().is_some_and(|plugins| {
+        plugins
+            .iter()
+            .filter_map(|plugin| plugin["type"].as_str())
+            .all(|listed| listed.trim_start_matches("heddle-") != name)
+    })
 }
 
 /// The keys of `plugin` that no plugin of the same type has in `list`, the configuration of ADD.
