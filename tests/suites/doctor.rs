@@ -7,6 +7,7 @@ mod diagnosis;
 mod first_steps;
 mod host_settings;
 mod neighbours;
+mod other_rules;
 
 use std::fs;
 
@@ -39,6 +40,10 @@ pub fn cases() -> Vec<Case> {
         host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
         host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
         neighbours::virtual_machines_and_moved_default_routes_are_healthy: [Need::Link("macvtap"), Need::Program("tc")],
+        other_rules::forward_policy_is_found_without_a_daemon,
+        other_rules::remedy_frees_a_captured_host_port: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
+        other_rules::only_the_end_of_a_pod_removes_its_former_host_port: [Need::Program("iptables-nft")],
+        other_rules::container_with_two_name_servers_is_reported,
         gc_removes_remains_of_deleted_pods,
         gc_keeps_running_pods,
         source_validation_is_shown,

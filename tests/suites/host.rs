@@ -50,7 +50,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 /// A cluster of one node, at 192.0.1.11, whose daemon is not started.
-fn single_node(config: &str) -> Result<Cluster> {
+pub fn single_node(config: &str) -> Result<Cluster> {
     let mut cluster = Cluster::new(&format!("membership = \"static\"\n{config}"))?;
     cluster.members.truncate(1);
     cluster.write_nodes(&NODES[..1])?;
@@ -64,7 +64,7 @@ fn single_node_with_names() -> Result<Cluster> {
     Ok(cluster)
 }
 
-fn start(cluster: &mut Cluster) -> Result {
+pub fn start(cluster: &mut Cluster) -> Result {
     cluster.start()?;
     cluster.ready()
 }

@@ -13,9 +13,11 @@ mod context;
 mod daemon;
 mod drops;
 mod encryption;
+mod forward_policy;
 mod forwarding;
 mod heartbeats;
 mod host;
+mod host_ports;
 mod kernel;
 mod kube_proxy;
 mod leases;
@@ -25,6 +27,7 @@ mod names;
 mod networks;
 mod paths;
 mod plugins;
+mod podman_names;
 mod pods;
 mod problem;
 mod runtimes;
@@ -194,11 +197,17 @@ const CHECKS: &[Check] = &[
         ok_text: "containers resolve the names of the cluster",
     },
     Check {
+        name: "podman",
+        run: podman_names::check,
+        ok_text: "no container has two DNS servers",
+    },
+    Check {
         name: "networks",
         run: networks::check,
         ok_text: "no other interface bypasses them",
     },
     ATTACHMENTS,
+    HOST_PORTS,
     Check {
         name: "access",
         run: access::check,
@@ -218,9 +227,15 @@ const PLUGIN_CHECKS: &[Check] = &[
         run: plugins::check,
         ok_text: "installed; no daemon is set up, so pods reach no other host",
     },
+    Check {
+        name: "forwarding",
+        run: forward_policy::check,
+        ok_text: "no FORWARD policy blocks the pods",
+    },
     PODS,
     LEASES,
     ATTACHMENTS,
+    HOST_PORTS,
     RUNTIMES,
 ];
 
@@ -233,6 +248,11 @@ const LEASES: Check = Check {
     name: "leases",
     run: leases::check,
     ok_text: "every lease belongs to a pod",
+};
+const HOST_PORTS: Check = Check {
+    name: "host ports",
+    run: host_ports::check,
+    ok_text: "no stale rule captures them",
 };
 const RUNTIMES: Check = Check {
     name: "runtimes",
