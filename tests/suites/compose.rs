@@ -4,6 +4,7 @@
 mod differential;
 mod facts;
 mod inside;
+mod kill_switch;
 mod programs;
 mod project;
 mod site;
@@ -27,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         inside::macvlan_is_served_as_beside_the_bridge: [Need::Link("macvlan")],
         inside::ipvlan_is_served_as_beside_the_bridge: [Need::Link("ipvlan")],
         inside::container_of_an_overlay_gets_its_gateway_back,
+        kill_switch::deleted_default_routes_stay_deleted,
         upgrade::previous_containers_keep_their_connections: [Need::Release(PREVIOUS)],
         upgrade::v0_3_containers_keep_their_connections: [Need::Release(V0_3)],
         upgrade::v0_2_containers_keep_their_connections: [Need::Release(V0_2)],

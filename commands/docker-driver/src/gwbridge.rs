@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  client ─────────────────────── portmap, before Docker's NAT ──┐
-//!  client on ::1 ─► docker-proxy ─► 198.18.0.2 ─── this table ───┤
+//!  client on ::1 ─► docker-proxy ─► 248.18.0.2 ─── this table ───┤
 //!                      the container's address in the cluster ◄──┘
 //! ```
 

@@ -13,6 +13,7 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use base::IpFamily;
 use cni::identity;
 use netlink::multihoming::AdditionalInterface;
 use netlink::netns::Netns;
@@ -86,6 +87,11 @@ impl<'a> Sandbox<'a> {
                 return Ok(false);
             }
         }
+        let mut unrouted = self.unrouted_families()?;
+        if self.has_new_interface()? {
+            // It may be the container's first one with IPv6.
+            unrouted.push(IpFamily::Ipv6);
+        }
         for endpoint in endpoints.iter().filter(|it| it.details.is_additional) {
             if endpoint.is_deferred() {
                 self.add_deferred(endpoint)?;
@@ -94,8 +100,18 @@ impl<'a> Sandbox<'a> {
             }
         }
         self.take_back(PARKED)?;
-        self.update_fallbacks()?;
+        self.update_fallbacks(&unrouted)?;
         Ok(true)
+    }
+
+    /// Whether an additional interface still awaits its routes.
+    fn has_new_interface(&mut self) -> Result<bool, Error> {
+        for endpoint in self.container.endpoints() {
+            if endpoint.is_deferred() && self.link_of(endpoint)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(!self.routes(PARKED)?.is_empty())
     }
 
     /// Gives an interface that Docker has added its own routing table.

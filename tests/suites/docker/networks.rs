@@ -151,7 +151,7 @@ impl Site {
             (plain.as_str(), remote["plain"].space()),
             (SERVER.0, self.cluster.fabric.space()),
         ] {
-            let route = format!("{address} via 198.18.0.1 dev gw0");
+            let route = format!("{address} via 248.18.0.1 dev gw0");
             sh(&app, &format!("ip link set gw0 up; ip route add {route}"))?;
             expect_datagram(&app, address, server, false)?;
             sh(&app, "ip link set gw0 down")?;

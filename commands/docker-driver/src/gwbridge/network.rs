@@ -18,13 +18,14 @@ use crate::network::{self, LINK_OPTION, Network};
 use crate::protocol::MANAGED;
 use crate::settings::{BINDING_OPTION, DockerSettings};
 
-/// The range for benchmarks (RFC 2544), and two reserved ones (RFC 1112). Some VPN clients use all
-/// of the first range, with a route to only a part of it.
+/// Two reserved ranges (RFC 1112), and as a last resort the range for benchmarks (RFC 2544).
+/// Routers with a "fake IP" proxy map all websites into that one, without any route on the host.
 const RANGES: [Ipv4Addr; 3] = [
-    Ipv4Addr::new(198, 18, 0, 0),
     Ipv4Addr::new(248, 18, 0, 0),
     Ipv4Addr::new(242, 18, 0, 0),
+    Ipv4Addr::new(198, 18, 0, 0),
 ];
+/// Some VPN clients use a whole range, with a route to only a part of it.
 const RANGE_PREFIX: u8 = 15;
 /// A bridge has at most 1,023 ports.
 const SUBNET_PREFIX: u8 = 22;
@@ -119,9 +120,9 @@ mod tests {
 
     #[test]
     fn range_of_a_vpn_client_is_avoided_as_a_whole() {
-        assert_eq!(free_range(&[]), Some(RANGES[0].into()));
+        assert_eq!(free_range(&[]), Some([248, 18, 0, 0].into()));
         assert_eq!(
-            free_range(&["198.19.0.0/30".parse().unwrap()]),
+            free_range(&["248.19.0.0/30".parse().unwrap()]),
             Some(RANGES[1].into())
         );
     }

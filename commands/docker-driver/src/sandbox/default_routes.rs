@@ -18,9 +18,34 @@ use crate::error::Error;
 const FALLBACK_METRIC: Option<u32> = Some(1999);
 
 impl Sandbox<'_> {
-    /// Adds a fallback for each family without a default route, unless Docker sets one. Deletes a
-    /// fallback beside a route of Docker.
-    pub(super) fn update_fallbacks(&mut self) -> Result<(), Error> {
+    /// The families in which a missing default route is ours to add. In the others, the container
+    /// had a route and has deleted it, as VPN clients do for a kill switch.
+    pub(super) fn unrouted_families(&mut self) -> Result<Vec<IpFamily>, Error> {
+        if self.is_gwbridge_hidden()? {
+            return Ok(Vec::new());
+        }
+        let addresses = self.inside.addresses(None)?;
+        let has_ipv4 = |index: u32| {
+            addresses
+                .iter()
+                .any(|address| address.index == index && address.network.is_ipv4())
+        };
+        // Docker sets the IPv4 route through another driver's interface, unless it has chosen a
+        // network without IPv4 as the gateway.
+        let is_routed_by_docker = self.foreign_links()?.into_iter().any(has_ipv4)
+            && self
+                .foreign_default_routes()?
+                .iter()
+                .all(|route| route.dev.is_some_and(has_ipv4));
+        if is_routed_by_docker {
+            return Ok(vec![IpFamily::Ipv6]);
+        }
+        Ok(IpFamily::ALL.into())
+    }
+
+    /// Adds a fallback for each of the `unrouted` families that has no default route, unless Docker
+    /// sets one. Deletes any fallback beside a route of Docker.
+    pub(super) fn update_fallbacks(&mut self, unrouted: &[IpFamily]) -> Result<(), Error> {
         let links = self.inside.links()?;
         let is_of_docker = |route: &Route| {
             let mut from_outside = links.iter().filter(|link| link.peer_netns_id.is_some());
@@ -33,7 +58,10 @@ impl Sandbox<'_> {
                 let fallbacks = routes.iter().filter(|it| it.priority == FALLBACK_METRIC);
                 self.inside
                     .execute(fallbacks.map(Route::delete).collect())?;
-            } else if routes.is_empty() && !self.has_named_gateway(family) {
+            } else if routes.is_empty()
+                && unrouted.contains(&family)
+                && !self.has_named_gateway(family)
+            {
                 self.add_own_route(family, FALLBACK_METRIC)?;
             }
         }
@@ -56,7 +84,7 @@ impl Sandbox<'_> {
         {
             self.borrow_gateway_again()?;
         }
-        self.update_fallbacks()
+        self.update_fallbacks(&IpFamily::ALL)
     }
 
     /// Applies `gw_priority`, which Docker ignores for a network that has named no gateway.
@@ -72,7 +100,7 @@ impl Sandbox<'_> {
             self.displace(&routes)
         } else {
             self.restore_displaced()?;
-            self.update_fallbacks()
+            self.update_fallbacks(&[])
         }
     }
 
@@ -146,6 +174,14 @@ impl Sandbox<'_> {
     /// The default routes that Docker has added. Those through a tunnel or a bridge of the
     /// container's own program are not among them.
     pub(super) fn foreign_default_routes(&mut self) -> Result<Vec<Route>, Error> {
+        let foreign = self.foreign_links()?;
+        let mut routes = self.default_routes(MAIN_TABLE)?;
+        routes.retain(|route| route.dev.is_some_and(|index| foreign.contains(&index)));
+        Ok(routes)
+    }
+
+    /// The indexes of the interfaces that Docker has added for other drivers.
+    fn foreign_links(&mut self) -> Result<Vec<u32>, Error> {
         let links = self.inside.links()?;
         let addresses = self.inside.addresses(None)?;
         let is_own = |index| {
@@ -159,13 +195,11 @@ impl Sandbox<'_> {
         };
         // An interface that Docker has added leads to another namespace. It is foreign unless it is
         // one of our endpoints.
-        let is_foreign = |index| {
-            let mut from_outside = links.iter().filter(|link| link.peer_netns_id.is_some());
-            from_outside.any(|link| link.index == index) && !is_own(index)
-        };
-        let mut routes = self.default_routes(MAIN_TABLE)?;
-        routes.retain(|route| route.dev.is_some_and(is_foreign));
-        Ok(routes)
+        Ok(links
+            .iter()
+            .filter(|link| link.peer_netns_id.is_some() && !is_own(link.index))
+            .map(|link| link.index)
+            .collect())
     }
 
     pub(super) fn main_default_routes(&mut self, family: IpFamily) -> Result<Vec<Route>, Error> {

@@ -73,7 +73,7 @@ impl Sandbox<'_> {
         if pair.inside.up && routes.iter().any(|route| route.gw == pair.gateway) {
             self.borrow_gateway(&pair)?;
             self.hide(&pair, scratch)?;
-            self.update_fallbacks()?;
+            self.update_fallbacks(&[IpFamily::Ipv6])?;
         }
         self.gwbridge
             .lead(self.container.endpoints(), &translations)?;
@@ -108,6 +108,13 @@ impl Sandbox<'_> {
             self.inside.execute(vec![route.create()])?;
         }
         Ok(())
+    }
+
+    /// Whether [`Self::unplug`] has hidden the interface, and so has set the default routes.
+    pub(super) fn is_gwbridge_hidden(&mut self) -> Result<bool, Error> {
+        Ok(self
+            .gwbridge_pair()?
+            .is_some_and(|pair| !pair.inside.up && !pair.port.up))
     }
 
     /// For a container that has lost the interface with the borrowed gateway.
