@@ -30,7 +30,7 @@ runtime-deps: machine-deps # The container runtimes of the machines with systemd
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 
-test-runtimes: runtime-deps programs packages ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+test-runtimes: runtime-deps programs packages previous-release programs-of-0b3aa207 ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
 	@$(AS_ROOT) tests/fresh.sh runtimes
 	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
 

@@ -42,6 +42,7 @@ mod setup;
 mod snapshots;
 mod status;
 mod suggestions;
+mod systemd;
 mod trace;
 mod version;
 
@@ -392,7 +393,7 @@ impl Command {
             Self::RotateKey => encryption::rotate_key(&settings.load_optional()?).await,
             Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
             Self::Cleanup { check: true, .. } => removal::check_cleanup(&settings.load()?),
-            Self::Cleanup { force, .. } => removal::cleanup(&settings.load()?, force).await,
+            Self::Cleanup { force, .. } => removal::cleanup(settings, force).await,
             Self::Install(install) => install.run(settings).await,
             Self::Cnitool(cnitool) => cnitool.run(),
             Self::Completion { shell } => print_completion(shell),

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod compose;
+mod docker_units;
 mod firewalls;
 mod host;
 mod names;
@@ -14,6 +15,7 @@ mod shutdown;
 mod tutorial;
 mod unit;
 
+use lab::releases::{PREVIOUS, V0_3};
 use lab::{Case, Need, cases, systemd};
 
 pub fn cases() -> Vec<Case> {
@@ -30,6 +32,13 @@ pub fn cases() -> Vec<Case> {
     cases.extend(cases![
         [systemd::NEED, Need::Variable(host::RELEASE), Need::Link("vxlan"), Need::Program("bird")];
         shutdown::router_removes_the_routes_at_a_shutdown_only,
+    ]);
+    cases.extend(cases![
+        [Need::Variable(runtimes::SYSTEM), Need::Variable(runtimes::CURRENT_DOCKER), Need::Link("vxlan")];
+        docker_units::current_one_and_heddle_stop_independently,
+        docker_units::debians_and_heddle_stop_independently,
+        docker_units::containers_survive_the_upgrade: [Need::Release(PREVIOUS)],
+        docker_units::v0_3_containers_survive_the_upgrade: [Need::Release(V0_3)],
     ]);
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());

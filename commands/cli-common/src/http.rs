@@ -46,6 +46,11 @@ impl Connection {
         })
     }
 
+    /// Whether the server has closed the connection.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Sends a request, and reads the whole response.
     pub async fn send(
         &mut self,

@@ -1,30 +1,36 @@
 //! Requests to Docker's API. Paths have no version, so that Docker uses its newest one.
 
+mod keep_alive;
+
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cli_common::http::Connection;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use self::keep_alive::KeepAlive;
 use super::error::Error;
 use super::protocol::MAX_MESSAGE;
 
 /// Docker responds only after it has started the containers with a restart policy.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The files of one dockerd.
+/// The files of one dockerd, and the connections to it.
 #[derive(Clone, Debug)]
 pub struct Api {
     pub socket: PathBuf,
     pub pid_file: PathBuf,
     pub config_file: PathBuf,
+    pub connections: Arc<Mutex<KeepAlive>>,
 }
 
 impl Api {
@@ -34,6 +40,7 @@ impl Api {
             socket: "/run/docker.sock".into(),
             pid_file: "/run/docker.pid".into(),
             config_file: "/etc/docker/daemon.json".into(),
+            connections: Arc::default(),
         }
     }
 
@@ -47,6 +54,11 @@ impl Api {
 
     pub fn is_running(&self) -> bool {
         self.start_time().is_some()
+    }
+
+    /// Whether dockerd is shutting down, so that a new connection would start it again.
+    pub fn is_stopping(&self) -> bool {
+        self.connections.lock().is_stopping(self.start_time())
     }
 
     /// `None` if the object does not exist.
@@ -90,15 +102,37 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> Result<(StatusCode, Bytes), Error> {
+        let dockerd = self.start_time();
         let exchange = async {
-            let stream = UnixStream::connect(&self.socket).await?;
-            let connection = Connection::over(stream, MAX_MESSAGE).await;
-            let mut connection = connection.map_err(io::Error::other)?;
-            let response = connection.send(method, path, body).await;
-            response.map_err(io::Error::other)
+            let (mut connection, is_kept) = self.connection().await?;
+            let response = connection
+                .send(method, path, body)
+                .await
+                .map_err(io::Error::other)?;
+            if is_kept {
+                self.connections.lock().keep(dockerd, connection);
+            }
+            Ok(response)
         };
         let response = self.in_time(exchange).await?;
         Ok((response.status(), response.into_body()))
+    }
+
+    /// An idle or a new connection, and whether to keep it: only systemd's socket outlives dockerd.
+    async fn connection(&self) -> io::Result<(Connection, bool)> {
+        if self.is_stopping() {
+            return Err(io::Error::other("dockerd is shutting down"));
+        }
+        let idle = self.connections.lock().take();
+        if let Some(connection) = idle {
+            return Ok((connection, true));
+        }
+        let stream = UnixStream::connect(&self.socket).await?;
+        let is_of_systemd = stream.peer_cred()?.pid() == Some(1);
+        let connection = Connection::over(stream, MAX_MESSAGE)
+            .await
+            .map_err(io::Error::other)?;
+        Ok((connection, is_of_systemd))
     }
 }
 

@@ -72,7 +72,9 @@ impl Upkeep {
     pub async fn run(&self) -> Infallible {
         let mut failures = FailureLog::default();
         loop {
-            if let Some(started) = self.api.start_time() {
+            if let Some(started) = self.api.start_time()
+                && !self.api.is_stopping()
+            {
                 let followed = self.follow_dockerd().await;
                 *self.api_responds.lock().await = false;
                 failures.record(&followed);
@@ -148,6 +150,9 @@ impl Upkeep {
     /// Creates the network `heddle` if it is missing. Otherwise deletes the endpoints that Docker
     /// does not list, and reads the containers that have not been read.
     async fn run_pass(&self) -> Result<(), Error> {
+        if self.api.is_stopping() {
+            return Ok(());
+        }
         self.ensure_gwbridge().await;
         let Some(default) = network::inspect_default(&self.api).await? else {
             network::create(&self.api, &self.driver.host.node()?.cidrs).await?;

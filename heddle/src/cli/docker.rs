@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
 
-use super::Settings;
 use super::daemon::start_log;
+use super::{Settings, removal};
 
 #[derive(Debug, Args)]
 pub struct Docker {
@@ -21,6 +21,7 @@ impl Docker {
         // The driver may start before `heddle init` has written the configuration.
         let config = settings.load_optional()?;
         if self.remove {
+            removal::stop_unused_driver(settings, &config).await;
             let was_removed = docker_driver::remove(&config).await?;
             if was_removed {
                 print("removed Docker's network \"heddle\"")?;

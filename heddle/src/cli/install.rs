@@ -111,13 +111,15 @@ impl Install {
 /// Removes Docker's network and what the daemon created on this node, and prints each object.
 async fn remove_daemon_objects(settings: &Settings) -> Result<()> {
     let config = settings.load_optional()?;
+    removal::expect_stopped_daemon(&config).await?;
+    removal::check_cleanup(&config)?;
+    removal::stop_unused_driver(settings, &config).await;
     if installer::has_docker() {
         let was_removed = docker_driver::remove(&config).await?;
         if was_removed {
             print("removed Docker's network \"heddle\"")?;
         }
     }
-    removal::expect_stopped_daemon(&config).await?;
     for removed in removal::clean_node(&config)? {
         print(&format!("removed {removed}"))?;
     }

@@ -11,7 +11,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 use node_api::view::printable_name;
 
-use super::{electors, firewall, status};
+use super::{Settings, electors, firewall, status, systemd};
 
 /// `heddle forget`: releases the node CIDRs of another node.
 pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
@@ -106,10 +106,12 @@ pub fn check_cleanup(config: &Config) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn cleanup(config: &Config, force: bool) -> Result {
+pub async fn cleanup(settings: &Settings, force: bool) -> Result {
+    let config = &settings.load()?;
     if !force && let Err(failure) = expect_stopped_daemon(config).await {
         return Err(Failure::new(format!("{failure}, or use --force")));
     }
+    stop_unused_driver(settings, config).await;
     let removed = clean_node(config)?;
     if removed.is_empty() {
         print("nothing to remove")?;
@@ -117,6 +119,14 @@ pub async fn cleanup(config: &Config, force: bool) -> Result {
         print(&format!("removed: {}", removed.join(", ")))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Stops Docker's driver, which outlives the daemon, once the daemon is stopped and no container is
+/// left. The driver would undo a removal.
+pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
+    if !status::is_daemon_running(config).await && check_cleanup(config).is_ok() {
+        systemd::stop_docker_driver(settings);
+    }
 }
 
 /// Fails if the daemon runs, since it would undo a cleanup.

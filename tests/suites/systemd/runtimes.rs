@@ -11,7 +11,7 @@ use crate::nomad::agent::{SERVER, configuration};
 use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 
 /// The variable with the directory of the system, which `tests/fresh.sh runtimes` creates.
-const SYSTEM: &str = "HEDDLE_RUNTIMES";
+pub const SYSTEM: &str = "HEDDLE_RUNTIMES";
 /// The same for the system with the current Docker, Compose and systemd-resolved.
 pub const CURRENT_DOCKER: &str = "HEDDLE_COMPOSE";
 /// The root directory of the containers.

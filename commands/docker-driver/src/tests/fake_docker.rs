@@ -77,6 +77,7 @@ impl FakeDocker {
             socket: directory.path().join("docker.sock"),
             pid_file: directory.path().join("docker.pid"),
             config_file: directory.path().join("daemon.json"),
+            connections: Arc::default(),
         };
         fs::write(&api.pid_file, "1").unwrap();
         let default = FakeNetwork {

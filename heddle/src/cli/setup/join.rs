@@ -85,7 +85,9 @@ pub async fn join_as_new(
     resolve_reach(&config, None).await.map_err(unsuitable)?;
     match attempt {
         // Nothing would start the daemon again.
-        Some(attempt) if !service::has_unit(settings) && *attempt == config => return Ok(false),
+        Some(attempt) if !crate::cli::systemd::has_unit(settings) && *attempt == config => {
+            return Ok(false);
+        }
         Some(attempt) => service::stop_daemon(settings, attempt).await?,
         None => expect_free_ports(&config).await.map_err(unsuitable)?,
     }

@@ -1,7 +1,6 @@
 //! Installs, starts and stops the daemon.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -16,10 +15,9 @@ use tokio::time::sleep;
 
 use super::readiness::{self, Role};
 use crate::cli::status::{self, is_daemon_running};
+use crate::cli::systemd::{self, UNIT_CONFIG, has_unit, systemctl};
 use crate::cli::{Settings, firewall, install};
 
-/// The file that the unit's daemon reads.
-const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -121,12 +119,8 @@ impl Start {
 
 /// Stops the daemon for good, also one that systemd has not started, and Docker's driver.
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
+    systemd::stop_docker_driver(settings);
     if has_unit(settings) {
-        if installer::has_docker() {
-            // The command fails if Docker was installed after Heddle. The unit is then missing, and
-            // there is no driver to stop.
-            let _ = systemctl(&["stop", "heddle-docker"]);
-        }
         systemctl(&["disable", "--now", "heddle"])?;
     }
     terminate(config).await
@@ -167,28 +161,4 @@ async fn daemon_process(config: &Config) -> Option<Pid> {
     let id = socket.peer_cred().ok()?.pid()?;
     // The id is 0 for a process in another PID namespace.
     (id > 0).then(|| Pid::from_raw(id))
-}
-
-/// Whether systemd manages this host (`sd_booted(3)`), and its unit uses this configuration.
-pub fn has_unit(settings: &Settings) -> bool {
-    Path::new("/run/systemd/system").is_dir() && settings.config == Path::new(UNIT_CONFIG)
-}
-
-#[allow(
-    clippy::disallowed_methods,
-    reason = "systemctl is the interface of systemd that needs no D-Bus daemon"
-)]
-fn systemctl(arguments: &[&str]) -> Result<()> {
-    let cause = match Command::new("systemctl").args(arguments).output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            stderr.lines().next().unwrap_or_default().to_owned()
-        }
-        Err(error) => error.to_string(),
-    };
-    Err(Failure::new(format!(
-        "`systemctl {}` failed ({cause}): see `journalctl -u heddle`, then repeat this command",
-        arguments.join(" ")
-    )))
 }
