@@ -24,6 +24,7 @@ use cni::{AddResult, Attachment, Call, Code, Error, Plugin, Result};
 
 pub use self::index::read_current_leases;
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
+pub use self::name_sources::nomad_namespace;
 pub use self::names::{LeaseDetails, NameStore};
 
 use self::conf::{Conf, DataDir};

@@ -212,6 +212,12 @@ fn add<'a>(call: &'a Call, conf: &'a BridgeConf, undo: &mut Undo<'a>) -> Result<
     if let Some(dns) = &conf.dns {
         result.dns = dns.clone();
     }
+    if conf.search_namespace
+        && let Some(namespace) = ::ipam::nomad_namespace(call)
+        && let Some(domain) = result.dns.search.first()
+    {
+        result.dns.search.insert(0, format!("{namespace}.{domain}"));
+    }
     Ok(result)
 }
 

@@ -23,6 +23,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS;
         allocations_are_connected_from_start_to_stop: programs.map(Need::Program),
         pod_names::names_of_podman_and_nomad_are_used,
+        pod_names::own_namespace_is_searched_first,
     ]
 }
 

@@ -42,6 +42,11 @@ pub fn of_call(call: &Call) -> Vec<String> {
     names
 }
 
+/// The namespace of a Nomad job, as it appears in the job's names.
+pub fn nomad_namespace(call: &Call) -> Option<String> {
+    convert(call.args.value("NOMAD_NAMESPACE")?)
+}
+
 /// The first [`MAX_NAMES`] distinct names that can be [converted](convert).
 pub fn normalise<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut valid = Vec::new();

@@ -271,6 +271,7 @@ impl Conflist {
         if let Some(domain) = &self.names_domain {
             let gateways = pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect_vec();
             plugin["dns"] = json!({"nameservers": gateways, "search": [domain]});
+            plugin["searchNamespace"] = json!(true);
             plugin["capabilities"]["aliases"] = json!(true);
         }
         if self.source_check && self.source_check_required_by.is_none() {

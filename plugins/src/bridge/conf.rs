@@ -67,6 +67,8 @@ pub struct BridgeConf {
     pub vlans: Vlans,
     /// DNS settings that replace those of the IPAM plugin.
     pub dns: Option<Dns>,
+    /// Search a Nomad job's namespace before the first search domain.
+    pub search_namespace: bool,
     /// MAC of the container interface; `None` derives it from the attachment.
     pub mac: Option<Mac>,
     /// The file in which the daemon reports whether the node's network works; `None` without a
@@ -119,6 +121,7 @@ struct Raw {
     disable_container_interface: bool,
     port_isolation: bool,
     dns: Option<RawDns>,
+    search_namespace: bool,
     status_file: Option<PathBuf>,
     policy_socket: Option<PathBuf>,
     network_socket: Option<PathBuf>,
@@ -250,6 +253,7 @@ impl BridgeConf {
                 preserve_default: raw.preserve_default_vlan,
             },
             dns: raw.dns.and_then(RawDns::replacement),
+            search_namespace: raw.search_namespace,
             status_file: raw.status_file,
             mac: keys::mac([
                 MacSource::Key("runtimeConfig.mac", raw.runtime_config.mac),

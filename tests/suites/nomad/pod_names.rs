@@ -2,6 +2,9 @@
 use anyhow::ensure;
 use lab::Result;
 use lab::overlay::Cluster;
+use serde_json::{Value, json};
+
+use crate::host::{single_node, start};
 
 pub fn names_of_podman_and_nomad_are_used() -> Result {
     let cluster = Cluster::fixed("")?;
@@ -27,5 +30,28 @@ pub fn names_of_podman_and_nomad_are_used() -> Result {
         error.contains("several pods") && error.contains(&second.addresses[0].to_string()),
         "{error}"
     );
+    Ok(())
+}
+
+pub fn own_namespace_is_searched_first() -> Result {
+    let mut cluster = single_node("names = true")?;
+    start(&mut cluster)?;
+    let pod = cluster.members[0].node.pod("app")?;
+    for (args, search) in [
+        (
+            "NOMAD_NAMESPACE=Staging",
+            &["staging.heddle.internal", "heddle.internal"][..],
+        ),
+        ("NOMAD_NAMESPACE=*", &["heddle.internal"]),
+        ("K8S_POD_NAME=app", &["heddle.internal"]),
+    ] {
+        let output = pod
+            .cnitool("add", "heddle")
+            .env("CNI_ARGS", format!("IgnoreUnknown=1;{args}"))
+            .ok()?;
+        let result: Value = serde_json::from_str(&output)?;
+        assert_eq!(result["dns"]["search"], json!(search));
+        pod.cnitool("del", "heddle").ok()?;
+    }
     Ok(())
 }
