@@ -61,6 +61,7 @@ pub fn cases() -> Vec<Case> {
         upgrade::version_of_the_shell_installer_is_replaced,
         detection::directories_of_each_runtime_are_used,
         detection::two_runtimes_get_separate_installations,
+        detection::plugins_later_in_the_search_path_stay_in_use,
         detection::nomad_is_served_beside_another_runtime,
         detection::installation_for_k3s_with_flannel_is_removed,
         detection::podman_without_containerd_uses_its_own_directory: [Need::Reference("bridge")],

@@ -18,6 +18,7 @@
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
 //! - `runtimes`: finds the directories of the runtimes on this machine
+//! - `shadowing`: keeps the plugins in use that a runtime finds in other directories
 //! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
 //! - [`upkeep`]: finds later damage, for `heddle doctor`
@@ -42,6 +43,7 @@ mod plan;
 mod program;
 mod remove;
 mod runtimes;
+mod shadowing;
 mod signals;
 pub mod upkeep;
 
@@ -76,7 +78,10 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
             directories.bin.clone(),
             directories.reasons.clone(),
         ));
-        let files = wanted_files(&directories, &program);
+        let mut files = wanted_files(&directories, &program);
+        if !options.replace && options.bin_dir.is_none() {
+            shadowing::leave_out(&directories.bin, &mut files, report)?;
+        }
         apply::install(&directories, &files, options, report)?;
         if let Some(conf) = &directories.conf {
             report_preceding_conf(conf, report);

@@ -126,7 +126,7 @@ fn choose_directories(options: &Options, runtime: FoundRuntime) -> Result<Direct
     let bin = options
         .bin_dir
         .clone()
-        .or(runtime.dirs.bin)
+        .or(runtime.dirs.search_path.into_iter().next())
         .unwrap_or_else(|| DEFAULT_BIN.into());
     let conf = options
         .conf_dir
@@ -178,13 +178,43 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     }
     let found = find_runtimes()?
         .into_iter()
-        .filter_map(|runtime| runtime.dirs.bin);
+        .filter_map(|runtime| runtime.dirs.search_path.into_iter().next());
     let known = [DEFAULT_BIN]
         .iter()
         .chain(&PODMAN)
         .chain(&K3S_WITH_FLANNEL)
         .map(PathBuf::from);
     found.chain(known).map(|dir| resolve(&dir)).collect()
+}
+
+/// For each runtime that searches `bin`, the directories that it searches afterwards.
+pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
+    let mut search_paths: Vec<Vec<PathBuf>> = find_runtimes()?
+        .into_iter()
+        .map(|runtime| runtime.dirs.search_path)
+        .collect();
+    if is_in_path("podman") {
+        search_paths.push(
+            PODMAN
+                .iter()
+                .chain(&[DEFAULT_BIN])
+                .map(PathBuf::from)
+                .collect(),
+        );
+    }
+    let mut later = Vec::new();
+    for mut dirs in search_paths {
+        if dirs.is_empty() {
+            dirs.push(DEFAULT_BIN.into());
+        }
+        if let Some(position) = dirs
+            .iter()
+            .position(|dir| resolve(dir).is_ok_and(|dir| dir == bin))
+        {
+            later.push(dirs.split_off(position + 1));
+        }
+    }
+    Ok(later)
 }
 
 /// The runtimes on this machine with their configured directories. The list is never empty.
@@ -209,7 +239,7 @@ fn find_runtimes() -> Result<Vec<FoundRuntime>> {
     let snap = Path::new(MICROK8S);
     if snap.is_dir() {
         let dirs = CniDirectories {
-            bin: Some(snap.join("opt/cni/bin")),
+            search_path: vec![snap.join("opt/cni/bin")],
             conf: Some(snap.join("args/cni-network")),
         };
         all.push(FoundRuntime {
@@ -229,7 +259,10 @@ fn find_runtimes() -> Result<Vec<FoundRuntime>> {
         };
         all.push(FoundRuntime {
             reason,
-            dirs: CniDirectories { bin, conf: None },
+            dirs: CniDirectories {
+                search_path: Vec::from_iter(bin),
+                conf: None,
+            },
         });
     }
     // Nomad calls plugins itself, whichever runtime starts its tasks.

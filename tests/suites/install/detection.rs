@@ -165,3 +165,33 @@ pub fn podman_without_containerd_uses_its_own_directory() -> Result {
     ensure!(remaining == 0, "{remaining} files remain");
     Ok(())
 }
+
+pub fn plugins_later_in_the_search_path_stay_in_use() -> Result {
+    for (file, text) in [
+        (
+            "/etc/nomad.d/client.hcl",
+            "client { cni_path = \"/opt/cni/bin:/opt/later\" }",
+        ),
+        (
+            "/etc/crio/crio.conf",
+            "[crio.network]\nplugin_dirs = ['/opt/cni/bin/', '/opt/later']",
+        ),
+        (
+            "/etc/containerd/config.toml",
+            "[plugins.cri.cni]\nbin_dirs = ['/opt/cni/bin', '/opt/later']",
+        ),
+    ] {
+        let node = new_machine()?;
+        write(&node, file, text)?;
+        write(&node, "/opt/later/bridge", "#!/bin/sh\n")?;
+        let output = run_ok(&node, "")?;
+        ensure!(output.contains("skipped: /opt/later/bridge"), "{output}");
+        ensure!(!is_linked(&node, "bridge"), "{file}");
+        ensure!(is_linked(&node, "heddle-bridge") && is_linked(&node, "ptp"));
+        run_ok(&node, "--replace")?;
+        change_shipped_version(&node)?;
+        run_ok(&node, "")?;
+        ensure!(is_linked(&node, "bridge"), "{file}");
+    }
+    Ok(())
+}

@@ -11,30 +11,37 @@ use crate::error::{Error, Result};
 /// The directories that a runtime's configuration contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CniDirectories {
-    /// The first of the plugin directories.
-    pub bin: Option<PathBuf>,
+    /// The plugin directories, in the order in which the runtime searches them.
+    pub search_path: Vec<PathBuf>,
     pub conf: Option<PathBuf>,
 }
 
 impl CniDirectories {
     /// Replaces the directories for which a value names a path, and keeps the others.
     fn override_with(&mut self, bin: Option<&Value>, conf: Option<&Value>) {
-        if let Some(bin) = bin.and_then(first_path) {
-            self.bin = Some(bin);
+        let search_path = paths(bin);
+        if !search_path.is_empty() {
+            self.search_path = search_path;
         }
-        if let Some(conf) = conf.and_then(first_path) {
+        if let Some(conf) = paths(conf).into_iter().next() {
             self.conf = Some(conf);
         }
     }
 }
 
-/// The path in a string, or in the first element of an array. An empty string counts as no path.
-fn first_path(value: &Value) -> Option<PathBuf> {
-    let text = match value {
-        Value::Array(values) => values.first()?.as_str(),
-        value => value.as_str(),
+/// The paths in a string or an array. An empty string counts as no path.
+fn paths(value: Option<&Value>) -> Vec<PathBuf> {
+    let values = match value {
+        Some(Value::Array(values)) => values.as_slice(),
+        Some(value) => std::slice::from_ref(value),
+        None => &[],
     };
-    text.filter(|text| !text.is_empty()).map(PathBuf::from)
+    values
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|text| !text.is_empty())
+        .map(PathBuf::from)
+        .collect()
 }
 
 /// containerd's `bin_dirs` (before 2.1: `bin_dir`) and `conf_dir`, in its configuration and the
@@ -97,7 +104,7 @@ pub fn nomad(dir: &Path) -> Result<CniDirectories> {
     let mut found = CniDirectories::default();
     for file in files {
         let text = read_text(&file)?;
-        let bin = nomad_value(&text, "cni_path").and_then(|list| list.split(':').next());
+        let bin = nomad_value(&text, "cni_path").map(|list| Vec::from_iter(list.split(':')));
         let conf = nomad_value(&text, "cni_config_dir");
         found.override_with(
             bin.map(Value::from).as_ref(),
@@ -215,7 +222,7 @@ mod tests {
         fs::write(at("conf.d/2.toml"), format!("{cni}bin_dirs = ['/second']")).unwrap();
         fs::write(at("conf.d/3.txt"), "no TOML").unwrap();
         let found = containerd(&at("main.toml")).unwrap();
-        assert_eq!(found.bin, Some("/second".into()));
+        assert_eq!(found.search_path, [Path::new("/second")]);
         assert_eq!(found.conf, Some("/c".into()));
         fs::write(at("conf.d/4.toml"), "a = 1\nb = = 2").unwrap();
         let error = containerd(&at("main.toml")).unwrap_err().to_string();
