@@ -162,6 +162,10 @@ fn restart_and_drift_on_an_ipv6_underlay() -> Result {
             "ip -d link show cbr0 | grep 'mcast_querier 1'",
         ),
         (
+            "ip link set cbr0 type bridge mcast_router 1",
+            "ip -d link show cbr0 | grep 'mcast_router 2'",
+        ),
+        (
             "nft delete table bridge heddle_multicast",
             "nft list table bridge heddle_multicast",
         ),

@@ -24,8 +24,8 @@ mod vxlan;
 mod wireguard;
 
 pub use self::bridge::{
-    Bridge, BridgeInfo, QueryIntervals, set_multicast_querier, set_multicast_snooping,
-    set_vlan_filtering,
+    Bridge, BridgeInfo, QueryIntervals, set_multicast_querier, set_multicast_router,
+    set_multicast_snooping, set_vlan_filtering,
 };
 pub use self::change::{
     delete, disable_address_generation, enable_arp_notify, set_alias, set_alias_by_name, set_down,

@@ -85,6 +85,11 @@ impl MulticastPort {
                 if !is_attached {
                     attach(handle, config, index, bridge)?;
                 }
+                // firewalld drops the bridge's own MLD queries. The host's memberships would
+                // expire, and it would miss the neighbour solicitations for the gateway.
+                if !settings.multicast_router {
+                    handle.execute(vec![link::set_multicast_router(bridge, true)])?;
+                }
                 let is_snooping = settings.multicast_snooping && settings.multicast_querier;
                 if !is_snooping {
                     handle.execute(vec![
@@ -173,6 +178,7 @@ pub(super) fn delete(handle: &mut Handle) -> netlink::Result<bool> {
     if let Some(bridge) = device.master {
         requests.push(link::set_multicast_querier(bridge, false));
         requests.push(link::set_multicast_snooping(bridge, false));
+        requests.push(link::set_multicast_router(bridge, false));
         requests.push(QueryIntervals::DEFAULT.request(bridge));
     }
     requests.push(link::delete(device.index));

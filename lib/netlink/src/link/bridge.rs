@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use netlink_packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkMessage};
+use netlink_packet_route::link::{
+    BridgeMulticastRouterType, InfoBridge, InfoData, InfoKind, LinkAttribute, LinkMessage,
+};
 
 use super::message::{RTM_NEWLINK, by_index, create, info};
 use crate::request::Request;
@@ -23,6 +25,8 @@ pub struct BridgeInfo {
     pub multicast_snooping: bool,
     /// Whether the bridge sends IGMP and MLD queries.
     pub multicast_querier: bool,
+    /// Whether the host receives all multicast, whichever groups the bridge has snooped.
+    pub multicast_router: bool,
 }
 
 /// Times of a bridge's IGMP and MLD queries (RFC 2236, section 8).
@@ -57,6 +61,9 @@ impl BridgeInfo {
             vlan_filtering: settings.contains(&InfoBridge::VlanFiltering(true)),
             multicast_snooping: settings.contains(&InfoBridge::MulticastSnooping(true)),
             multicast_querier: settings.contains(&InfoBridge::MulticastQuerier(true)),
+            multicast_router: settings.contains(&InfoBridge::MulticastRouter(
+                BridgeMulticastRouterType::Permanent,
+            )),
         }
     }
 }
@@ -106,6 +113,21 @@ pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
 pub fn set_multicast_querier(index: u32, on: bool) -> Request {
     let settings = vec![InfoBridge::MulticastQuerier(on)];
     set(index, settings, "set the multicast querier of")
+}
+
+/// Passes all multicast to the host, or restores the default. Equals
+/// `ip link set dev NAME type bridge mcast_router 2|1`.
+pub fn set_multicast_router(index: u32, on: bool) -> Request {
+    let kind = if on {
+        BridgeMulticastRouterType::Permanent
+    } else {
+        BridgeMulticastRouterType::TempQuery
+    };
+    set(
+        index,
+        vec![InfoBridge::MulticastRouter(kind)],
+        "set the multicast router mode of",
+    )
 }
 
 /// The request that changes settings of a bridge. `verb` completes "cannot …" in errors.
