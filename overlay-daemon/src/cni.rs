@@ -22,6 +22,7 @@ use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use node_host::leases::leases;
+use node_host::pod_network::PodNetwork;
 use node_host::source_check;
 use tracing::debug;
 
@@ -34,7 +35,7 @@ use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 
-produces!(Cni: ConflistState, CallDurations, Obstacles, PluginRules, crate::fast_path::PluginChain);
+produces!(Cni: ConflistState, CallDurations, Obstacles, PluginRules, PodNetwork, crate::fast_path::PluginChain);
 
 #[derive(Debug)]
 pub struct Cni;

@@ -1,9 +1,11 @@
 //! Nodes of Kubernetes that are not clean: pods work, or the node names the cause and a remedy that
 //! works.
+mod running_network;
+
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::kubernetes::{FakeApiServer, FakeObjects, new_node};
-use lab::overlay::{Cluster, NEEDS, NODES};
+use lab::overlay::{Cluster, Member, NEEDS, NODES};
 use lab::probe::{TcpEcho, exchange, ping};
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::json;
@@ -16,6 +18,11 @@ pub fn cases() -> Vec<Case> {
         those_of_flannel_are_named,
         those_of_calico_are_named,
         those_of_cilium_are_named,
+        running_network::keeps_its_condition,
+        running_network::loses_the_taint_of_an_earlier_daemon,
+        running_network::with_our_vni_is_not_filtered,
+        running_network::is_not_subject_to_policies_before_our_first_pod,
+        running_network::is_recognised_by_the_newest_pod,
         neighbours_and_later_routes_leave_the_node_ready,
         own_objects_do_not_hinder_other_pod_cidrs,
         conflist_with_former_pod_cidrs_adds_no_pod,
@@ -53,22 +60,31 @@ fn expect_connected_pods(cluster: &Cluster) -> Result {
     Ok(())
 }
 
-/// n1 is unready until each of the `commands`, which its status names, has run.
+fn expect_problem(member: &Member, text: &str) -> Result {
+    member.wait_for(text, |status| {
+        status["ready"] == false && status["problems"].to_string().contains(text)
+    })?;
+    Ok(())
+}
+
+fn follow_remedy(member: &Member, command: &str) -> Result {
+    expect_problem(member, &format!("`{command}`"))?;
+    sh(member.node.space(), command).map(drop)
+}
+
 fn expect_remedies(leftovers: &str, commands: &[&str]) -> Result {
     let (cluster, server) = started_after(leftovers)?;
-    let member = &cluster.members[0];
-    expect_condition(&server, "True", commands[0])?;
+    expect_repair(&cluster, &server, commands)
+}
+
+/// n1 is unavailable until each of the `commands`, which its status names, has run.
+fn expect_repair(cluster: &Cluster, server: &FakeApiServer, commands: &[&str]) -> Result {
+    expect_condition(server, "True", commands[0])?;
     for command in commands {
-        member.wait_for(command, |status| {
-            status["ready"] == false
-                && status["problems"]
-                    .to_string()
-                    .contains(&format!("`{command}`"))
-        })?;
-        sh(member.node.space(), command)?;
+        follow_remedy(&cluster.members[0], command)?;
     }
-    expect_condition(&server, "False", "")?;
-    expect_connected_pods(&cluster)
+    expect_condition(server, "False", "")?;
+    expect_connected_pods(cluster)
 }
 
 fn those_of_flannel_are_named() -> Result {
@@ -96,13 +112,9 @@ fn those_of_cilium_are_named() -> Result {
          ip link add cilium_host up type veth peer name cilium_net; ip link set cilium_net up
          ip address add 10.32.1.193/32 dev cilium_host; ip route add 10.32.1.0/24 via 10.32.1.193 dev cilium_host"
     );
-    expect_remedies(
-        &script,
-        &[
-            "ip link delete cilium_host",
-            &format!("mv {file} {file}.disabled"),
-        ],
-    )
+    let (cluster, server) = started_after(&script)?;
+    follow_remedy(&cluster.members[0], &format!("mv {file} {file}.disabled"))?;
+    expect_repair(&cluster, &server, &["ip link delete cilium_host"])
 }
 
 fn neighbours_and_later_routes_leave_the_node_ready() -> Result {

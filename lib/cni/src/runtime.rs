@@ -11,6 +11,7 @@ pub(crate) mod cache;
 mod conflist;
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde_json::{Map, Value};
 
@@ -240,6 +241,18 @@ impl Runtime {
     /// All cached attachments to `network`, sorted by file name. Unreadable files are ignored.
     pub fn attachments(&self, network: &str) -> Vec<RuntimeConf> {
         cache::attachments(&self.cache_dir, network)
+    }
+
+    /// When and with which configuration the newest cached interface named `ifname` was added,
+    /// among the attachments to any network that `is_wanted` accepts.
+    pub fn newest_add(
+        &self,
+        ifname: &str,
+        is_wanted: impl Fn(&RuntimeConf) -> bool,
+    ) -> Option<(SystemTime, Conflist)> {
+        cache::recent_adds(&self.cache_dir, ifname)
+            .find(|(_, add)| is_wanted(&add.rt))
+            .map(|(time, add)| (time, add.list))
     }
 
     /// All cached attachments to `network`, each with its result.

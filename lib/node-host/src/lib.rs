@@ -7,6 +7,7 @@ pub mod leases;
 mod links;
 pub mod network_members;
 pub mod pod_name;
+pub mod pod_network;
 pub mod port_mapping;
 pub mod resolver_files;
 pub mod routing_rules;

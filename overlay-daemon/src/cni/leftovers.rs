@@ -7,7 +7,7 @@ use netlink::{Handle, RouteFilter};
 use node_api::config::Config;
 use node_api::names::PROTOCOL;
 use node_api::{Problem, Severity, contains};
-use node_host::conflists;
+use node_host::pod_network::PodNetwork;
 
 use crate::membership::Membership;
 
@@ -23,41 +23,25 @@ const LINKS: [&str; 7] = [
 ];
 /// The routing protocols of Calico: BIRD and Felix.
 const CALICO_PROTOCOLS: [u8; 2] = [12, 80];
-/// The plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
-const PLUGINS: [&str; 8] = [
-    "antrea",
-    "bridge",
-    "calico",
-    "cilium-cni",
-    "flannel",
-    "kube-ovn",
-    "ptp",
-    "weave-net",
-];
 /// The metric of the kernel's route to an IPv6 subnet. That for IPv4 is 0.
 const IPV6_SUBNET_METRIC: u32 = 256;
 
 /// The conflist of another network, if the runtime prefers it to ours. During a migration, it
 /// should.
-pub(super) fn preceding_conflist(config: &Config) -> Option<Problem> {
-    // If the directory is unusable, so is our conflist, which is reported.
-    let first = conflists::paths(&config.cni_conf_dir)
-        .ok()?
-        .into_iter()
-        .min()?;
-    if first >= config.conflist_path() || !config.previous_devices.is_empty() {
+pub(super) fn preceding_conflist(network: &PodNetwork, config: &Config) -> Option<Problem> {
+    let PodNetwork::Other { file, plugin } = network else {
+        return None;
+    };
+    if !config.previous_devices.is_empty() {
         return None;
     }
-    let content = conflists::read(&first);
-    let plugin = conflists::plugins(&content).next()?["type"].as_str()?;
-    let file = first.display();
-    PLUGINS.contains(&plugin).then(|| {
-        let cause = format!(
-            "its name sorts first, so the runtime starts pods with {plugin} instead of Heddle"
-        );
-        Problem::new(&file, cause)
-            .with_remedy(format!("run `mv {file} {file}.disabled` on this node"))
-    })
+    let file = file.display();
+    let cause =
+        format!("its name sorts first, so the runtime starts pods with {plugin} instead of Heddle");
+    let remedy = format!(
+        "if that network is in use, follow the manual's migration guide; otherwise run `mv {file} {file}.disabled` on this node"
+    );
+    Some(Problem::new(file, cause).with_remedy(remedy))
 }
 
 /// Another program's route in the main table.

@@ -1,5 +1,6 @@
 //! What keeps pods from working although the conflist and the overlay are correct: a kernel that
-//! lacks the source check, and on Kubernetes the [leftovers] of another pod network.
+//! lacks the source check, and on Kubernetes the [leftovers] of another pod network. Also
+//! publishes the [`PodNetwork`].
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -13,6 +14,7 @@ use node_api::config::{Config, MembershipKind};
 use node_api::names::PROTOCOL;
 use node_api::status::{About, Warning};
 use node_api::{Problem, Severity};
+use node_host::pod_network::PodNetwork;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
@@ -43,6 +45,8 @@ pub(super) fn start(context: &mut Context) -> Result<(), Problem> {
             ..Obstacles::default()
         },
     );
+    // Before any task runs, so that no feature acts on the default value.
+    publish(&context.state.output(), PodNetwork::detect(&config));
     let monitor = is_on_kubernetes.then(Monitor::route).transpose()?;
     let state = context.state.clone();
     context.spawn_endless(async move {
@@ -79,6 +83,7 @@ async fn wait_for_kernel(config: &Config, state: &State) {
             },
         );
         interval.tick().await;
+        publish(&state.output(), PodNetwork::detect(config));
     }
 }
 
@@ -116,11 +121,18 @@ async fn follow_leftovers(config: &Arc<Config>, state: &State, mut monitor: Moni
     let mut membership = state.watch::<Membership>();
     let mut interval = ticks::every(CHECK_INTERVAL);
     let mut routes = read_routes(config).await;
-    let mut conflist = leftovers::preceding_conflist(config);
+    let mut network = PodNetwork::detect(config);
     loop {
         let mut obstacles = of_routes(&routes, &membership.borrow_and_update());
-        obstacles.problems.extend(conflist.clone());
+        obstacles
+            .problems
+            .extend(leftovers::preceding_conflist(&network, config));
         publish(&state.output(), obstacles);
+        if *state.output::<PodNetwork>().borrow() != network {
+            // The Node's condition must not get the problem of a conflist that has just gone.
+            state.update_health();
+            publish(&state.output(), network.clone());
+        }
         // The kernel deletes the IPv4 routes of a link without an event, so found ones are read
         // again.
         let is_clean = routes.as_ref().is_ok_and(Vec::is_empty);
@@ -128,7 +140,7 @@ async fn follow_leftovers(config: &Arc<Config>, state: &State, mut monitor: Moni
             Ok(()) = membership.changed(), if !is_clean => continue,
             _ = interval.tick() => {}
         }
-        conflist = leftovers::preceding_conflist(config);
+        network = PodNetwork::detect(config);
         if has_foreign_event(&mut monitor) || !is_clean {
             routes = read_routes(config).await;
         }

@@ -66,6 +66,13 @@ impl AdmittedPods {
         }
     }
 
+    /// Whether our network is known to have no pod on this node, with or without an admission.
+    pub fn is_network_unused(&self) -> bool {
+        self.pods.is_empty()
+            && self.others.is_empty()
+            && leases(&self.network).is_ok_and(|leases| leases.is_empty())
+    }
+
     /// Adds a pod of Kubernetes, and takes its addresses from their previous owners.
     pub fn add_pod(&mut self, pod: NewPod) {
         self.take_from_pods(&pod.addresses);

@@ -12,6 +12,7 @@
 //! rules neither allow nor end a connection that depends on a missing pod
 //! ([`policy::Verdict::Pending`]).
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use async_util::ticks;
 use node_api::config::Config;
 use node_api::status::PolicyState;
+use node_host::pod_network::PodNetwork;
 use node_host::state_file::{self, IfDamaged};
 use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -57,6 +59,9 @@ pub(super) struct EventLoop<T, H> {
     /// See [`PolicyState::domain_problem`].
     domain_problem: Option<String>,
     daemon: State,
+    network: watch::Receiver<PodNetwork>,
+    /// Whether Heddle takes over the running pods of another network, with `previous_devices`.
+    adopts_pods: bool,
     /// The path of `policy.json`.
     former_copy: PathBuf,
     /// The versions that the kernel's rules contain, and the pods that they follow.
@@ -88,6 +93,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             book: state.shared(),
             domain_problem: None,
             daemon: state.clone(),
+            network: state.watch(),
+            adopts_pods: !config.previous_devices.is_empty(),
             former_copy: node_api::state_files::POLICY.path(&config.state_dir),
             in_force: Versions::default(),
             scope_in_force: PodScope::Cluster,
@@ -279,6 +286,14 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             && !self.inventory.lacks_nodes()
     }
 
+    /// Whether the node's pods all belong to another network. The table would drop their packets
+    /// wherever that network assigns an address of our pod CIDR, and would outlast an uninstall.
+    fn is_unused(&self) -> bool {
+        !self.network.borrow().is_heddle()
+            && !self.adopts_pods
+            && self.inventory.admitted.is_network_unused()
+    }
+
     fn is_provisional(&self) -> bool {
         self.inventory.is_provisional(self.progress.pod_scope())
     }
@@ -289,6 +304,10 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.admissions.compile(&mut self.inventory);
         let scope = self.progress.pod_scope();
         let changes = self.inventory.compile(scope, self.writer.pod_cidrs());
+        if self.is_unused() {
+            self.domain_problem = self.host.hold_answers(BTreeSet::new());
+            return self.writer.delete();
+        }
         let rules = self.inventory.rules();
         let others = self.inventory.admitted.others();
         let mut book = self.book.lock();

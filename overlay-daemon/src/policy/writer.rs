@@ -111,6 +111,13 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(WriteOutcome::Table)
     }
 
+    /// Deletes the table, if it exists. The next write creates all of it.
+    pub fn delete(&mut self) -> netlink::Result<()> {
+        self.others = None;
+        self.table.delete()?;
+        Ok(())
+    }
+
     /// Updates what depends on the pods that policies select, and returns the former `unselected`.
     fn note_selection<'a>(
         &mut self,

@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -146,6 +147,24 @@ pub(super) fn all_adds(cache_dir: &Path) -> Vec<CachedAdd> {
     list_files(cache_dir)
         .filter_map(|file| read_add(&file.path()))
         .collect()
+}
+
+/// The ADDs of interfaces with this name and their times, the newest first. Files are read on
+/// demand.
+pub(super) fn recent_adds(
+    cache_dir: &Path,
+    ifname: &str,
+) -> impl Iterator<Item = (SystemTime, CachedAdd)> + use<> {
+    let suffix = format!("-{ifname}");
+    let mut files: Vec<(SystemTime, PathBuf)> = list_files(cache_dir)
+        .filter(|file| file.file_name().to_string_lossy().ends_with(&suffix))
+        .filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file.path())))
+        .collect();
+    files.sort();
+    files
+        .into_iter()
+        .rev()
+        .filter_map(|(time, file)| Some((time, read_add(&file)?)))
 }
 
 /// The files of the cache. The directory does not exist before the first ADD, and as in libcni, one

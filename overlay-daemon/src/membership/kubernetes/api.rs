@@ -126,6 +126,9 @@ pub(super) struct StatusCondition {
     #[serde(rename = "type")]
     pub kind: String,
     pub status: String,
+    /// Only used for Nodes from the API server, so the journal omits it.
+    #[serde(default, skip_serializing)]
+    pub reason: String,
     #[serde(default)]
     pub message: String,
 }

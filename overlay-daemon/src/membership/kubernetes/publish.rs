@@ -1,7 +1,8 @@
 //! Publishes this node's addresses and health on its Node object, with one write per change.
 //!
 //! The health is the condition `NetworkUnavailable`, so its status `True` means that the pod
-//! network does not work.
+//! network does not work. Kubernetes then taints the Node, so that status is published only if
+//! new pods depend on Heddle.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,6 +19,7 @@ use node_api::config::Config;
 use node_api::names::vtep_mac;
 use node_api::tunnel_keys::encode_keys;
 use node_api::{Problem, TunnelKeys};
+use node_host::pod_network::PodNetwork;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,6 +47,8 @@ pub(super) struct Published {
     labels: policy::Labels,
     /// Status and message of the condition.
     condition: Option<(String, String)>,
+    /// Whether a daemon of Heddle has written the condition.
+    is_own_condition: bool,
     version: Option<u64>,
 }
 
@@ -55,9 +59,16 @@ impl Published {
             annotations: object.metadata.annotations.clone(),
             labels: object.metadata.labels.clone(),
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
+            is_own_condition: condition.is_some_and(|known| known.reason.starts_with("Heddle")),
             // A Node from the journal has no version.
             version: object.metadata.resource_version.parse().ok(),
         }
+    }
+
+    fn has_status(&self, wanted: &str) -> bool {
+        self.condition
+            .as_ref()
+            .is_some_and(|(status, _)| status == wanted)
     }
 }
 
@@ -88,6 +99,7 @@ pub(super) async fn run(
         config,
         inputs,
         health: state.watch(),
+        network: state.watch(),
         own_problem: None,
         annotations: LastWrite(None),
         condition: LastWrite(None),
@@ -118,6 +130,7 @@ struct Publisher<'a> {
     config: &'a Config,
     inputs: PublisherInputs,
     health: watch::Receiver<Health>,
+    network: watch::Receiver<PodNetwork>,
     /// The last rejection of a write, which the membership source reports as a problem.
     own_problem: Option<Problem>,
     annotations: LastWrite<Annotations>,
@@ -159,6 +172,7 @@ impl Publisher<'_> {
                 Ok(()) = self.inputs.tunnel_keys.changed() => {}
                 Ok(()) = self.inputs.endpoints.changed() => {}
                 Ok(()) = self.health.changed() => {}
+                Ok(()) = self.network.changed() => {}
                 () = ticks::until(expiries.into_iter().flatten().min()) => {}
             }
         }
@@ -170,7 +184,7 @@ impl Publisher<'_> {
             return Ok(());
         };
         self.write_annotations(&published).await?;
-        match self.wanted_condition() {
+        match self.wanted_condition(&published) {
             Some(condition) => self.write_condition(&published, condition).await,
             None => Ok(()),
         }
@@ -185,6 +199,9 @@ impl Publisher<'_> {
         let Some(published) = self.inputs.published.borrow().clone() else {
             return Ok(());
         };
+        if !self.network.borrow().is_heddle() {
+            return Ok(());
+        }
         if !daemon_set::excludes(self.client, &self.config.node_name, &published.labels).await? {
             return Ok(());
         }
@@ -231,9 +248,34 @@ impl Publisher<'_> {
         Ok(())
     }
 
+    /// `None` if the condition is to stay as it is.
+    fn wanted_condition(&mut self, published: &Published) -> Option<NodeCondition> {
+        let of_health = self.condition_of_health();
+        let network = self.network.borrow_and_update().clone();
+        if network.is_heddle() {
+            return of_health;
+        }
+        let is_healthy = of_health
+            .as_ref()
+            .is_some_and(|condition| condition.status == "False");
+        // If the runtime does use Heddle, nobody else clears the condition of a cloud provider or
+        // of an uninstalled network.
+        if network == PodNetwork::Uncertain && is_healthy && !published.has_status("False") {
+            return of_health;
+        }
+        if !published.is_own_condition || !published.has_status("True") {
+            return None;
+        }
+        Some(NodeCondition {
+            status: "False",
+            reason: "HeddleIsNotInUse",
+            message: "another network connects this node's pods".into(),
+        })
+    }
+
     /// The condition that this node's health calls for; `None` while the value of an earlier daemon
     /// stays valid.
-    fn wanted_condition(&mut self) -> Option<NodeCondition> {
+    fn condition_of_health(&mut self) -> Option<NodeCondition> {
         let verdict = self.health.borrow_and_update().new_pods.clone();
         let failing = match verdict {
             Verdict::Unknown => return None,

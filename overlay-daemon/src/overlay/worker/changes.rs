@@ -55,7 +55,7 @@ pub(super) fn diagnose(
         Some(Errno::EEXIST) if changes.iter().any(creates_device) => {
             let name = rival_device(desired).unwrap_or_else(|| "NAME".to_owned());
             let remedy = format!(
-                "another VXLAN device uses this VNI: remove it with `ip link delete {name}`, or set \"vni\" to another one on all nodes"
+                "another VXLAN device uses this VNI: if its network is no longer in use, remove it with `ip link delete {name}`; otherwise set \"vni\" to another one on all nodes"
             );
             Some(Problem::new("kernel", error).with_remedy(remedy))
         }
@@ -66,9 +66,9 @@ pub(super) fn diagnose(
 }
 
 /// The name of another program's VXLAN device with our VNI and port, such as flannel's.
-fn rival_device(desired: &Desired) -> Option<String> {
+pub(super) fn rival_device(desired: &Desired) -> Option<String> {
     let own = desired.devices.first()?.info;
-    // The name only completes the message of another error.
+    // The failure to create our device is reported in any case.
     let links = Handle::new().and_then(|mut handle| handle.links()).ok()?;
     links
         .into_iter()

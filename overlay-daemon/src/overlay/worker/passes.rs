@@ -265,11 +265,25 @@ impl KernelHost {
     /// uplink, too.
     fn restore_table(&mut self) {
         let Some(plan) = &self.plan else { return };
+        if self.yields_to_rival(plan.desired()) {
+            return;
+        }
         let written = self.table.write(&plan.desired().firewall, self.stale);
         match written {
             Ok(count) => self.reporter.count_writes(NFTABLES, count),
             Err(error) => self.note_error(Err(error)),
         }
+    }
+
+    /// Whether the table must not be created, because another overlay has our VNI and port. The
+    /// guards would drop that overlay's packets from each node without a daemon. An existing table
+    /// is kept up to date.
+    fn yields_to_rival(&self, desired: &Desired) -> bool {
+        self.vxlan_indices[0].is_none()
+            && changes::rival_device(desired).is_some()
+            && netlink::nft::Handle::new()
+                .and_then(|mut nft| nft.has_table(TABLE))
+                .is_ok_and(|exists| !exists)
     }
 
     /// Plans for the input and writes the differences. The result becomes the cached kernel state,
@@ -387,6 +401,9 @@ impl KernelHost {
                 self.own_cidrs
                     .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
             self.reporter.count_writes("route", count);
+        }
+        if self.yields_to_rival(desired) {
+            return Ok(());
         }
         let firewall = &desired.firewall;
         let count = match affected {

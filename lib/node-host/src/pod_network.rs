@@ -1,0 +1,153 @@
+//! Which network the container runtime gives to the new pods of a Kubernetes node.
+//!
+//! containerd uses the configuration whose file sorts first, but CRI-O can select one by name
+//! (`cni_default_network`). The daemon's container cannot read that option, so the newest pod in
+//! the runtime's cache of results serves as evidence.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use cni::runtime::RuntimeConf;
+use node_api::config::{Config, MembershipKind};
+use serde_json::Value;
+
+use crate::pod_name::PodName;
+use crate::{conflists, runtime};
+
+/// The plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
+const OTHER_PLUGINS: [&str; 8] = [
+    "antrea",
+    "bridge",
+    "calico",
+    "cilium-cni",
+    "flannel",
+    "kube-ovn",
+    "ptp",
+    "weave-net",
+];
+/// The name that both runtimes give to a pod's first interface.
+const FIRST_INTERFACE: &str = "eth0";
+
+/// The network of new pods. Without Kubernetes, it is always `Heddle`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum PodNetwork {
+    #[default]
+    Heddle,
+    /// The runtime has used Heddle although another network's file sorts first.
+    HeddleByName,
+    /// Another network may be in use: an unknown plugin comes first, our conflist is missing, or
+    /// the newest pod belongs to a network that is still configured.
+    Uncertain,
+    /// This file of another network sorts before ours.
+    Other { file: PathBuf, plugin: String },
+}
+
+impl PodNetwork {
+    pub fn detect(config: &Config) -> Self {
+        if config.membership != MembershipKind::Kubernetes {
+            return Self::Heddle;
+        }
+        let others = other_files(config);
+        let Some((file, first)) = others.first() else {
+            return Self::Heddle;
+        };
+        let own = config.conflist_path();
+        let newest = newest_pod(config);
+        if *file < own && !first.uses_heddle {
+            if newest.is_some_and(|(time, network)| network.uses_heddle && predates(file, time)) {
+                return Self::HeddleByName;
+            }
+            if OTHER_PLUGINS.contains(&first.plugin.as_str()) {
+                return Self::Other {
+                    file: file.clone(),
+                    plugin: first.plugin.clone(),
+                };
+            }
+            return Self::Uncertain;
+        }
+        let is_fallback = !own.is_file() && !first.uses_heddle;
+        let has_foreign_pod = newest.is_some_and(|(_, network)| {
+            !network.uses_heddle && others.iter().any(|(_, other)| *other == network)
+        });
+        if is_fallback || has_foreign_pod {
+            Self::Uncertain
+        } else {
+            Self::Heddle
+        }
+    }
+
+    /// Whether new pods are known to depend on Heddle.
+    pub fn is_heddle(&self) -> bool {
+        matches!(self, Self::Heddle | Self::HeddleByName)
+    }
+}
+
+/// What identifies a network configuration.
+#[derive(PartialEq)]
+struct Network {
+    name: Option<String>,
+    /// The type of the first plugin.
+    plugin: String,
+    /// Whether it is our conflist, contains a copy of it, or refers to it as Multus does.
+    uses_heddle: bool,
+}
+
+impl Network {
+    /// `None` if the configuration cannot connect a pod.
+    fn of(configuration: &Value, config: &Config) -> Option<Self> {
+        let entry = conflists::plugins(configuration).next()?;
+        let plugin = entry["type"]
+            .as_str()
+            .filter(|plugin| !plugin.ends_with("loopback"))?;
+        let is_copy = conflists::plugins(&entry["delegates"][0])
+            .chain([entry])
+            .any(|entry| entry["type"] == "heddle-bridge");
+        // A path may be one in Multus' container.
+        let is_reference = entry["clusterNetwork"].as_str().is_some_and(|network| {
+            network == config.network
+                || Path::new(network).file_name() == config.conflist_path().file_name()
+        });
+        Some(Self {
+            name: configuration["name"].as_str().map(str::to_owned),
+            plugin: plugin.to_owned(),
+            uses_heddle: is_copy || is_reference,
+        })
+    }
+}
+
+/// The configurations besides our conflist, in the runtime's order.
+fn other_files(config: &Config) -> Vec<(PathBuf, Network)> {
+    // If the directory is unusable, so is our conflist, which the daemon reports.
+    let mut files = conflists::paths(&config.cni_conf_dir).unwrap_or_default();
+    files.retain(|file| *file != config.conflist_path());
+    files.sort();
+    files
+        .into_iter()
+        .filter_map(|file| {
+            let network = Network::of(&conflists::read(&file), config)?;
+            Some((file, network))
+        })
+        .collect()
+}
+
+/// When the newest pod was added, and to which network.
+fn newest_pod(config: &Config) -> Option<(SystemTime, Network)> {
+    // podman and nerdctl share the cache, but their containers have no namespace.
+    let is_pod = |attachment: &RuntimeConf| {
+        PodName::of(attachment).is_some_and(|name| name.namespace().is_some())
+    };
+    let (time, list) = runtime::local().newest_add(FIRST_INTERFACE, is_pod)?;
+    let configuration = serde_json::from_slice(&list.bytes).ok()?;
+    Some((time, Network::of(&configuration, config)?))
+}
+
+/// Whether the file had its name and content before `time`. A rename changes only the ctime.
+fn predates(file: &Path, time: SystemTime) -> bool {
+    fs::metadata(file).is_ok_and(|metadata| {
+        let seconds = Duration::from_secs(metadata.ctime().unsigned_abs());
+        let fraction = Duration::from_nanos(metadata.ctime_nsec().unsigned_abs());
+        SystemTime::UNIX_EPOCH + seconds + fraction < time
+    })
+}
