@@ -34,6 +34,8 @@ pub fn its_routes_have_precedence_until_they_are_deleted() -> Result {
             let script = format!("ip route flush dev {DEVICE}");
             sh(cluster.members[last].node.space(), &script)?;
         }
+        let findings = cluster.members[1].heddle("doctor").output()?.stdout;
+        ensure!(!findings.contains("another program's route"), "{findings}");
         for (index, from) in pods.iter().enumerate() {
             let expected = if index < switched {
                 "vxlan.heddle"

@@ -17,6 +17,7 @@ use std::path::Path;
 use cni::files;
 use itertools::Itertools;
 use node_host::conflists::{self, plugins, read};
+use node_host::pod_network::PodNetwork;
 use serde_json::Value;
 
 use super::context::Context;
@@ -33,8 +34,24 @@ const CHAINED_PLUGINS: &str = "heddle.dev/chainedPlugins";
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
-    let problem = problem_in(&config.cni_conf_dir, &config.conflist_path());
+    let own = config.conflist_path();
+    let problem = match PodNetwork::detect(config) {
+        PodNetwork::HeddleByName if own.is_file() => byte_order_mark(&own),
+        PodNetwork::Other { file, plugin } if own.is_file() && is_migrating(context) => {
+            Some(NodeProblem::ok(
+                file.display().to_string(),
+                format!("{plugin} connects new pods until this node is switched to Heddle"),
+            ))
+        }
+        _ => problem_in(&config.cni_conf_dir, &own),
+    };
     Some(problem.into_iter().collect())
+}
+
+/// Whether the overlay that Heddle replaces still has a device on this node.
+fn is_migrating(context: &mut Context) -> bool {
+    let mut devices = context.config.previous_devices.iter();
+    devices.any(|name| matches!(context.route.link(name), Ok(Some(_))))
 }
 
 pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {

@@ -16,7 +16,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         Err(error) => return Some(vec![NodeProblem::unknown("interfaces", error)]),
     };
     let mut problems = or_unknown("addresses", duplicate_addresses(context, &links));
-    problems.extend(or_unknown("routes", foreign_routes(context)));
+    problems.extend(or_unknown("routes", foreign_routes(context, &links)));
     problems.extend(or_unknown("routing rules", diversions(context)));
     problems.extend(bridge(context, &links));
     problems.extend(covered_name_server(context));
@@ -71,8 +71,9 @@ fn duplicate_addresses(context: &mut Context, links: &[Link]) -> netlink::Result
     Ok(problems)
 }
 
-/// Routes of other programs that take precedence over ours for a peer's pods.
-fn foreign_routes(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
+/// Routes of other programs that take precedence over ours for a peer's pods. Those through
+/// `previous_devices` are meant to.
+fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<NodeProblem>> {
     // The check `daemon` reports a missing status.
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
@@ -81,7 +82,12 @@ fn foreign_routes(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
         table: Some(netlink::route::MAIN_TABLE),
         ..RouteFilter::default()
     };
-    let routes = context.route.routes(main)?;
+    let mut routes = context.route.routes(main)?;
+    for link in links {
+        if context.config.previous_devices.contains(&link.name) {
+            routes.retain(|route| route.dev != Some(link.index));
+        }
+    }
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
         for cidr in &peer.pod_cidrs {
