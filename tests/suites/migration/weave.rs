@@ -33,10 +33,7 @@ pub fn commands_replace_weave_net() -> Result {
     expect_connected(&new, &old)?;
 
     let listed = run(&cluster, "Replace the pods")?;
-    ensure!(
-        listed.matches("vethwepl").count() == NODES.len(),
-        "{listed}"
-    );
+    ensure!(listed.lines().count() == NODES.len(), "{listed}");
     for placed in &old {
         sh(placed.pod.space(), "ip link delete eth0")?;
     }
@@ -94,11 +91,13 @@ fn create_weave(member: &Member, index: usize) -> Result<Placed> {
         ),
     )?;
     let address = format!("10.32.1.{own}");
+    // The first node stands for a host with Weave's Docker plugin.
+    let prefix = if index == 0 { "vethwl" } else { "vethwepl" };
     let netns = pod.netns().display();
     sh(
         space,
         &format!(
-            "ip link add vethwepl{own} up mtu 1376 master weave type veth peer name eth0 netns {netns}"
+            "ip link add {prefix}{own} up mtu 1376 master weave type veth peer name eth0 netns {netns}"
         ),
     )?;
     pod.space().configure("eth0", &[&format!("{address}/12")])?;
