@@ -18,6 +18,7 @@ pub use crate::overlay::wireguard::keys::key_age_days;
 pub use crate::services::{
     ClientOrigin, EndpointChoice, InstalledTable, Treatment, service_settings, stored_service_names,
 };
+pub use crate::system::vpn::Vpn;
 
 /// The interface that connects this node to the underlay.
 #[derive(Clone, Debug)]
@@ -25,6 +26,10 @@ pub struct Uplink {
     pub name: String,
     /// The addresses that peers can reach: at most one of each family, IPv4 first.
     pub endpoints: Vec<IpAddr>,
+    /// Whether the interface is that of a VPN.
+    pub is_vpn: bool,
+    /// The problem of an MTU that is too small for the cluster's IPv6 range.
+    pub small_mtu: Option<Problem>,
 }
 
 /// The uplink that the VXLAN devices use, or else the one that a daemon would choose without a
@@ -33,10 +38,13 @@ pub struct Uplink {
 /// # Errors
 /// If there is no such interface, or if it has no usable address.
 pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
-    let Underlay {
-        name, endpoints, ..
-    } = Underlay::find(handle, config)?;
-    Ok(Uplink { name, endpoints })
+    let underlay = Underlay::find(handle, config)?;
+    Ok(Uplink {
+        is_vpn: underlay.vpn.is_some(),
+        small_mtu: underlay.small_mtu(&config.cluster_cidrs, config.membership),
+        name: underlay.name,
+        endpoints: underlay.endpoints,
+    })
 }
 
 /// The machines on which this host visibly depends: its name servers, the operator's client, and

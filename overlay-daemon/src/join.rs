@@ -15,6 +15,7 @@
 //! - `client`: the side of the new node
 //! - `dial_back`, `families`: whether the new node is behind NAT, and by which addresses it reaches
 //!   the electors
+//! - `vpn`: whether the new node and the issuer meet in a VPN
 //! - `expiry`: the lifetime of a token
 //! - `messages`, `tls`, `token`: what both sides use
 //!
@@ -35,6 +36,7 @@ mod routes;
 mod store;
 mod tls;
 mod token;
+mod vpn;
 
 use axum::Router;
 use node_api::config::MembershipKind;
@@ -44,6 +46,7 @@ pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
 pub use self::messages::{Admission, AdmittedAs};
 pub use self::token::{InvalidToken, Token};
+pub use self::vpn::{VpnToIssuer, vpn_to_issuer};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, State};
 

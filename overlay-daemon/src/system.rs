@@ -14,3 +14,4 @@ pub(crate) mod random;
 pub(crate) mod raw_keys;
 pub(crate) mod readiness;
 pub mod sockets;
+pub mod vpn;

@@ -34,6 +34,7 @@ mod runtimes;
 mod services;
 mod source_validation;
 mod sysctls;
+mod vpn;
 
 use netlink::sysctl::Tree;
 use node_api::Severity;
@@ -42,6 +43,8 @@ use node_api::status::Status;
 use serde::Serialize;
 
 use self::context::Context;
+pub use self::kernel::expect_usable_kernel;
+pub use self::names::dns_option_advice;
 use self::problem::NodeProblem;
 pub use self::problem::Sysctl;
 use crate::client;
@@ -164,6 +167,11 @@ const CHECKS: &[Check] = &[
         name: "encryption",
         run: encryption::check,
         ok_text: "packets to all peers are encrypted",
+    },
+    Check {
+        name: "vpn",
+        run: vpn::check,
+        ok_text: "the node uses no other interface if the VPN stops",
     },
     Check {
         name: "services",

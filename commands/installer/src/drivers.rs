@@ -68,6 +68,11 @@ pub fn has_docker() -> bool {
     find_in_path("dockerd").is_some()
 }
 
+/// Whether systemd manages this host (`sd_booted(3)`).
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
 pub fn has_docker_driver() -> bool {
     Path::new(DOCKER_LINK).is_symlink()
 }

@@ -51,7 +51,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use apply::Outcome;
-pub use drivers::{Podman, has_docker, has_docker_driver};
+pub use drivers::{Podman, has_docker, has_docker_driver, has_systemd};
 pub use error::Error;
 use error::Result;
 pub use notice::{Action, Change, Files, Notice, Report};

@@ -195,6 +195,14 @@ pub fn has_conntrack_zones() -> bool {
     *HAS_ZONES
 }
 
+/// Whether the kernel forbids rules that rewrite packets in the network namespace of the calling
+/// thread, as recent ones do if a user namespace owns it. False without `CAP_NET_ADMIN`.
+pub fn forbids_rewriting() -> bool {
+    let probed = accepts_rule(Hook::RAW_OUTPUT, Expr::mark_dns_query(nft::DNS_MARK));
+    probed.is_err_and(|error| error.errno() == Some(Errno::EPERM))
+        && accepts_rule(Hook::RAW_OUTPUT, Expr::accept()).is_ok()
+}
+
 fn has_link_kind(kind: &str) -> Result<bool> {
     Handle::new()?.supports_link_kind(kind)
 }

@@ -11,6 +11,7 @@ use node_api::config::Config;
 use super::messages::{Admission, CLUSTER_KEYS, ConnectionEnds};
 use crate::core::State;
 use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
+use crate::overlay::OverlayReport;
 
 const MAX_LISTED_NODES: usize = 5;
 
@@ -67,8 +68,15 @@ impl Admission {
             .values()
             .filter(|state| **state == PeerLiveness::Up)
             .count();
+        let report = state.watch::<OverlayReport>();
+        let is_in_vpn = report
+            .borrow()
+            .underlay
+            .as_ref()
+            .map(|underlay| underlay.vpn.is_some());
         Ok(Self {
             settings,
+            is_in_vpn,
             direct_access: config.direct_access.clone(),
             nodes: peers + 1,
             older_nodes: Some(in_force.older_nodes),

@@ -87,6 +87,9 @@ pub struct Admission {
     /// For each address of an elector with both families, that of the other family.
     #[serde(default)]
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
+    /// Whether the issuer's uplink is a VPN; `None` if it has a release before 0.5.0.
+    #[serde(default)]
+    pub(super) is_in_vpn: Option<bool>,
     /// The name under which the host was admitted.
     #[serde(skip)]
     pub node_name: String,

@@ -108,6 +108,7 @@ fn underlay() -> Underlay {
         ],
         vxlan_port: 8472,
         uses_vxlan: true,
+        vpn: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
         tunnels: None,

@@ -4,6 +4,7 @@
 //! - `detoured`: an exception to one of them
 //! - `drops`: what happens to their packets
 //! - `masquerade`: source NAT
+//! - `vpn_only`: keeps the traffic between nodes inside a VPN
 //!
 //! `writer` writes the table, and [`forward`] the rules in that of iptables.
 //!
@@ -23,6 +24,7 @@ mod masquerade;
 pub mod overlay_ports;
 mod rules;
 mod sources;
+mod vpn_only;
 pub(super) mod writer;
 
 use std::collections::BTreeSet;
@@ -41,6 +43,7 @@ use self::rules::FirewallRules;
 use crate::nft::log_limit;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
+use crate::system::vpn::Vpn;
 
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
@@ -98,6 +101,8 @@ pub struct Firewall {
     endpoint: Option<IpAddr>,
     bridge: String,
     uplink: String,
+    /// The ranges of the VPN that the traffic between nodes must not leave; `None` without one.
+    vpn_ranges: Option<Vec<IpNetwork>>,
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
@@ -122,8 +127,29 @@ pub struct Firewall {
 impl Firewall {
     /// The table without peers.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
+        let vpn = underlay.vpn.as_ref().filter(|_| vpn_only::applies(config));
+        let firewall = Self {
+            local_vxlan_port: underlay.vxlan_port,
+            endpoint: underlay.endpoints.first().copied(),
+            vpn_ranges: vpn.map(Vpn::ranges),
+            ..Self::configured(own, &underlay.name, config)
+        };
+        firewall.with_rules_id()
+    }
+
+    /// The table of a node that waits for the interface `uplink`, which may be that of a VPN.
+    pub fn without_uplink(own: &Node, uplink: &str, config: &Config) -> Self {
+        let firewall = Self {
+            vpn_ranges: vpn_only::applies(config).then(Vec::new),
+            ..Self::configured(own, uplink, config)
+        };
+        firewall.with_rules_id()
+    }
+
+    /// What does not depend on the state of the uplink.
+    fn configured(own: &Node, uplink: &str, config: &Config) -> Self {
         let ports = config.guarded_ports().into_iter();
-        let mut firewall = Self {
+        Self {
             pod_cidrs: own.pod_cidrs.clone(),
             masqueraded_cidrs: if config.masquerade {
                 own.pod_cidrs.clone()
@@ -135,14 +161,15 @@ impl Firewall {
             has_overlay_source: config.direct_access.is_some(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
-            local_vxlan_port: underlay.vxlan_port,
+            local_vxlan_port: config.vxlan_port,
             vni: config.vni,
             has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
             tunnel_ports: config.wireguard_ports(),
-            endpoint: underlay.endpoints.first().copied(),
+            endpoint: None,
             bridge: config.bridge.clone(),
-            uplink: underlay.name.clone(),
+            uplink: uplink.to_owned(),
+            vpn_ranges: None,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
@@ -155,11 +182,14 @@ impl Firewall {
             rules_id: String::new(),
             peers: BTreeSet::new(),
             detoured: BTreeSet::new(),
-        };
+        }
+    }
+
+    fn with_rules_id(mut self) -> Self {
         // The id covers all optional rules, so it does not depend on the modules that the kernel
         // has.
-        firewall.rules_id = rule_comment(&firewall.rules(Extras::Log));
-        firewall
+        self.rules_id = rule_comment(&self.rules(Extras::Log));
+        self
     }
 
     pub fn accept<'a>(&mut self, endpoints: impl IntoIterator<Item = &'a IpAddr>) {
@@ -196,7 +226,8 @@ impl Firewall {
             .chain(direct_access::CHAINS)
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
-            .chain(masquerade::CHAINS);
+            .chain(masquerade::CHAINS)
+            .chain(vpn_only::CHAINS);
         // A base chain costs time even if it is empty.
         let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
         for (name, hook) in chains {
@@ -224,6 +255,7 @@ impl Firewall {
         self.add_port_guard(&mut rules);
         self.add_access_guard(&mut rules);
         self.add_source_nat(&mut rules);
+        self.add_vpn_only(&mut rules);
         rules.into_list()
     }
 

@@ -55,6 +55,8 @@ pub struct OverlayReport {
     pub tunnels: Option<TunnelSummary>,
     /// What prevented the last pass from reaching the desired state.
     pub problems: Vec<Problem>,
+    /// See [`Underlay::small_mtu`].
+    pub small_mtu: Option<Problem>,
     /// Why the VXLAN devices do not use the configured port, if so.
     pub replaced_port: Option<String>,
     /// This node's pod CIDRs in the last pass that reached the desired state. `None` before the

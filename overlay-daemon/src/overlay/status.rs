@@ -22,6 +22,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
         conditions.wait(Impact::NoTraffic);
     }
     conditions.fail(Impact::NoTraffic, report.problems.iter().cloned());
+    conditions.fail(Impact::NoNewPods, report.small_mtu.clone());
     conditions.warn(unknown_endpoints(&report));
     let tunnel_conflicts = report
         .tunnels

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
-use node_api::config::{Config, Encryption, Routing};
+use node_api::config::{Config, Encryption, MembershipKind, Routing};
 use node_api::names::{DEVICES, PROTOCOL};
 use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
@@ -16,6 +16,7 @@ use tracing::debug;
 use super::uplink;
 use super::wireguard::pairs::Pair;
 use super::wireguard::state::TunnelState;
+use crate::system::vpn::Vpn;
 
 /// The uplink.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub struct Underlay {
     pub mtu: u32,
     /// The addresses that peers can reach: at most one of each family, IPv4 first.
     pub endpoints: Vec<IpAddr>,
+    /// `None` unless the interface is that of a VPN.
+    pub vpn: Option<Vpn>,
     /// The routes through this interface.
     pub routes: Vec<UplinkRoute>,
     /// The UDP port that the VXLAN devices open. It differs from the configured one while another
@@ -148,6 +151,7 @@ impl Underlay {
             })
             .collect();
         Ok(Self {
+            vpn: Vpn::of(handle, &link)?,
             index: link.index,
             name: link.name,
             mtu: link.mtu,
@@ -169,6 +173,31 @@ impl Underlay {
             None if self.uses_vxlan => self.device_mtu(0),
             None => self.mtu,
         }
+    }
+
+    /// The problem of an MTU that is too small for the IPv6 range among `cidrs`. The kernel removes
+    /// IPv6 from such interfaces, so that no pod starts.
+    pub fn small_mtu(&self, cidrs: &[IpNetwork], membership: MembershipKind) -> Option<Problem> {
+        let range = cidrs.iter().find(|cidr| cidr.is_ipv6())?;
+        let left = self.overlay_mtu();
+        if left >= MIN_IPV6_MTU {
+            return None;
+        }
+        let cause = format!(
+            "its MTU of {} leaves {left} bytes for containers, but the IPv6 range {range} needs {MIN_IPV6_MTU}, so no container can start",
+            self.mtu
+        );
+        let without_ipv6 = match membership {
+            MembershipKind::Gossip => {
+                "create the cluster with only an IPv4 range, as by `heddle init --cidr 10.32.0.0/12`"
+            }
+            _ => "give the nodes only IPv4 pod CIDRs",
+        };
+        let remedy = format!(
+            "raise that MTU to {}, or {without_ipv6}",
+            self.mtu + MIN_IPV6_MTU - left
+        );
+        Some(Problem::new(format!("underlay {}", self.name), cause).with_remedy(remedy))
     }
 
     /// The MTU of the WireGuard devices in bytes.

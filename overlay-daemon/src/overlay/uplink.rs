@@ -19,6 +19,8 @@ use node_api::config::{Config, MembershipKind};
 use node_api::names::DEVICES;
 use node_api::{KnownAddresses, Problem};
 
+use crate::system::vpn::is_vpn;
+
 /// The kernel gives `lo` this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
@@ -55,9 +57,15 @@ pub(super) fn select(
         .collect();
     let endpoints = endpoints(&addresses, &preferred, &current);
     if endpoints.is_empty() {
+        let first_step = if is_vpn(&link) {
+            "connect the VPN"
+        } else {
+            "add one"
+        };
         return Err(
-            Problem::new(format!("underlay {}", link.name), "it has no address")
-                .with_remedy("add one, or set \"underlay\" to another interface"),
+            Problem::new(format!("underlay {}", link.name), "it has no address").with_remedy(
+                format!("{first_step}, or set \"underlay\" to another interface"),
+            ),
         );
     }
     Ok((link, endpoints))
@@ -66,8 +74,9 @@ pub(super) fn select(
 /// Rule 1: the interface that the setting `underlay` names.
 fn configured_link(handle: &mut Handle, name: &str) -> Result<Link, Problem> {
     handle.link(name)?.ok_or_else(|| {
-        Problem::new("\"underlay\"", format!("there is no interface {name}"))
-            .with_remedy("set it to an interface that `ip link` shows")
+        Problem::new("\"underlay\"", format!("there is no interface {name}")).with_remedy(
+            "set it to an interface that `ip link` shows, or start the VPN that creates this one",
+        )
     })
 }
 
@@ -148,6 +157,13 @@ fn elector_addresses(config: &Config) -> Vec<IpAddr> {
         with_port.or_else(|_| elector.parse()).ok()
     };
     config.electors.iter().filter_map(parse).collect()
+}
+
+pub(super) fn has_ipv6_default_route(handle: &mut Handle) -> netlink::Result<bool> {
+    let routes = handle.routes(main_table())?;
+    Ok(routes
+        .iter()
+        .any(|route| route.dst.is_ipv6() && route.dst.prefix() == 0))
 }
 
 /// The interfaces of all default routes, best first: IPv4 before IPv6, then by metric.

@@ -37,7 +37,7 @@ pub fn first_problem_is_the_injected_fault() -> Result {
         &cluster.members[0],
         "a stopped daemon on this node",
         "no daemon answers at /run/heddle/heddle.sock",
-        "systemctl start heddle",
+        "run `heddle daemon`",
     )
 }
 

@@ -42,8 +42,10 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         Err(error) => {
             let remedy = if context.has_kubernetes() {
                 "kubectl get pods -A -l app.kubernetes.io/name=heddle -o wide; its log: kubectl -n NAMESPACE logs POD"
-            } else {
+            } else if installer::has_systemd() {
                 "systemctl start heddle; its log: journalctl -u heddle"
+            } else {
+                "run `heddle daemon` under the service manager of this host"
             };
             return Some(vec![NodeProblem::error(SUBJECT, error.to_string(), remedy)]);
         }

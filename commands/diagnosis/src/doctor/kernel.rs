@@ -1,8 +1,8 @@
 //! The kernel features that the daemon and its conflist use with this configuration.
 
 use netlink::features::{self, Feature};
-use node_api::Severity;
 use node_api::config::{Config, Encryption, FastPath};
+use node_api::{Problem, Severity};
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -12,6 +12,12 @@ struct FeatureUse {
     feature: Feature,
     severity: Severity,
     effect: String,
+}
+
+impl FeatureUse {
+    fn cause(&self) -> String {
+        format!("the kernel does not have this feature: {}", self.effect)
+    }
 }
 
 /// One problem for each feature that this configuration uses and the kernel lacks.
@@ -26,13 +32,30 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let affected = uses.iter().filter(|used| missing.contains(&used.feature));
     let problems = affected.map(|used| NodeProblem {
         severity: used.severity,
-        ..NodeProblem::error(
-            used.feature.name,
-            format!("the kernel does not have this feature: {}", used.effect),
-            used.feature.remedy(),
-        )
+        ..NodeProblem::error(used.feature.name, used.cause(), used.feature.remedy())
     });
     Some(problems.collect())
+}
+
+/// The part of the check that `heddle init` and `heddle join` run before they change the host. It
+/// passes if the kernel cannot be probed.
+///
+/// # Errors
+/// The first missing feature without which no container works.
+pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
+    let is_dispensable = |feature| {
+        feature == features::DNAT || (feature == features::MASQUERADE && !config.masquerade)
+    };
+    let mut uses = uses(config);
+    uses.retain(|used| used.severity == Severity::Error && !is_dispensable(used.feature));
+    let required: Vec<_> = uses.iter().map(|used| used.feature).collect();
+    let missing = features::missing(&required).unwrap_or_default();
+    match uses.iter().find(|used| missing.contains(&used.feature)) {
+        Some(used) => {
+            Err(Problem::new(used.feature.name, used.cause()).with_remedy(used.feature.remedy()))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The features that this configuration uses, in the order of the output.

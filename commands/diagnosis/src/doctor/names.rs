@@ -10,7 +10,10 @@ use base::IpFamily;
 use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
+use ipnetwork::IpNetwork;
+use netlink::features::forbids_rewriting;
 use node_api::config::Config;
+use node_api::gateway;
 use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
 use node_host::resolver_files::{DNS_PORT, parse_servers};
@@ -49,7 +52,13 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 
     let mut problems = Vec::new();
     for batch in containers.chunks(BATCH_SIZE) {
-        problems.extend(examine_in_parallel(config, batch, &records, &networks));
+        problems.extend(examine_in_parallel(
+            config,
+            &status.pod_cidrs,
+            batch,
+            &records,
+            &networks,
+        ));
         if problems.len() >= LISTED {
             break;
         }
@@ -59,8 +68,24 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
+/// The option that Docker's containers need if the driver cannot redirect DNS queries in the network
+/// namespace of the calling thread. `pod_cidrs` are those of this node, if they are known.
+pub fn dns_option_advice(pod_cidrs: &[IpNetwork]) -> Option<String> {
+    if !forbids_rewriting() {
+        return None;
+    }
+    let option = match pod_cidrs.iter().min_by_key(|cidr| cidr.is_ipv6()) {
+        Some(cidr) => format!("`--dns {0}` (Compose: `dns: {0}`)", gateway(*cidr)),
+        None => "the `--dns` option that `heddle doctor` prints".to_owned(),
+    };
+    Some(format!(
+        "start Docker's containers with {option}: in unprivileged LXC and with userns-remap, this kernel does not let Heddle redirect their DNS queries"
+    ))
+}
+
 fn examine_in_parallel(
     config: &Config,
+    pod_cidrs: &[IpNetwork],
     containers: &[RunningContainer],
     records: &[ListedName],
     networks: &[ListedNetwork],
@@ -69,7 +94,9 @@ fn examine_in_parallel(
         let threads: Vec<_> = containers
             .iter()
             .map(|container| {
-                scope.spawn(move || examine_container(config, container, records, networks))
+                scope.spawn(move || {
+                    examine_container(config, pod_cidrs, container, records, networks)
+                })
             })
             .collect();
         // Joining fails only after a panic, whose message is already on stderr.
@@ -83,6 +110,7 @@ fn examine_in_parallel(
 /// Resolves, inside a container, the first of `records` that is in one of the container's networks.
 fn examine_container(
     config: &Config,
+    pod_cidrs: &[IpNetwork],
     container: &RunningContainer,
     records: &[ListedName],
     networks: &[ListedNetwork],
@@ -96,7 +124,11 @@ fn examine_container(
     let is_docker = container.name_server == docker_driver::RESOLVER;
     if let Some(cause) = failure_in(container, &full_name(config, record), record) {
         let remedy = if is_docker {
-            "journalctl -u heddle-docker shows the cause; then restart the container".to_owned()
+            match container.netns.run(|| dns_option_advice(pod_cidrs)) {
+                Ok(Some(advice)) => advice,
+                _ => "journalctl -u heddle-docker shows the cause; then restart the container"
+                    .to_owned(),
+            }
         } else {
             format!(
                 "accept UDP port {} from {} in the host's firewall",

@@ -2,13 +2,15 @@
 
 use std::net::IpAddr;
 
-use cli_common::output::{Failure, Result};
+use cli_common::output::{Failure, Result, print};
+use diagnosis::doctor::expect_usable_kernel;
 use netlink::{Handle, features};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
 use node_api::host::identity::StoredIdentity;
 use node_host::host_addresses;
-use overlay_daemon::inspect;
+use overlay_daemon::commands::VpnToIssuer;
+use overlay_daemon::inspect::{self, Uplink};
 use toml::Table;
 
 use super::service::Start;
@@ -28,6 +30,8 @@ pub struct Draft {
     text: ConfigText,
     /// The name that the daemon will use.
     pub node_name: String,
+    /// Whether the operator has said how other nodes reach this host.
+    has_chosen_path: bool,
     /// The underlay addresses, if the host has an uplink without knowing an elector.
     pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
 }
@@ -64,10 +68,35 @@ impl Draft {
         local.electors.clear();
         let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
+            has_chosen_path: local.underlay.is_some() || text.has_own(PUBLIC_ADDRESS),
             text,
             endpoints: uplink.map(|uplink| uplink.endpoints),
             node_name: local.node_name,
         })
+    }
+
+    /// Makes a VPN the `underlay` if the cluster runs over it, unless the operator has decided.
+    pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<()> {
+        if self.has_chosen_path {
+            return Ok(());
+        }
+        let name = &vpn.name;
+        if !vpn.is_only_way {
+            return print(&format!(
+                "the issuer answers through the VPN {name}; if this host has no other way to the cluster, it needs --underlay {name}"
+            ));
+        }
+        self.text.set_detected_underlay(name)?;
+        print(&format!(
+            "the cluster runs over a VPN, so this host uses only {name} to reach it (setting \"underlay\")"
+        ))
+    }
+
+    /// The uplink that the host would have with the keys of the cluster in `values`.
+    pub fn uplink(&self, values: &Table) -> std::result::Result<Uplink, Problem> {
+        let mut text = self.text.clone();
+        text.set(values)?;
+        inspect::uplink(&mut Handle::new()?, &text.parse(host_addresses)?)
     }
 
     /// Adds the keys of the cluster in `values`, and returns the text with its parsed form. Fails
@@ -79,13 +108,17 @@ impl Draft {
         self.text.set(values)?;
         let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
-        let endpoints = inspect::uplink(&mut handle, &config)?.endpoints;
+        let uplink = inspect::uplink(&mut handle, &config)?;
         let foreign_routes = inspect::foreign_routes(&mut handle, &config)?;
-        config.validate_for_host(&endpoints, &foreign_routes)?;
+        config.validate_for_host(&uplink.endpoints, &foreign_routes)?;
+        if let Some(problem) = uplink.small_mtu {
+            return Err(problem);
+        }
         if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
             let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
             return Err(problem.with_remedy(features::WIREGUARD.remedy()));
         }
+        expect_usable_kernel(&config)?;
         Ok((self.text, config))
     }
 }

@@ -13,7 +13,7 @@ use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAdd
 use node_api::names::PROTOCOL;
 use node_api::overlap;
 use overlay_daemon::commands::resolve_reach;
-use overlay_daemon::inspect;
+use overlay_daemon::inspect::{self, Vpn};
 use toml::{Table, Value};
 
 use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, expect_free_ports, expect_unchanged};
@@ -82,17 +82,24 @@ impl Init {
         if config.membership != MembershipKind::Gossip {
             return Ok(ExitCode::SUCCESS);
         }
-        print(&conditions(&config))?;
+        // The daemon reports a missing uplink.
+        let uplink = inspect::uplink(&mut Handle::new()?, &config).ok();
+        let vpn = config
+            .underlay
+            .as_deref()
+            .filter(|_| uplink.as_ref().is_some_and(|uplink| uplink.is_vpn));
+        print(&conditions(&config, vpn))?;
         super::warn_about_plain_traffic(&config)?;
         if config.public_address == Some(PublicAddress::Hidden) {
             // No host could use a token of this one.
             return Ok(ExitCode::SUCCESS);
         }
-        if config.public_address.is_none() {
-            let endpoints = inspect::uplink(&mut Handle::new()?, &config)?.endpoints;
-            if let Some(advice) = private_token::advice(&endpoints) {
-                print(&advice)?;
-            }
+        if config.public_address.is_none()
+            && vpn.is_none()
+            && let Some(uplink) = &uplink
+            && let Some(advice) = private_token::advice(&uplink.endpoints)
+        {
+            print(&advice)?;
         }
         // Only a running daemon can create a token.
         if status.is_some() {
@@ -109,12 +116,16 @@ impl Init {
     /// The configuration of a new cluster with this host as its only elector. The file is not
     /// written yet.
     async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
-        let mut values = self.cluster_values(&text)?;
+        let mut values = self.cluster_values(&text);
+        let has_ranges = !self.cidrs.is_empty() || text.has_own("cluster_cidrs");
         let draft = Draft::new(text, settings, &self.start)?;
         let mut electors = draft.endpoints.clone()?;
         // The first address names this host.
         electors.truncate(1);
         values.insert("electors".into(), string_array(&electors));
+        if !has_ranges {
+            choose_ranges(&draft, &mut values)?;
+        }
         let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
         if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
         {
@@ -133,12 +144,10 @@ impl Init {
 
     /// The keys of a new cluster: the options, and defaults for the keys that `text` lacks or has
     /// only with the example's value.
-    fn cluster_values(&self, text: &ConfigText) -> Result<Table> {
+    fn cluster_values(&self, text: &ConfigText) -> Table {
         let mut values = Table::new();
         if !self.cidrs.is_empty() {
             values.insert("cluster_cidrs".into(), string_array(&self.cidrs));
-        } else if !text.has_own("cluster_cidrs") {
-            values.insert("cluster_cidrs".into(), string_array(&free_ranges()?));
         }
         for key in ["names", AUTOMATIC_ELECTORS] {
             if !text.has_own(key) {
@@ -154,7 +163,7 @@ impl Init {
         if self.multicast {
             values.insert("multicast".into(), true.into());
         }
-        Ok(values)
+        values
     }
 
     /// The first option that contradicts an existing configuration, and would be ignored because
@@ -184,11 +193,30 @@ fn string_array(values: &[impl ToString]) -> Value {
     values.iter().map(ToString::to_string).collect_vec().into()
 }
 
+/// Adds free ranges to `values`: only one for IPv4 if the uplink's MTU is too small for IPv6.
+fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
+    let mut ranges = free_ranges()?;
+    values.insert("cluster_cidrs".into(), string_array(&ranges));
+    let uplink = draft.uplink(values).map_err(Failure::configuration)?;
+    if uplink.small_mtu.is_none() {
+        return Ok(());
+    }
+    ranges.retain(IpNetwork::is_ipv4);
+    values.insert("cluster_cidrs".into(), string_array(&ranges));
+    print(&format!(
+        "the cluster is IPv4-only, because the MTU of {} is too small for IPv6 in containers",
+        uplink.name
+    ))
+}
+
 /// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table, and
 /// no address that the host uses. Heddle's own routes, which have the protocol number `PROTOCOL`,
 /// do not count.
 fn free_ranges() -> Result<Vec<IpNetwork>> {
-    let routes = Handle::new()?.routes(RouteFilter::default())?;
+    let mut handle = Handle::new()?;
+    let routes = handle.routes(RouteFilter::default())?;
+    // Tailscale routes only its peers' addresses, but drops its whole range on other interfaces.
+    let vpns = Vpn::all(&mut handle)?;
     let foreign = routes
         .iter()
         .filter(|route| route.protocol != Some(PROTOCOL));
@@ -197,6 +225,7 @@ fn free_ranges() -> Result<Vec<IpNetwork>> {
         &foreign
             .map(|route| route.dst)
             .chain(neighbours)
+            .chain(vpns.iter().flat_map(Vpn::ranges))
             .collect_vec(),
     );
     let v4 = v4.ok_or_else(|| {

@@ -24,8 +24,8 @@ enum Programs {
 }
 
 /// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and
-/// the ports that it uses.
-pub fn conditions(config: &Config) -> String {
+/// the ports that it uses. `vpn` is the configured uplink, if it is that of a VPN.
+pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
     let access = match config.admitted_networks().as_deref() {
         None => "machines with a route reach all ports of containers".to_owned(),
         Some([]) => "machines outside the cluster reach only published ports".to_owned(),
@@ -34,10 +34,11 @@ pub fn conditions(config: &Config) -> String {
             networks.iter().join(", ")
         ),
     };
-    let encryption = match config.encryption {
-        Encryption::Off => "is not encrypted (setting \"encryption\")",
-        Encryption::Preferred => "is encrypted if both nodes have encryption",
-        Encryption::Required => "is encrypted",
+    let encryption = match (config.encryption, vpn) {
+        (Encryption::Off, Some(vpn)) => &format!("relies on the VPN {vpn} for encryption"),
+        (Encryption::Off, None) => "is not encrypted (setting \"encryption\")",
+        (Encryption::Preferred, _) => "is encrypted if both nodes have encryption",
+        (Encryption::Required, _) => "is encrypted",
     };
     // Only the openings without `from` are for the hosts of other nodes. The others are for pod
     // addresses.

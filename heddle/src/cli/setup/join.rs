@@ -10,11 +10,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::doctor::expect_usable_kernel;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use overlay_daemon::commands::{
     Admission, AdmittedAs, Introduction, Token, end_installation, find_public_address,
-    request_admission, resolve_reach,
+    request_admission, resolve_reach, vpn_to_issuer,
 };
 
 use super::draft::{Draft, expect_free_ports, set_public_address};
@@ -68,7 +69,14 @@ pub async fn join_as_new(
     attempt: Option<&Config>,
 ) -> Result<bool> {
     let is_host_name = is_host_name(&text, settings);
-    let draft = Draft::new(text, settings, start)?;
+    let mut draft = Draft::new(text, settings, start)?;
+    // An admission spends a use of the token, so what every cluster needs is checked before it.
+    let minimal = Config {
+        masquerade: false,
+        network_policy: false,
+        ..Config::default()
+    };
+    expect_usable_kernel(&minimal).map_err(unsuitable)?;
     let host = Introduction {
         node_name: draft.node_name.clone(),
         is_host_name,
@@ -78,6 +86,9 @@ pub async fn join_as_new(
     accept_name(&host, &mut admission)?;
     if let Some(attempt) = attempt {
         rejoin::keep_encryption(attempt, &mut admission);
+    }
+    if let Some(vpn) = vpn_to_issuer(token, &admission)? {
+        draft.consider_vpn(&vpn)?;
     }
     let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
     // This only checks that a name in `public_address` resolves. There is no earlier address to

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::doctor::dns_option_advice;
+use ipnetwork::IpNetwork;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
@@ -90,15 +92,13 @@ impl Start {
         } else if new_text.is_some() || !is_daemon_running(&config).await {
             // Without the unit, the operator has to start the daemon, or to restart it for the new
             // configuration.
-            let option = if settings.config == Path::new(UNIT_CONFIG) {
-                String::new()
-            } else {
-                format!(" --config {}", settings.config.display())
-            };
             readiness::print_blockades(&config, None)?;
+            print_dns_option(&config, &[])?;
             print(&format!(
-                "next: run `heddle daemon{option}` under the service manager of this host"
+                "next: run `heddle daemon{}` under the service manager of this host",
+                config_option(settings)
             ))?;
+            print_driver(settings)?;
             return Ok(None);
         }
         let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await;
@@ -113,7 +113,40 @@ impl Start {
             }
         }
         readiness::print_result(&status, role)?;
+        print_dns_option(&config, &status.pod_cidrs)?;
+        print_driver(settings)?;
         Ok(Some(status))
+    }
+}
+
+/// Warns if Docker's containers resolve the names of the cluster only with an option.
+fn print_dns_option(config: &Config, pod_cidrs: &[IpNetwork]) -> Result<()> {
+    if config.names
+        && installer::has_docker()
+        && let Some(advice) = dns_option_advice(pod_cidrs)
+    {
+        print(&format!("warning: {advice}"))?;
+    }
+    Ok(())
+}
+
+/// Names the driver if the host has Docker, and no unit starts the driver.
+fn print_driver(settings: &Settings) -> Result<()> {
+    if installer::has_docker() && !has_unit(settings) {
+        print(&format!(
+            "for Docker, `heddle docker{}` must run too, and start before dockerd at boot",
+            config_option(settings)
+        ))?;
+    }
+    Ok(())
+}
+
+/// The option with which another command reads the same configuration, after a space.
+fn config_option(settings: &Settings) -> String {
+    if settings.config == Path::new(UNIT_CONFIG) {
+        String::new()
+    } else {
+        format!(" --config {}", settings.config.display())
     }
 }
 

@@ -19,6 +19,10 @@ use super::{Config, former_names};
 use crate::Problem;
 use crate::host::identity::HostAddresses;
 
+const UNDERLAY: &str = "underlay";
+/// Ends the line of an `underlay` that belongs to the cluster, and not to the host.
+const DETECTED: &str = "# detected by `heddle join`";
+
 /// The text of a configuration file, in which keys can be set without a change to the other lines.
 #[derive(Clone)]
 #[allow(missing_debug_implementations, reason = "it contains the gossip keys")]
@@ -71,11 +75,15 @@ impl ConfigText {
         value.is_some() && value != example_table().get(key)
     }
 
-    /// Sets a new gossip key, and the electors of the example.
+    /// Sets a new gossip key, and the electors of the example. Removes a detected `underlay`.
     ///
     /// # Errors
     /// As [`Self::set`].
     pub fn forget_cluster(&mut self) -> Result<(), Problem> {
+        let lines: Vec<&str> = self.text.lines().collect();
+        if find_assignment(&lines, UNDERLAY).is_some_and(|index| lines[index].ends_with(DETECTED)) {
+            self.unset(UNDERLAY)?;
+        }
         let mut values = example_table();
         values.retain(|key, _| key == "electors");
         values.insert("keys".into(), vec![new_key().map_err(no_key)?].into());
@@ -96,6 +104,18 @@ impl ConfigText {
             self.replace_line(key, &format!("{key} = {value}"), &expected)?;
         }
         Ok(())
+    }
+
+    /// Sets `underlay` until [`Self::forget_cluster`], which keeps a value of the operator.
+    ///
+    /// # Errors
+    /// As [`Self::set`].
+    pub fn set_detected_underlay(&mut self, name: &str) -> Result<(), Problem> {
+        let value = toml::Value::from(name);
+        let line = format!("{UNDERLAY} = {value} {DETECTED}");
+        let mut expected = self.table.clone();
+        expected.insert(UNDERLAY.to_owned(), value);
+        self.replace_line(UNDERLAY, &line, &expected)
     }
 
     /// Turns the line of a key into a comment.

@@ -31,6 +31,7 @@ fn underlay(own: &Node) -> Underlay {
         routes: Vec::new(),
         vxlan_port: 8472,
         uses_vxlan: true,
+        vpn: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
         tunnels: None,

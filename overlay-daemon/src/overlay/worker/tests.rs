@@ -208,6 +208,7 @@ fn underlay() -> Underlay {
         routes: Vec::new(),
         vxlan_port: Config::default().vxlan_port,
         uses_vxlan: true,
+        vpn: None,
         is_ipv6_enabled: [true; 2],
         findings: Arc::default(),
         tunnels: None,

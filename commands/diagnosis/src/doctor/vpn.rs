@@ -1,0 +1,26 @@
+//! A node that relies on a VPN for encryption, but would choose another uplink without it.
+
+use node_api::config::Encryption;
+use overlay_daemon::inspect;
+
+use super::context::Context;
+use super::problem::NodeProblem;
+
+/// `None` unless the uplink of a host is a VPN, and Heddle may send unencrypted packets.
+pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let config = context.config;
+    // The check `daemon` reports a missing uplink.
+    let uplink = inspect::uplink(&mut context.route, config).ok()?;
+    if !uplink.is_vpn || config.encryption == Encryption::Required || context.has_kubernetes() {
+        return None;
+    }
+    if config.underlay.is_some() {
+        return Some(Vec::new());
+    }
+    let name = &uplink.name;
+    Some(vec![NodeProblem::warning(
+        name,
+        "\"underlay\" is not set, so if this VPN stops, container traffic takes the default route unencrypted",
+        format!("if the nodes meet only in this VPN: heddle config set underlay {name}"),
+    )])
+}

@@ -1,0 +1,110 @@
+//! The interfaces of the host's VPNs, such as Tailscale, WireGuard or ZeroTier.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnetwork::IpNetwork;
+use netlink::{Handle, Link};
+use node_api::names::is_overlay_device;
+
+/// The kinds of links that VPNs create. A tap device has the kind `tun`, too.
+const KINDS: [&str; 8] = [
+    "tun",
+    "wireguard",
+    "amneziawg",
+    "ovpn",
+    "ovpn-dco",
+    "xfrm",
+    "vti",
+    "vti6",
+];
+/// Tailscale gives a host single addresses from these ranges (net/tsaddr in its source).
+const TAILSCALE_RANGES: [(IpAddr, u8); 2] = [
+    (IpAddr::V4(Ipv4Addr::new(100, 64, 0, 0)), 10),
+    (
+        IpAddr::V6(Ipv6Addr::new(0xfd7a, 0x115c, 0xa1e0, 0, 0, 0, 0, 0)),
+        48,
+    ),
+];
+
+/// The tunnel device of another program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Vpn {
+    /// The name of the interface.
+    pub name: String,
+    /// This host's addresses in the VPN.
+    pub addresses: Vec<IpNetwork>,
+}
+
+impl Vpn {
+    /// All VPNs of this host.
+    pub fn all(handle: &mut Handle) -> netlink::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for link in handle.links()? {
+            all.extend(Self::of(handle, &link)?);
+        }
+        Ok(all)
+    }
+
+    /// `None` if the link is no tunnel device, or one of Heddle's.
+    pub fn of(handle: &mut Handle, link: &Link) -> netlink::Result<Option<Self>> {
+        if !is_vpn(link) {
+            return Ok(None);
+        }
+        let addresses = handle.addresses(Some(link.index))?;
+        let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        Ok(Some(Self {
+            name: link.name.clone(),
+            addresses: addresses
+                .iter()
+                .map(|address| address.network)
+                .filter(|address| !is_link_local(address.ip()))
+                .collect(),
+        }))
+    }
+
+    /// The ranges of the VPN's members, as far as this host's addresses tell.
+    pub fn ranges(&self) -> Vec<IpNetwork> {
+        self.addresses
+            .iter()
+            .filter_map(|address| range_of(*address))
+            .collect()
+    }
+}
+
+/// Whether a link is the tunnel device of another program.
+pub fn is_vpn(link: &Link) -> bool {
+    link.kind
+        .as_deref()
+        .is_some_and(|kind| KINDS.contains(&kind))
+        && !is_overlay_device(&link.name)
+}
+
+/// The subnet of an address; for a single address, the range of Tailscale that contains it.
+fn range_of(address: IpNetwork) -> Option<IpNetwork> {
+    if address != IpNetwork::from(address.ip()) {
+        return IpNetwork::new(address.network(), address.prefix()).ok();
+    }
+    TAILSCALE_RANGES
+        .into_iter()
+        .filter_map(|(ip, prefix)| IpNetwork::new(ip, prefix).ok())
+        .find(|range| range.contains(address.ip()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_addresses_have_a_range_only_with_tailscale() {
+        for (address, expected) in [
+            ("10.8.0.2/24", Some("10.8.0.0/24")),
+            ("10.8.0.2/32", None),
+            ("100.90.1.2/16", Some("100.90.0.0/16")),
+            ("100.90.1.2/32", Some("100.64.0.0/10")),
+            ("fd7a:115c:a1e0::2/128", Some("fd7a:115c:a1e0::/48")),
+        ] {
+            let range = range_of(address.parse().unwrap()).map(|range| range.to_string());
+            assert_eq!(range.as_deref(), expected);
+        }
+    }
+}
