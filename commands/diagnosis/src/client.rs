@@ -8,8 +8,10 @@ use std::time::Duration;
 use cli_common::http::{self, Connection};
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use nix::unistd::Pid;
 use node_api::config::SOCKET;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -63,6 +65,9 @@ fn remedy(error: &io::Error) -> &'static str {
         _ if env::var_os("KUBERNETES_SERVICE_HOST").is_some() => {
             "see the log of Heddle's pod on this node"
         }
+        _ if !installer::has_systemd() => {
+            "start the daemon with `heddle daemon`, on a new host after `heddle init` or `heddle join TOKEN`"
+        }
         _ => {
             "start the daemon with `systemctl start heddle`, or on a new host with `heddle init` or `heddle join TOKEN`"
         }
@@ -79,7 +84,14 @@ pub async fn get<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, E
 /// them all the time.
 pub async fn measure_mtus(run_dir: &Path) {
     // The request for the status, which follows, reports a missing daemon.
-    let _ = request_within(MEASUREMENT_TIMEOUT, run_dir, Method::POST, "/measure-mtus").await;
+    let _ = request_within(
+        MEASUREMENT_TIMEOUT,
+        run_dir,
+        Method::POST,
+        "/measure-mtus",
+        None,
+    )
+    .await;
 }
 
 /// Sends a request without a body to the daemon of a run directory.
@@ -88,7 +100,20 @@ pub async fn request(
     method: Method,
     path: &str,
 ) -> Result<(StatusCode, Bytes), Error> {
-    request_within(RESPONSE_TIMEOUT, run_dir, method, path).await
+    request_within(RESPONSE_TIMEOUT, run_dir, method, path, None).await
+}
+
+pub async fn post(run_dir: &Path, path: &str, body: &Value) -> Result<(StatusCode, Bytes), Error> {
+    request_within(RESPONSE_TIMEOUT, run_dir, Method::POST, path, Some(body)).await
+}
+
+/// The process that listens on the daemon's socket. `None` if there is none, or if it cannot be
+/// identified.
+pub async fn daemon_process(run_dir: &Path) -> Option<Pid> {
+    let socket = UnixStream::connect(run_dir.join(SOCKET)).await.ok()?;
+    let id = socket.peer_cred().ok()?.pid()?;
+    // The id is 0 for a process in another PID namespace.
+    (id > 0).then(|| Pid::from_raw(id))
 }
 
 /// As [`get`], for a response that can take a minute.
@@ -96,7 +121,8 @@ pub async fn request(
 /// # Errors
 /// If there is no response, it reports an error, or it cannot be decoded.
 pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
-    let (status, body) = request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path).await?;
+    let (status, body) =
+        request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path, None).await?;
     if status.is_success() {
         return Ok(serde_json::from_slice(&body)?);
     }
@@ -109,19 +135,25 @@ pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Resu
     Err(Error::Rejected(sentence))
 }
 
-/// Sends a request without a body, and waits at most `limit` for the complete response.
+/// Sends a request, and waits at most `limit` for the complete response.
 async fn request_within(
     limit: Duration,
     run_dir: &Path,
     method: Method,
     path: &str,
+    body: Option<&Value>,
 ) -> Result<(StatusCode, Bytes), Error> {
     let socket = run_dir.join(SOCKET);
-    let response = timeout(limit, send(&socket, method, path)).await;
+    let response = timeout(limit, send(&socket, method, path, body)).await;
     response.map_err(|_elapsed| Error::Timeout(socket, limit))?
 }
 
-async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, Bytes), Error> {
+async fn send(
+    socket: &Path,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<(StatusCode, Bytes), Error> {
     let stream = UnixStream::connect(socket)
         .await
         .map_err(|source| Error::Connect {
@@ -129,6 +161,6 @@ async fn send(socket: &Path, method: Method, path: &str) -> Result<(StatusCode, 
             source,
         })?;
     let mut connection = Connection::over(stream, MAX_RESPONSE_LENGTH).await?;
-    let response = connection.send(method, path, None).await?;
+    let response = connection.send(method, path, body).await?;
     Ok((response.status(), response.into_body()))
 }
