@@ -227,9 +227,9 @@ enum Command {
         /// An existing directory
         directory: PathBuf,
     },
-    /// Check the configuration, or create it
+    /// Show, change or check this host's settings
     #[command(subcommand)]
-    Config(ConfigCommand),
+    Config(config::ConfigCommand),
     /// Show the versions of this program and of the running daemon
     Version {
         #[command(flatten)]
@@ -272,14 +272,6 @@ enum ImportCommand {
         #[command(flatten)]
         format: Format,
     },
-}
-
-#[derive(Debug, Subcommand)]
-enum ConfigCommand {
-    /// Print the effective configuration, or the first mistake in it or in the files that it names
-    Check,
-    /// Create the configuration file with a new key
-    Init,
 }
 
 impl Cli {
@@ -399,10 +391,7 @@ impl Command {
             Self::Completion { shell } => print_completion(shell),
             Self::Man { directory } => write_manual_pages(&directory),
             Self::Version { format } => version::run(&settings.load_optional()?, format).await,
-            Self::Config(ConfigCommand::Init) => config::init(&settings.config),
-            Self::Config(ConfigCommand::Check) => {
-                config::check(&settings.load()?, &settings.config).await
-            }
+            Self::Config(command) => command.run(settings).await,
         }
     }
 }

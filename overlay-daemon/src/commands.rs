@@ -7,10 +7,11 @@ use node_api::config::{Config, MembershipKind};
 
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::daemon::free_ports::check_ports;
+pub use crate::daemon::reload::check_change_offline;
 pub use crate::dns::keep_sockets;
 pub use crate::join::{
-    Admission, AdmittedAs, Introduction, InvalidToken, Token, VpnToIssuer, find_public_address,
-    request_admission, vpn_to_issuer,
+    Admission, AdmittedAs, CLUSTER_KEYS, Introduction, InvalidToken, Token, VpnToIssuer,
+    find_public_address, request_admission, vpn_to_issuer,
 };
 pub use crate::membership::etcd::{Imported, import_flannel};
 pub use crate::membership::gossip::{

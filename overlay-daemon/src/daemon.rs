@@ -9,7 +9,7 @@ mod lock;
 #[cfg(test)]
 mod metrics_tests;
 mod paths;
-mod reload;
+pub(crate) mod reload;
 mod service_manager;
 
 use std::path::Path;
@@ -53,18 +53,19 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
 
 /// Runs the daemon until SIGTERM or SIGINT, or until `load` reads a changed configuration from
 /// `file` after SIGHUP. The kernel objects, the conflist and the claim stay in place. After
-/// [`Exit::Reload`], the caller has to replace the process.
+/// [`Exit::Reload`], the caller has to replace the process. Given a text, `load` reads that in
+/// place of the file.
 pub async fn run(
     config: Config,
     file: &Path,
-    load: impl Fn() -> Result<Config, Problem>,
+    load: impl Fn(Option<&str>) -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
     set_resource_limits();
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
-    let load_checked = || -> Result<Config, Problem> {
-        let new = load()?;
+    let load_checked = |text: Option<&str>| -> Result<Config, Problem> {
+        let new = load(text)?;
         paths::check_credentials(&new)?;
         Ok(new)
     };

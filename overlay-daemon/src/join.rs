@@ -44,7 +44,7 @@ use node_api::config::MembershipKind;
 pub use self::client::{Introduction, request_admission};
 pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
-pub use self::messages::{Admission, AdmittedAs};
+pub use self::messages::{Admission, AdmittedAs, CLUSTER_KEYS};
 pub use self::token::{InvalidToken, Token};
 pub use self::vpn::{VpnToIssuer, vpn_to_issuer};
 use crate::core::produces;

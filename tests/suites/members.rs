@@ -5,6 +5,7 @@ mod lost_state;
 mod manual;
 mod mistakes;
 mod reinstallation;
+mod settings;
 
 use anyhow::{Context, ensure};
 use lab::overlay::{Machine, Member, NEEDS, Place};
@@ -28,6 +29,9 @@ pub fn cases() -> Vec<Case> {
         mistakes::join_repairs_a_refused_edit,
         mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
         mistakes::init_avoids_the_site_and_warns_of_public_addresses,
+        settings::change_is_applied_or_leaves_the_file,
+        settings::concurrent_changes_before_init_are_all_kept,
+        settings::kubernetes_node_is_referred_to_the_chart,
         manual::host_is_replaced,
         manual::backup_is_restored: [Need::Program("tar")],
         manual::stolen_host_is_locked_out: [Need::Program("tar")],

@@ -1,5 +1,8 @@
-//! `heddle config`: checks the configuration, the files that it names, and whether a reload would
-//! accept it; or creates it.
+//! `heddle config`: shows, changes, checks or creates the configuration.
+
+mod advice;
+mod change;
+mod reload;
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -7,25 +10,106 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::Subcommand;
 use cli_common::output::{Failure, Result, counted, print, print_error};
 use diagnosis::client;
 use hyper::Method;
 use node_api::Problem;
-use node_api::config::{Config, new_configuration};
+use node_api::config::{Config, ConfigText, SettingKey, new_configuration};
 use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
+use node_host::host_addresses;
 use overlay_daemon::commands::check_membership_files;
 
-/// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
-/// verdict is a comment, so that the output is TOML.
-pub async fn check(config: &Config, path: &Path) -> Result {
-    config.check_mistakes().map_err(Failure::configuration)?;
+use self::change::{Change, ChangeOptions};
+use super::Settings;
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Change a setting on this host, open the ports that it needs, and reload the daemon
+    Set {
+        /// A key such as routing or bgp.asn, and its value; add more pairs to change them together.
+        /// Separate the items of a list with commas. The value - is read from standard input
+        #[arg(required = true, num_args = 2.., value_names = ["KEY", "VALUE"], allow_negative_numbers = true)]
+        pairs: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Print the value of a setting, or its default; exit code 1 if it has neither
+    Get {
+        /// A key such as routing or bgp.asn
+        key: String,
+    },
+    /// Return settings to their defaults, and reload the daemon
+    Unset {
+        /// Keys such as routing or bgp.asn
+        #[arg(required = true, value_name = "KEY")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Print the effective configuration, without its secrets
+    #[command(aliases = ["list", "ls"])]
+    Show,
+    /// Print the effective configuration, or the first mistake in it or in the files that it names
+    Check,
+    /// Create the configuration file with a new key
+    Init,
+}
+
+impl ConfigCommand {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        match self {
+            Self::Set { pairs, options } => Change::set(&pairs, options)?.apply(settings).await,
+            Self::Unset { keys, options } => Change::unset(&keys, options).apply(settings).await,
+            Self::Get { key } => get(&SettingKey::new(&key), settings),
+            Self::Show => {
+                print(toml::to_string(&effective(settings)?)?.trim_end())?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::Check => check(&settings.load()?, &settings.config).await,
+            Self::Init => init(&settings.config),
+        }
+    }
+}
+
+fn get(key: &SettingKey, settings: &Settings) -> Result {
+    key.expect_known(&settings.config)
+        .map_err(Failure::configuration)?;
+    match key.find(&toml::Table::try_from(effective(settings)?)?) {
+        Some(toml::Value::String(text)) => print(text)?,
+        Some(value) => print(&value.to_string())?,
+        None => return Ok(ExitCode::FAILURE),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The configuration, also of a host that is in no cluster yet.
+fn effective(settings: &Settings) -> Result<Config> {
+    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    if text.names_cluster() {
+        return settings.load();
+    }
+    change::expect_host(settings, &text)?;
+    text.parse_with_placeholders(host_addresses)
+        .map_err(Failure::configuration)
+}
+
+/// Checks the files that the configuration names, and returns all warnings. A file that does not
+/// exist yet is only a warning, but it prevents the check of the contents.
+fn check_files(config: &Config) -> Result<Vec<Problem>> {
     let mut warnings = config.warnings.clone();
-    // A file of the membership source that does not exist yet is only a warning, but it prevents
-    // the check of the contents.
     match config.missing_file().map_err(Failure::configuration)? {
         Some(missing) => warnings.push(missing),
         None => check_membership_files(config).map_err(Failure::configuration)?,
     }
+    Ok(warnings)
+}
+
+/// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
+/// verdict is a comment, so that the output is TOML.
+async fn check(config: &Config, path: &Path) -> Result {
+    config.check_mistakes().map_err(Failure::configuration)?;
+    let mut warnings = check_files(config)?;
     match reload_refusal(config, path).await {
         Ok(None) => {}
         Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
@@ -72,7 +156,7 @@ pub async fn reload_refusal(
 
 /// `heddle config init`: creates the configuration file with a new key. Does not replace an
 /// existing file.
-pub fn init(path: &Path) -> Result {
+fn init(path: &Path) -> Result {
     let failed = |error: io::Error| {
         let remedy = match error.kind() {
             ErrorKind::PermissionDenied => ": run this command as root, with sudo",

@@ -16,11 +16,14 @@ use tracing_subscriber::EnvFilter;
 use super::Settings;
 
 pub async fn run(settings: &Settings) -> Result {
-    let load = || {
+    let load = |text: Option<&str>| {
         access::check_configuration(&settings.config)?;
-        Config::load(&settings.config, settings, host_addresses)
+        match text {
+            Some(text) => Config::parse(text, &settings.config, settings, host_addresses),
+            None => Config::load(&settings.config, settings, host_addresses),
+        }
     };
-    let config = load().map_err(Failure::configuration)?;
+    let config = load(None).map_err(Failure::configuration)?;
     start_log(config.log_format);
     match overlay_daemon::run(config, &settings.config, load).await {
         Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),

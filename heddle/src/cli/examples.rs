@@ -14,6 +14,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Remove this node from its cluster", "leave"),
     ("Install only the plugins, with a network for this host", "install --with-conf"),
     ("Show what a removal would delete", "install --uninstall --dry-run"),
+    ("Change a setting, and reload the daemon", "config set multicast true"),
+    ("Set a list", "config set direct_access 192.168.1.0/24,10.8.0.0/24"),
     ("Look for mistakes after an edit", "config check"),
     ("See whether this node reaches the others", "status"),
     ("In a script, wait up to 30 seconds until the node is ready", "status --wait 30"),

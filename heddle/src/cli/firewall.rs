@@ -10,12 +10,17 @@ mod ufw;
 
 use cli_common::output::{Failure, Result};
 use diagnosis::firewall::openings;
-use ipnetwork::IpNetwork;
 use node_api::config::Config;
 
-/// Updates our rules in each active firewall, and prints the changes. `own_cidrs` is empty while
-/// the node's CIDRs are unknown.
-pub fn open(config: &Config, own_cidrs: &[IpNetwork]) -> Result<()> {
+use super::status;
+
+/// Updates our rules in each active firewall, and prints the changes.
+pub async fn open(config: &Config) -> Result<()> {
+    // Only a running daemon knows the node's CIDRs.
+    let own_cidrs = status::request(config)
+        .await
+        .map(|status| status.pod_cidrs)
+        .unwrap_or_default();
     let needed = openings(config);
     let remedy = |error: Failure| {
         Failure::new(format!(
@@ -23,7 +28,7 @@ pub fn open(config: &Config, own_cidrs: &[IpNetwork]) -> Result<()> {
         ))
     };
     ufw::open(&needed).map_err(remedy)?;
-    firewalld::open(config, &needed, own_cidrs).map_err(remedy)
+    firewalld::open(config, &needed, &own_cidrs).map_err(remedy)
 }
 
 /// Removes our rules, and returns what was removed.

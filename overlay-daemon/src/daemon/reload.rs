@@ -1,5 +1,5 @@
 //! SIGHUP: decides whether the daemon can continue with a changed configuration.
-//! `heddle config check` asks for the same decision.
+//! `heddle config check` and `heddle config set` ask for the same decision.
 
 mod changes;
 mod usage;
@@ -12,7 +12,7 @@ use axum::{Json, Router, extract};
 use nix::sys::signal::{SigSet, Signal};
 use node_api::Problem;
 use node_api::config::Config;
-use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
+use node_api::socket::reload::{CHECK_PROPOSAL, CHECK_RELOAD, ProposalVerdict, ReloadVerdict};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
@@ -24,11 +24,15 @@ const MAX_QUEUED_CHECKS: usize = 8;
 
 produces!(Reload: CheckRequest);
 
-/// The route for `heddle config check`. [`requested`] answers its requests.
+/// The routes for `heddle config`. [`requested`] answers their requests.
 #[derive(Debug)]
 pub struct Reload;
 
-struct CheckRequest(oneshot::Sender<ReloadVerdict>);
+struct CheckRequest {
+    /// The text to judge in place of the file.
+    proposal: Option<String>,
+    result: oneshot::Sender<ProposalVerdict>,
+}
 
 impl Feature for Reload {
     fn start(&self, _: &mut Context) -> Result<(), Error> {
@@ -36,7 +40,9 @@ impl Feature for Reload {
     }
 
     fn routes(&self) -> Router<State> {
-        Router::new().route(CHECK_RELOAD, post(check))
+        Router::new()
+            .route(CHECK_RELOAD, post(check_file))
+            .route(CHECK_PROPOSAL, post(check_proposal))
     }
 }
 
@@ -48,14 +54,15 @@ pub fn block_signal() {
 }
 
 /// Returns when the process has received SIGHUP and `load` returns another configuration that a
-/// restarted daemon can use. The log contains the reason if it cannot. `load` reads `file`.
+/// restarted daemon can use. The log contains the reason if it cannot. `load` reads `file`,
+/// or the text that it is given.
 ///
 /// # Errors
 /// If the signal cannot be handled.
 pub async fn requested(
     current: &Config,
     file: &Path,
-    load: impl Fn() -> Result<Config, Problem>,
+    load: impl Fn(Option<&str>) -> Result<Config, Problem>,
     state: &State,
 ) -> std::io::Result<()> {
     let mut checks = state.open_queue(MAX_QUEUED_CHECKS);
@@ -66,7 +73,7 @@ pub async fn requested(
         |new: &Config| changes::check(current, new, &Usage::read(current, new, state));
     loop {
         tokio::select! {
-            _ = hangup.recv() => match load().and_then(|new| check_change(&new).map(|()| new)) {
+            _ = hangup.recv() => match load(None).and_then(|new| check_change(&new).map(|()| new)) {
                 Err(problem) => warn!("the configuration was not reloaded: {problem}"),
                 Ok(new) if new == *current => info!("the configuration has not changed"),
                 Ok(_) => {
@@ -74,15 +81,16 @@ pub async fn requested(
                     return Ok(());
                 }
             },
-            Some(CheckRequest(result)) = checks.recv() => {
-                // The command reports an invalid file by itself, so an error of `load` is no
-                // refusal.
-                let refusal = load().ok().and_then(|new| check_change(&new).err());
-                let verdict = ReloadVerdict {
-                    // A file that has disappeared keeps the name with which the daemon was started.
-                    file: file.canonicalize().unwrap_or_else(|_| file.to_owned()),
-                    refusal: refusal.map(|problem| problem.to_string()),
+            Some(CheckRequest { proposal, result }) = checks.recv() => {
+                let new = load(proposal.as_deref());
+                let refusal = match (&new, proposal) {
+                    (Ok(new), None) => check_change(new).err(),
+                    (Ok(new), Some(_)) => check_change(new).err().map(changes::for_proposal),
+                    // The command reports an invalid file by itself.
+                    (Err(_), None) => None,
+                    (Err(problem), Some(_)) => Some(problem.clone()),
                 };
+                let verdict = verdict(current, file, new.ok(), refusal);
                 // A client that has gone needs no result.
                 let _ = result.send(verdict);
             }
@@ -90,14 +98,49 @@ pub async fn requested(
     }
 }
 
-/// Asks [`requested`] whether a reload would be refused. Responds with 503 while the daemon is
-/// starting or exiting.
-async fn check(
+fn verdict(
+    current: &Config,
+    file: &Path,
+    new: Option<Config>,
+    refusal: Option<Problem>,
+) -> ProposalVerdict {
+    let exposed = current.exposed.clone();
+    ProposalVerdict {
+        reload: ReloadVerdict {
+            // A file that has disappeared keeps the name with which the daemon was started.
+            file: file.canonicalize().unwrap_or_else(|_| file.to_owned()),
+            refusal: refusal.map(|problem| problem.to_string()),
+        },
+        is_in_force: new.is_some_and(|new| *current == Config { exposed, ..new }),
+        // A configuration that was read from TOML serializes to it.
+        settings: toml::Table::try_from(current).unwrap_or_default(),
+    }
+}
+
+/// Checks a proposed change on a node whose daemon is stopped, as far as that is possible without
+/// knowing the peers.
+pub fn check_change_offline(old: &Config, new: &Config) -> Result<(), Problem> {
+    changes::check(old, new, &Usage::offline(old, new)).map_err(changes::for_proposal)
+}
+
+async fn check_file(
     extract::State(state): extract::State<State>,
 ) -> Result<Json<ReloadVerdict>, StatusCode> {
-    let (sender, verdict) = oneshot::channel();
-    let sent = state.queue().send(CheckRequest(sender)).await;
+    Ok(Json(ask(&state, None).await?.reload))
+}
+
+async fn check_proposal(
+    extract::State(state): extract::State<State>,
+    Json(text): Json<String>,
+) -> Result<Json<ProposalVerdict>, StatusCode> {
+    ask(&state, Some(text)).await.map(Json)
+}
+
+/// Asks [`requested`] whether a reload would be refused. Responds with 503 while the daemon is
+/// starting or exiting.
+async fn ask(state: &State, proposal: Option<String>) -> Result<ProposalVerdict, StatusCode> {
+    let (result, verdict) = oneshot::channel();
+    let sent = state.queue().send(CheckRequest { proposal, result }).await;
     sent.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    let verdict = verdict.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    Ok(Json(verdict))
+    verdict.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
 }

@@ -15,7 +15,7 @@ use super::token::TokenSecret;
 pub(super) const MAX_REQUEST: u16 = 512;
 pub(super) const MAX_ANSWER: u16 = 16 << 10;
 /// The keys of the configuration that a new node takes from the issuer. It accepts no others.
-pub(super) const CLUSTER_KEYS: [&str; 18] = [
+pub const CLUSTER_KEYS: [&str; 18] = [
     "cluster_cidrs",
     "node_prefix_v4",
     "node_prefix_v6",

@@ -8,15 +8,13 @@ use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::doctor::dns_option_advice;
 use ipnetwork::IpNetwork;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use node_api::config::{Config, ConfigText, PublicAddress, SOCKET};
+use node_api::config::{Config, ConfigText, PublicAddress};
 use node_api::status::Status;
 use overlay_daemon::commands::{Arrival, begin_installation};
-use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::readiness::{self, Role};
-use crate::cli::status::{self, is_daemon_running};
+use crate::cli::status::is_daemon_running;
 use crate::cli::systemd::{self, UNIT_CONFIG, has_unit, systemctl};
 use crate::cli::{Settings, firewall, install};
 
@@ -47,9 +45,7 @@ impl Start {
         if self.no_firewall {
             return Ok(());
         }
-        // Only a running daemon knows the node's CIDRs.
-        let own_cidrs = status::request(config).await.map(|status| status.pod_cidrs);
-        firewall::open(config, &own_cidrs.unwrap_or_default())
+        firewall::open(config).await
     }
 
     /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and
@@ -170,7 +166,7 @@ pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
 /// Sends SIGTERM to the daemon that listens on the socket, if there is one, and waits until it has
 /// ended.
 async fn terminate(config: &Config) -> Result<()> {
-    if let Some(process) = daemon_process(config).await {
+    if let Some(process) = diagnosis::client::daemon_process(&config.run_dir).await {
         kill(process, Signal::SIGTERM)?;
     }
     let deadline = Instant::now() + STOP_TIMEOUT;
@@ -183,15 +179,4 @@ async fn terminate(config: &Config) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// The process that listens on the daemon's socket. `None` if there is none, or if it cannot be
-/// identified; [`terminate`] reports a daemon that keeps running.
-async fn daemon_process(config: &Config) -> Option<Pid> {
-    let socket = UnixStream::connect(config.run_dir.join(SOCKET))
-        .await
-        .ok()?;
-    let id = socket.peer_cred().ok()?.pid()?;
-    // The id is 0 for a process in another PID namespace.
-    (id > 0).then(|| Pid::from_raw(id))
 }

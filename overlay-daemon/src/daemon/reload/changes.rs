@@ -17,6 +17,7 @@ struct Harm {
     remedy: &'static str,
 }
 
+const RESTORE: &str = "restore the old value, or ";
 const RESTART: &str = "accept that with `systemctl restart heddle`";
 const IDENTITY: Harm = Harm {
     reason: "it identifies what this node has created",
@@ -60,7 +61,7 @@ const NO_WIREGUARD: Harm = Harm {
 };
 const ROUTERS: Harm = Harm {
     reason: "without [bgp], the routers may have no routes to the containers",
-    remedy: "add the routes, and run `systemctl restart heddle`",
+    remedy: "add the routes, and confirm that with `systemctl restart heddle`",
 };
 const IN_USE: Harm = Harm {
     reason: "running containers rely on the old value",
@@ -298,8 +299,17 @@ fn refusal(key: &str, old: &Config, new: &Config, harm: Harm) -> Problem {
         _ => format!("the change from {} to {}", value(old), value(new)),
     };
     let cause = format!("{change} would cut containers off, because {}", harm.reason);
-    Problem::new(format!("\"{key}\""), cause)
-        .with_remedy(format!("restore the old value, or {}", harm.remedy))
+    Problem::new(format!("\"{key}\""), cause).with_remedy(format!("{RESTORE}{}", harm.remedy))
+}
+
+/// Rewords a refusal for `heddle config set`, which has not changed the file yet.
+pub(super) fn for_proposal(mut refusal: Problem) -> Problem {
+    refusal.remedy = refusal.remedy.map(|remedy| {
+        remedy
+            .trim_start_matches(RESTORE)
+            .replace("systemctl restart heddle", "heddle config set --force")
+    });
+    refusal
 }
 
 #[cfg(test)]

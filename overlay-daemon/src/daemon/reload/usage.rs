@@ -43,20 +43,33 @@ impl Usage {
         let mut pod_cidrs = status.pod_cidrs;
         pod_cidrs.extend(peers.iter().flat_map(|peer| &peer.pod_cidrs));
         let keys = state.watch::<GossipInForce>().borrow().keys.clone();
-        // Unreadable leases count as pods.
-        let has_pods = !leases(&current.network).is_ok_and(|leases| leases.is_empty());
-        let requires_wireguard =
-            current.encryption != new.encryption && new.encryption == Encryption::Required;
         Self {
-            has_pods,
             peers,
             pod_cidrs,
             keys: keys.iter().map(|key| key.reveal().to_owned()).collect(),
             moves_underlay: current.underlay != new.underlay
                 && !selects_endpoints(new, &status.endpoints),
+            ..Self::of_host(current, new)
+        }
+    }
+
+    /// Without a daemon. The ranges count as used, since other hosts may have containers in them.
+    pub fn offline(current: &Config, new: &Config) -> Self {
+        let mut usage = Self::of_host(current, new);
+        usage.has_pods |= current.cluster_identity() != new.cluster_identity();
+        usage
+    }
+
+    fn of_host(current: &Config, new: &Config) -> Self {
+        let requires_wireguard =
+            current.encryption != new.encryption && new.encryption == Encryption::Required;
+        Self {
+            // Unreadable leases count as pods.
+            has_pods: !leases(&current.network).is_ok_and(|leases| leases.is_empty()),
             replaces_nodes: current.nodes_file != new.nodes_file
                 && nodes_file_content(current) != nodes_file_content(new),
             lacks_wireguard: requires_wireguard && !has_wireguard(),
+            ..Self::default()
         }
     }
 }

@@ -1,0 +1,30 @@
+//! What else the operator has to do after a setting has changed.
+
+use node_api::config::{Config, Encryption, SettingKey};
+use overlay_daemon::commands::CLUSTER_KEYS;
+
+pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'static str> {
+    let name = key.top_level();
+    let is_shared = CLUSTER_KEYS.contains(&name) || name == "direct_access";
+    if !is_in_cluster {
+        return is_shared.then_some("`heddle join` takes this setting from the cluster instead");
+    }
+    Some(match name {
+        "encryption" if new.encryption == Encryption::Preferred => {
+            "set the same value on all other hosts. To finish turning encryption on, wait until `heddle peers` shows the path wireguard everywhere, then set \"required\""
+        }
+        "routing" => {
+            "set the same value on all other hosts. While the values differ, traffic within a LAN can stop for 25 s, unless all hosts have uplink_source in disabled_guards"
+        }
+        "direct_access" => {
+            "set the same value on all other hosts, starting with those that run firewalld"
+        }
+        "metrics_port" if new.metrics_port.is_some() => {
+            "this port has no authentication, so it was not opened in the firewall: allow it for your monitoring server"
+        }
+        "source_check" | "source_exemptions" | "ingress_policy" | "chained_plugins"
+        | "reserved_addresses" => "this applies only to containers that start from now on",
+        _ if is_shared => "set the same value on all other hosts",
+        _ => return None,
+    })
+}

@@ -1,0 +1,145 @@
+//! Asks the running daemon about a new configuration, and puts that in force.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use cli_common::output::{Failure, Result, print_error};
+use diagnosis::client;
+use hyper::StatusCode;
+use nix::sys::signal::{Signal, kill};
+use node_api::config::{Config, ConfigText};
+use node_api::socket::reload::{CHECK_PROPOSAL, ProposalVerdict};
+use node_api::status::Status;
+use tokio::time::sleep;
+use toml::Table;
+
+use crate::cli::Settings;
+use crate::cli::systemd::{has_unit, systemctl};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time, a node that is not ready again gets a warning.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The daemon that runs with the file that is being changed.
+pub struct RunningDaemon {
+    run_dir: PathBuf,
+    has_unit: bool,
+    verdict: ProposalVerdict,
+}
+
+impl RunningDaemon {
+    /// Shows `text` to the daemon; `None` if none runs with the file.
+    pub(in crate::cli) async fn find(
+        settings: &Settings,
+        old: &Config,
+        text: &ConfigText,
+    ) -> Result<Option<Self>> {
+        let verdict = match ask(&old.run_dir, text).await {
+            Ok(verdict) => verdict,
+            Err(client::Error::Connect { .. }) => return Ok(None),
+            Err(error) => {
+                return Err(Failure::unavailable(format!(
+                    "nothing was changed: {error}"
+                )));
+            }
+        };
+        if settings.config.canonicalize().ok().as_ref() != Some(&verdict.reload.file) {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            run_dir: old.run_dir.clone(),
+            has_unit: has_unit(settings),
+            verdict,
+        }))
+    }
+
+    pub fn is_up_to_date(&self) -> bool {
+        self.verdict.is_in_force
+    }
+
+    /// Fails if the daemon would refuse to reload the text.
+    pub fn expect_consent(&self) -> Result<()> {
+        match &self.verdict.reload.refusal {
+            Some(refusal) => Err(Failure::configuration(refusal)),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the daemon use the file, which has `text`. Returns the daemon's settings; `None` if the
+    /// operator has to restart it. If the daemon does not come back, the file gets `old_text` again.
+    pub async fn apply(
+        self,
+        new: &Config,
+        text: &ConfigText,
+        old_text: &ConfigText,
+    ) -> Result<Option<Table>> {
+        if self.verdict.is_in_force {
+            return Ok(Some(self.verdict.settings));
+        }
+        let was_ready = status(&self.run_dir)
+            .await
+            .is_some_and(|status| status.ready);
+        let process = client::daemon_process(&self.run_dir).await;
+        let run_dir = match (&self.verdict.reload.refusal, process) {
+            (None, Some(process)) => {
+                kill(process, Signal::SIGHUP)?;
+                &self.run_dir
+            }
+            _ if self.has_unit => {
+                // A daemon that fails to start is handled below.
+                let _ = systemctl(&["restart", "heddle"]);
+                &new.run_dir
+            }
+            _ => return Ok(None),
+        };
+        if let Some(settings) = await_start(run_dir, text, was_ready).await {
+            return Ok(Some(settings));
+        }
+        old_text.write_keeping_permissions()?;
+        Err(Failure::unavailable(
+            "the daemon does not run with the change, so the file is as before: see `journalctl -u heddle` and `heddle status`",
+        ))
+    }
+}
+
+async fn ask(
+    run_dir: &Path,
+    text: &ConfigText,
+) -> std::result::Result<ProposalVerdict, client::Error> {
+    let cause = match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
+        (StatusCode::OK, body) => return Ok(serde_json::from_slice(&body)?),
+        (StatusCode::NOT_FOUND, _) => {
+            "the running daemon is older than this command: restart it first".to_owned()
+        }
+        (status, _) => format!("the daemon responded {status}: try again"),
+    };
+    Err(client::Error::Rejected(cause))
+}
+
+async fn status(run_dir: &Path) -> Option<Status> {
+    client::get(run_dir, "/status").await.ok()
+}
+
+/// Waits until a daemon runs with `text`, and is ready if the previous one was. Returns its settings.
+async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Option<Table> {
+    let start = Instant::now();
+    while start.elapsed() < START_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        let (Ok(verdict), Some(status)) = (ask(run_dir, text).await, status(run_dir).await) else {
+            continue;
+        };
+        let is_unready = was_ready && !status.ready;
+        if !verdict.is_in_force || (is_unready && start.elapsed() < READY_TIMEOUT) {
+            continue;
+        }
+        if is_unready {
+            print_error(&format!(
+                "warning: this node is not ready: {}",
+                status.problems.join("; ")
+            ));
+        }
+        return Some(verdict.settings);
+    }
+    None
+}

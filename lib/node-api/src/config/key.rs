@@ -1,0 +1,136 @@
+//! The name of a setting on the command line, and the conversion of a typed value to its type.
+
+use std::fmt;
+use std::path::Path;
+
+use figment::Figment;
+use figment::error::Kind;
+use figment::providers::Serialized;
+use toml::{Table, Value};
+
+use super::Config;
+use super::former_names::ALIASES;
+use super::messages::{shorten, value_error};
+use crate::Problem;
+
+/// More than any setting has. Further dots are part of the last name.
+const MAX_DEPTH: usize = 4;
+
+/// A key such as `vni` or `bgp.asn`. A former name stands for the current one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingKey {
+    /// The enclosing tables, the outermost first.
+    pub(super) tables: Vec<String>,
+    pub(super) name: String,
+}
+
+impl SettingKey {
+    pub fn new(text: &str) -> Self {
+        let renamed = ALIASES.iter().find(|(former, _)| *former == text);
+        let text = renamed.map_or(text, |(_, current)| current);
+        let mut tables: Vec<String> = text.splitn(MAX_DEPTH, '.').map(str::to_owned).collect();
+        let name = tables.pop().unwrap_or_default();
+        Self { tables, name }
+    }
+
+    /// The part before the first dot.
+    pub fn top_level(&self) -> &str {
+        self.tables.first().unwrap_or(&self.name)
+    }
+
+    pub fn find<'a>(&self, mut table: &'a Table) -> Option<&'a Value> {
+        for name in &self.tables {
+            table = table.get(name)?.as_table()?;
+        }
+        table.get(&self.name)
+    }
+
+    /// The same setting under the name that earlier releases had for it.
+    pub(super) fn former(&self) -> Option<Self> {
+        let (former, _) = ALIASES
+            .iter()
+            .find(|(_, current)| *current == self.top_level())?;
+        Some(Self {
+            tables: Vec::new(),
+            name: (*former).to_owned(),
+        })
+    }
+
+    /// Fails unless the configuration `file` can have this key.
+    pub fn expect_known(&self, file: &Path) -> Result<(), Problem> {
+        let problem = match self.type_error(&Value::Boolean(true)) {
+            Some(error) if matches!(error.kind, Kind::UnknownField(..)) => {
+                value_error(&error, &serde_json::Value::Null, &[], file)
+            }
+            Some(error) if error.path.len() <= self.tables.len() => Problem::new(
+                file.display(),
+                format!("unknown key {:?}", self.to_string()),
+            )
+            .with_remedy(format!("use {:?} as a whole", error.path.join("."))),
+            _ => return Ok(()),
+        };
+        Err(shorten(problem))
+    }
+
+    /// Reads `text` as a TOML value, a string without quotes, or a comma-separated list, whichever
+    /// has this setting's type. If none has, the validation reports the likeliest one.
+    pub(super) fn parse_value(&self, text: &str) -> Result<Value, Problem> {
+        let literal: Option<Value> = text.trim().parse().ok();
+        if literal.is_none() && text.contains(char::is_control) {
+            return Err(Problem::new(
+                format!("\"{self}\""),
+                "the value contains a line break or another control character",
+            )
+            .with_remedy("pass one value on one line"));
+        }
+        let unquoted = literal.as_ref().and_then(Value::as_str).unwrap_or(text);
+        let is_list = self.type_error(&Value::Array(Vec::new())).is_none();
+        let plain = if is_list {
+            split_list(unquoted)
+        } else {
+            Value::from(unquoted)
+        };
+        let Some(literal) = literal else {
+            return Ok(plain);
+        };
+        if self.type_error(&literal).is_some() && self.type_error(&plain).is_none() {
+            return Ok(plain);
+        }
+        Ok(literal)
+    }
+
+    fn type_error(&self, value: &Value) -> Option<figment::Error> {
+        let mut table = Table::from_iter([(self.name.clone(), value.clone())]);
+        for name in self.tables.iter().rev() {
+            table = Table::from_iter([(name.clone(), table.into())]);
+        }
+        let error = Figment::from(Serialized::defaults(table))
+            .extract::<Config>()
+            .err();
+        // The file may have the other keys that a table requires.
+        error.filter(|error| !matches!(error.kind, Kind::MissingField(_)))
+    }
+}
+
+/// Splits `a,b`, and `[a, b]`, which is what a shell leaves of `["a", "b"]`.
+fn split_list(text: &str) -> Value {
+    let inner = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .filter(|inner| !inner.contains(']'));
+    let items = inner
+        .unwrap_or(text)
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty());
+    Value::Array(items.map(Value::from).collect())
+}
+
+impl fmt::Display for SettingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for table in &self.tables {
+            write!(f, "{table}.")?;
+        }
+        f.write_str(&self.name)
+    }
+}
