@@ -32,6 +32,7 @@ mod families;
 pub mod fuzzing;
 mod issuer;
 mod messages;
+mod reservations;
 mod routes;
 mod store;
 mod tls;

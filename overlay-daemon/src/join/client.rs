@@ -45,6 +45,8 @@ pub struct Introduction {
     pub node_name: String,
     /// Whether that is only the host name, which gets a suffix if another node has it.
     pub is_host_name: bool,
+    /// Whether it has a suffix from an earlier join, which a new suffix replaces.
+    pub has_suffix: bool,
     /// The key of a host with the state of a node, which only its own cluster admits.
     pub node_key: Option<PublicKey>,
     /// Whether the host has the gossip key. If the issuer does not know it, it joins as a new node.
@@ -73,6 +75,10 @@ pub async fn request_admission(token: &Token, host: &Introduction) -> Result<Adm
 async fn negotiate(token: &Token, host: &Introduction) -> Result<Admission, Problem> {
     let mut addresses = token.candidates().await;
     let mut attempt = host.clone();
+    let stem = match host.node_name.rsplit_once('-') {
+        Some((stem, _)) if host.has_suffix => stem,
+        _ => &host.node_name,
+    };
     let mut suffix = 1;
     loop {
         let session = IssuerSession::open(token, &addresses).await?;
@@ -99,7 +105,7 @@ async fn negotiate(token: &Token, host: &Introduction) -> Result<Admission, Prob
             }
             Err(Refusal::NameInUse) if host.is_host_name && suffix < MAX_SUFFIX => {
                 suffix += 1;
-                attempt.node_name = format!("{}-{suffix}", host.node_name);
+                attempt.node_name = format!("{stem}-{suffix}");
             }
             Err(refusal) => return Err(refused(token, &attempt.node_name, issuer, refusal)),
         }

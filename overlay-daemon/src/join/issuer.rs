@@ -25,6 +25,7 @@ use tracing::{debug, info, warn};
 
 use super::expiry::{Clocks, Expiry};
 use super::messages::{self, Admission, AdmittedAs, JoinAnswer, JoinRequest, MAX_REQUEST, Refusal};
+use super::reservations::Reservations;
 use super::store::{Applicant, TokenStore};
 use super::token::{self, SecretHash, Token};
 use super::{applicant, dial_back, tls};
@@ -85,6 +86,7 @@ pub(super) struct Issuer {
     state: State,
     membership: watch::Receiver<Membership>,
     store: TokenStore,
+    reservations: Reservations,
     /// Pending while the file has tokens that were pruned.
     retry: WriteRetry,
     listener: Option<(TcpListener, TlsAcceptor)>,
@@ -101,6 +103,7 @@ impl Issuer {
             membership: state.watch(),
             state,
             store: TokenStore::default(),
+            reservations: Reservations::default(),
             retry: WriteRetry::default(),
             listener: None,
             connections: Connections::new(MAX_CONNECTIONS),
@@ -162,6 +165,8 @@ impl Issuer {
     /// Removes the tokens that have expired, are used up, or are older than the gossip keys. Also
     /// completes the pending uses of the hosts that have become members.
     async fn prune(&mut self) {
+        self.reservations
+            .prune(|name| self.membership.borrow().states.contains_key(name));
         let mut store = self.store.clone();
         if store.count() > 0 {
             store.follow_keys(&self.in_force().keys);
@@ -290,10 +295,15 @@ impl Issuer {
         let is_up = name == self.config.node_name
             || self.membership.borrow().states.get(&name) == Some(&PeerLiveness::Up);
         if !(is_up && examination == Ok(AdmittedAs::Member) && store.contains(&hash)) {
-            store.admit(&hash, applicant)?;
+            store.admit(&hash, applicant.clone())?;
         }
         let admitted_as = examination?;
         if name == self.config.node_name && admitted_as != AdmittedAs::Member {
+            return Err(Refusal::NameInUse);
+        }
+        if admitted_as == AdmittedAs::New
+            && self.reservations.is_taken(&applicant, request.is_host_name)
+        {
             return Err(Refusal::NameInUse);
         }
         let failed = |problem: Problem| {
@@ -311,6 +321,7 @@ impl Issuer {
             newcomers::admit(&self.state, newcomer)
                 .await
                 .map_err(failed)?;
+            self.reservations.reserve(applicant);
         }
         admission.admitted_as = Some(admitted_as);
         info!(node = name, %address, token = token::id(&hash), "a node was admitted");

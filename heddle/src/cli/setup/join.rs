@@ -22,6 +22,7 @@ use super::draft::{Draft, expect_free_ports, set_public_address};
 use super::readiness::Role;
 use super::service::{self, Start};
 use super::{rejoin, warn_about_plain_traffic};
+use crate::cli::systemd::has_unit;
 use crate::cli::{Settings, firewall};
 
 /// The command waits until the node knows this number of peers, if the cluster has them.
@@ -69,6 +70,7 @@ pub async fn join_as_new(
     attempt: Option<&Config>,
 ) -> Result<bool> {
     let is_host_name = is_host_name(&text, settings);
+    let has_suffix = text.has_generated_name();
     let mut draft = Draft::new(text, settings, start)?;
     // An admission spends a use of the token, so what every cluster needs is checked before it.
     let minimal = Config {
@@ -80,6 +82,7 @@ pub async fn join_as_new(
     let host = Introduction {
         node_name: draft.node_name.clone(),
         is_host_name,
+        has_suffix,
         ..Introduction::default()
     };
     let mut admission = request_admission(token, &host).await?;
@@ -91,12 +94,15 @@ pub async fn join_as_new(
         draft.consider_vpn(&vpn)?;
     }
     let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    if is_host_name {
+        text.mark_name_as_generated()?;
+    }
     // This only checks that a name in `public_address` resolves. There is no earlier address to
     // prefer.
     resolve_reach(&config, None).await.map_err(unsuitable)?;
     match attempt {
         // Nothing would start the daemon again.
-        Some(attempt) if !crate::cli::systemd::has_unit(settings) && *attempt == config => {
+        Some(attempt) if !has_unit(settings) && *attempt == config => {
             return Ok(false);
         }
         Some(attempt) => service::stop_daemon(settings, attempt).await?,
@@ -125,7 +131,7 @@ pub async fn join_as_new(
 /// Whether the operator has written no name.
 pub fn is_host_name(text: &ConfigText, settings: &Settings) -> bool {
     settings.node_name.is_none()
-        && !text.has_own("node_name")
+        && (!text.has_own("node_name") || text.has_generated_name())
         && env::var_os("HEDDLE_NODE_NAME").is_none()
 }
 

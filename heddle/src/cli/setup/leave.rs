@@ -57,6 +57,9 @@ impl Leave {
         removal::expect_stopped_daemon(&config).await?;
         removal::clean_node(&config)?;
         if settings.config.exists() {
+            if text.has_generated_name() {
+                text.mark_name_as_generated()?;
+            }
             text.forget_cluster()?;
             text.unset(PUBLIC_ADDRESS)?;
             text.unset(AUTOMATIC_ELECTORS)?;

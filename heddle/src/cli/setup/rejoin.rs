@@ -42,12 +42,13 @@ pub async fn run(
         Standing::Joining => has_gossip_key && unchanged.is_ok(),
         Standing::Ended => false,
     };
-    let repair = Repair {
+    let mut repair = Repair {
         token,
         settings,
         start,
         config: &config,
         has_gossip_key,
+        keeps_settings: false,
     };
     if !may_work {
         return repair.run(text).await.map(drop);
@@ -60,6 +61,7 @@ pub async fn run(
     {
         return Ok(());
     }
+    repair.keeps_settings = matches!(&first, Ok(Some(status)) if reaches_most(status));
     match repair.run(text).await {
         Ok(true) => return Ok(()),
         Ok(false) => {}
@@ -70,8 +72,35 @@ pub async fn run(
 
 /// Hosts that have missed the same change reach each other, so one reached peer proves nothing.
 fn works(status: &Status) -> bool {
-    let mut states = status.peers.values().map(|peer| peer.state);
-    !states.any(|state| matches!(state, PeerState::Unreachable | PeerState::Failed))
+    missed_peers(status) == 0
+}
+
+/// Whether the node reaches at least as many peers as it misses.
+fn reaches_most(status: &Status) -> bool {
+    let reached = status
+        .peers
+        .values()
+        .filter(|peer| peer.state == PeerState::Established);
+    reached.count() >= missed_peers(status)
+}
+
+fn missed_peers(status: &Status) -> usize {
+    status
+        .peers
+        .values()
+        .filter(|peer| matches!(peer.state, PeerState::Unreachable | PeerState::Failed))
+        .count()
+}
+
+/// Leaves only a higher `encryption` in the issuer's settings, and says how to adopt the others.
+fn decline_differences(values: &mut Table) {
+    for (key, value) in values.iter().filter(|(key, _)| *key != "encryption") {
+        let value = value.to_string().replace('\'', r"'\''");
+        print_error(&format!(
+            "warning: the token's issuer has another {key}, but this host works and keeps its own; to change it, run `heddle config set --force {key} '{value}'`"
+        ));
+    }
+    values.retain(|key, _| key == "encryption");
 }
 
 struct Repair<'a> {
@@ -80,6 +109,8 @@ struct Repair<'a> {
     start: &'a Start,
     config: &'a Config,
     has_gossip_key: bool,
+    /// Whether the node agrees with most peers, so that the issuer may be the outdated one.
+    keeps_settings: bool,
 }
 
 impl Repair<'_> {
@@ -91,6 +122,7 @@ impl Repair<'_> {
             start,
             config,
             has_gossip_key,
+            keeps_settings,
         } = *self;
         let standing = standing(config);
         if standing == Standing::Joining {
@@ -98,7 +130,9 @@ impl Repair<'_> {
         }
         let host = Introduction {
             node_name: config.node_name.clone(),
-            is_host_name: standing != Standing::Lost && is_host_name(&text, settings),
+            is_host_name: (standing != Standing::Lost || text.has_generated_name())
+                && is_host_name(&text, settings),
+            has_suffix: text.has_generated_name(),
             node_key: match standing {
                 Standing::Member(key) => Some(key),
                 _ => None,
@@ -112,6 +146,9 @@ impl Repair<'_> {
         let mut values = admission.settings;
         if is_member {
             self.keep_differences(&mut values)?;
+            if keeps_settings {
+                decline_differences(&mut values);
+            }
             if values.is_empty() {
                 return Ok(false);
             }
@@ -127,6 +164,9 @@ impl Repair<'_> {
             set_public_address(&mut text, start.public_address.as_ref())?;
         }
         text.set(&values)?;
+        if host.is_host_name && !is_member {
+            text.mark_name_as_generated()?;
+        }
         let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
         if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()
         {

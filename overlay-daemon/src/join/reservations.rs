@@ -1,0 +1,81 @@
+//! The names of admitted hosts. Gossip learns a name only when the host's daemon starts, so hosts
+//! that join at the same time would all get it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::store::Applicant;
+
+/// Another host with this hostname only gets a suffix, so the name can be held until a daemon is
+/// started by hand.
+const HOSTNAME_HOLD: Duration = Duration::from_secs(3600);
+/// Another host for which the operator has chosen the name is refused. It may be the replacement of
+/// a host that failed to join.
+const CHOSEN_HOLD: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub(super) struct Reservations(BTreeMap<String, Reservation>);
+
+struct Reservation {
+    host: Applicant,
+    since: Instant,
+    has_joined: bool,
+}
+
+impl Reservations {
+    /// Whether another host was admitted under the applicant's name.
+    pub fn is_taken(&self, applicant: &Applicant, is_host_name: bool) -> bool {
+        let hold = if is_host_name {
+            HOSTNAME_HOLD
+        } else {
+            CHOSEN_HOLD
+        };
+        self.0
+            .get(&applicant.name)
+            .is_some_and(|held| held.host != *applicant && held.since.elapsed() < hold)
+    }
+
+    pub fn reserve(&mut self, host: Applicant) {
+        let reservation = Reservation {
+            host,
+            since: Instant::now(),
+            has_joined: false,
+        };
+        self.0.insert(reservation.host.name.clone(), reservation);
+    }
+
+    /// Frees the names of hosts that have left again. A member's reservation stays, because a
+    /// namesake's examination may predate its arrival.
+    pub fn prune(&mut self, is_member: impl Fn(&str) -> bool) {
+        self.0.retain(|name, held| {
+            let has_left = held.has_joined && !is_member(name);
+            held.has_joined = is_member(name);
+            !has_left && held.since.elapsed() < HOSTNAME_HOLD
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn name_is_held_for_its_host_until_that_has_left() {
+        let host = |number| Applicant {
+            name: "ubuntu".into(),
+            address: [192, 0, 2, 1].into(),
+            local: Some([10, 0, 0, number].into()),
+        };
+        let mut names = Reservations::default();
+        names.reserve(host(1));
+        assert!(!names.is_taken(&host(1), true) && names.is_taken(&host(2), false));
+        tokio::time::advance(CHOSEN_HOLD).await;
+        assert!(!names.is_taken(&host(2), false));
+        for (is_member, is_taken) in [(false, true), (true, true), (false, false)] {
+            names.prune(|_| is_member);
+            assert_eq!(names.is_taken(&host(2), true), is_taken);
+        }
+    }
+}
