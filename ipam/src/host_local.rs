@@ -22,6 +22,7 @@ use std::net::IpAddr;
 use cni::networks::Networks;
 use cni::{AddResult, Attachment, Call, Code, Error, Plugin, Result};
 
+pub use self::conf::{index_directory, names_directory};
 pub use self::index::read_current_leases;
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
 pub use self::name_sources::nomad_namespace;

@@ -1,6 +1,7 @@
 //! Hosts of `heddle init` over the years: alone, dead, reinstalled, stolen, and without their
 //! state. `logic/gossip` tests the protocol.
 mod absence;
+mod fleet;
 mod lost_state;
 mod manual;
 mod mistakes;
@@ -29,6 +30,10 @@ pub fn cases() -> Vec<Case> {
         mistakes::join_repairs_a_refused_edit,
         mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
         mistakes::init_avoids_the_site_and_warns_of_public_addresses,
+        fleet::ten_namesakes_join_and_leave_at_once,
+        fleet::namesakes_of_two_releases_get_their_own_ranges: [Need::Release(lab::releases::PREVIOUS)],
+        fleet::generated_name_evicts_no_host,
+        fleet::outdated_issuer_changes_no_working_host,
         settings::change_is_applied_or_leaves_the_file,
         settings::concurrent_changes_before_init_are_all_kept,
         settings::kubernetes_node_is_referred_to_the_chart,

@@ -1,5 +1,5 @@
-//! `heddle electors` and `heddle gossip-key`, and the steps of `heddle leave` and
-//! `heddle forget --stolen` that concern electors and keys.
+//! `heddle electors` and `heddle gossip-key`, and the steps of `heddle forget --stolen` that
+//! concern electors and keys.
 //!
 //! Each change is a request to the local daemon, which spreads it by gossip. The command then polls
 //! the daemon until the change is complete.
@@ -30,7 +30,7 @@ use super::api::call;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Printed after a forced change of the electors.
 const FORCE_WARNING: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay \
 reserved. If the lost electors still run elsewhere, both parts can give away the same CIDR; when they meet, one node loses it, \
@@ -215,22 +215,7 @@ fn confirm_force() -> Result<()> {
     ))
 }
 
-/// Passes this node's seat as an elector on to another node, if the nodes choose the electors by
-/// themselves.
-pub(super) async fn resign(config: &Config) -> Result<()> {
-    let status = request_status(config).await?;
-    if !status.automatic {
-        return Ok(());
-    }
-    wait_for_handover(config).await?;
-    // The resignation is a change of the list itself, so it follows any running change, and has a
-    // handover of its own.
-    call::<()>(config, Method::POST, "/resign").await?;
-    wait_for_handover(config).await?;
-    Ok(())
-}
-
-async fn request_status(config: &Config) -> Result<ElectorsStatus> {
+pub(super) async fn request_status(config: &Config) -> Result<ElectorsStatus> {
     call(config, Method::GET, "/electors").await
 }
 

@@ -243,6 +243,13 @@ impl Runtime {
         cache::attachments(&self.cache_dir, network)
     }
 
+    /// Removes the cached results of a network that has no pods any more.
+    pub fn forget(&self, network: &str) {
+        for conf in self.attachments(network) {
+            cache::remove(&self.cache_dir, network, &conf.attachment);
+        }
+    }
+
     /// When and with which configuration the newest cached interface named `ifname` was added,
     /// among the attachments to any network that `is_wanted` accepts.
     pub fn newest_add(

@@ -299,6 +299,11 @@ pub enum Refusal {
         "{0} is behind NAT, where the other nodes cannot dial it: name nodes with a public address"
     )]
     Hidden(String),
+    /// This node cannot leave.
+    #[error(
+        "this node is an elector, which the others need: run `heddle electors set` with other nodes first"
+    )]
+    Elector,
 }
 
 fn listed(items: &[impl ToString]) -> String {

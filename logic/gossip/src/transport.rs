@@ -337,6 +337,11 @@ impl Gossip {
         self.machine.check_forced_electors(addresses)
     }
 
+    /// Checks that this node may leave by [`Input::Retire`].
+    pub fn check_retirement(&self, now: Time) -> Result<(), Refusal> {
+        self.machine.check_retirement(now)
+    }
+
     /// Whether the nodes at these addresses are the electors in force.
     pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
         self.machine.has_electors(addresses)

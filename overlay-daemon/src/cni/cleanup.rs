@@ -5,13 +5,13 @@ use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::BRIDGE_ALIAS;
 use node_host::is_pod_port;
-use node_host::leases;
+use node_host::{leases, runtime};
 
 use super::conflist::Conflist;
 use crate::core::Cleanup;
 
-/// Removes the conflist, the bridge, the rules of former pods, and the directory of the leases if
-/// it has none.
+/// Removes the conflist, the bridge, the rules of former pods, and their files if no lease is
+/// left.
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let conflist = Conflist::new(config);
     cleanup.record(conflist.path().display(), conflist.remove());
@@ -23,13 +23,20 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         repaired.map_err(|error| Problem::new("rules of former pods", error)),
     );
     match leases::leases(&config.network) {
-        // `host-local` keeps its lock and the last address in this directory.
-        Ok(leases) if leases.is_empty() => {
-            cleanup.remove_directory(&leases::directory(&config.network))
-        }
+        Ok(leases) if leases.is_empty() => remove_files_of_pods(&config.network, cleanup),
         Ok(_) => {}
         Err(problem) => cleanup.problems.push(problem),
     }
+}
+
+/// Pods that ended with a reboot got no DEL, and their files stay until the address is used again.
+/// In an earlier subnet, it never is.
+fn remove_files_of_pods(network: &str, cleanup: &mut Cleanup) {
+    let leases = leases::directory(network);
+    cleanup.remove_directory(&leases);
+    cleanup.remove_directory(&ipam::index_directory(&leases));
+    cleanup.remove_directory(&ipam::names_directory(&leases));
+    runtime::local().forget(network);
 }
 
 /// Deletes the bridge if `heddle-bridge` created it. Returns whether there was such a bridge.

@@ -9,7 +9,8 @@ use node_api::socket::tokens::ListedToken;
 
 use super::issuer::{IssuerCommand, TokenLimits, ask};
 use crate::core::State;
-use crate::membership::source::{self, GossipInForce, Membership};
+use crate::membership::gossip::retire;
+use crate::membership::source::Membership;
 
 type Response<T> = Result<Json<T>, (StatusCode, String)>;
 
@@ -45,33 +46,15 @@ async fn revoke(
 
 /// Has gossip declare that this node leaves the cluster.
 async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
-    if let Some(obstacle) = obstacle_to_leaving(&state) {
-        return respond(Some(Err(obstacle)));
-    }
-    let sent = state.queue().send(source::Command::Leave).await;
-    // Sending fails if no membership source receives commands, which `respond` reports. Only gossip
-    // acts on this command; `heddle leave` does not send it with another source.
-    respond(sent.ok().map(Ok))
-}
-
-fn obstacle_to_leaving(state: &State) -> Option<Problem> {
-    let is_elector = state.watch::<GossipInForce>().borrow().is_elector;
-    let membership = state.watch::<Membership>();
-    let membership = membership.borrow();
-    let (cause, remedy) = if !membership.is_known {
-        (
+    if !state.watch::<Membership>().borrow().is_known {
+        let problem = Problem::new(
+            "cannot leave",
             "the daemon does not know the other nodes yet",
-            "see `heddle status`, or use --force",
         )
-    } else if is_elector && !membership.nodes.is_empty() {
-        (
-            "this node is an elector, which the others need",
-            "run `heddle electors set` with other nodes first",
-        )
-    } else {
-        return None;
-    };
-    Some(Problem::new("cannot leave", cause).with_remedy(remedy))
+        .with_remedy("see `heddle status`, or use --force");
+        return respond(Some(Err(problem)));
+    }
+    respond(Some(retire(&state).await))
 }
 
 /// Turns the result of a command into the response. `result` is `None` if no task has taken the

@@ -53,6 +53,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
 use self::api::Order;
+pub(crate) use self::api::retire;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
 pub use self::installation::{Standing, begin_installation, end_installation, standing};
@@ -332,10 +333,7 @@ impl GossipDriver {
                     self.reachability.update(reachable, self.now().monotonic);
                     Input::Tick
                 }
-                Some(command) = events.commands.recv() => match command {
-                    Command::Forget(name) => Input::Forget(name),
-                    Command::Leave => Input::Retire,
-                },
+                Some(Command::Forget(name)) = events.commands.recv() => Input::Forget(name),
                 Some(order) = events.orders.recv() => {
                     let obstacle = self.state_file.problem();
                     let change = orders::input(order, &self.gossip, obstacle, self.now());

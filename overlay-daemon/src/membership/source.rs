@@ -137,7 +137,6 @@ pub struct GossipInForce {
     pub older_nodes: Vec<String>,
     /// The gossip keys. The first one encrypts, all decrypt.
     pub keys: Vec<gossip::Key>,
-    pub is_elector: bool,
 }
 
 /// What the cluster knows about the key of a host.
@@ -155,9 +154,6 @@ pub enum KeyStanding {
 pub enum Command {
     /// Remove a node that never returns, and release its node CIDR.
     Forget(String),
-    /// Leave a cluster with gossip permanently: the peers forget this node, which then sends
-    /// nothing more.
-    Leave,
 }
 
 /// What other features know about this node. Clones share it.

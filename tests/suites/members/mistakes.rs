@@ -8,7 +8,7 @@ use lab::{Result, wait};
 use super::{cidrs, expect_traffic, hosts, power_on, wait_for_problem};
 
 const FILE: &str = "/etc/heddle/heddle.toml";
-const AS_NAMESAKE: [&str; 6] = [
+pub const AS_NAMESAKE: [&str; 6] = [
     "unshare",
     "--uts",
     "sh",

@@ -2,13 +2,14 @@
 //! installed.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use hyper::Method;
 use node_api::config::{Config, ConfigText, MembershipKind};
 use node_api::host::identity::StoredIdentity;
+use node_api::socket::electors::ChangeState;
 use node_api::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
@@ -19,6 +20,12 @@ use crate::cli::{Settings, api, electors, firewall, removal, status};
 
 /// The time in which the daemon tells its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A resignation is repeated, because the proposed successors may be leaving too.
+const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a node that the others need waits for the next of them to leave, or to take its seat.
+/// A proposal that names it as an elector has expired by then.
+const PATIENCE: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -103,11 +110,47 @@ async fn tell_peers(config: &Config) -> Result<bool> {
     }
     // The peers are read first, so that their states are those from before this node leaves.
     let peers = status::request(config).await?.peers;
-    // If this fails and the node stays an elector, the daemon refuses the next request, with the
-    // reason and the remedy.
-    let _ = electors::resign(config).await;
-    api::call::<()>(config, Method::POST, "/leave").await?;
+    retire(config).await?;
     sleep(FAREWELL).await;
     let is_lost = |state| matches!(state, PeerState::Down | PeerState::Unreachable);
     Ok(peers.is_empty() || peers.values().any(|peer| !is_lost(peer.state)))
+}
+
+/// Repeats the request to leave for as long as the cluster keeps changing, as it does when several
+/// hosts leave at once.
+async fn retire(config: &Config) -> Result<()> {
+    let mut known_state = None;
+    let mut changed_at = Instant::now();
+    let mut next_resignation = Instant::now();
+    loop {
+        let Err(refusal) = api::call::<()>(config, Method::POST, "/leave").await else {
+            return Ok(());
+        };
+        let peers = status::request(config).await?.peers.len();
+        let Ok(list) = electors::request_status(config).await else {
+            return Err(refusal);
+        };
+        let is_handover = list.change == ChangeState::Handover;
+        let state = Some((list.number, is_handover, peers));
+        if state != known_state {
+            known_state = state;
+            changed_at = Instant::now();
+            next_resignation = changed_at;
+        } else if peers == 0 {
+            return Err(refusal);
+        }
+        let patience = if is_handover {
+            electors::HANDOVER_TIMEOUT
+        } else {
+            PATIENCE
+        };
+        if changed_at.elapsed() > patience {
+            return Err(refusal);
+        }
+        if list.automatic && !is_handover && Instant::now() >= next_resignation {
+            api::call::<()>(config, Method::POST, "/resign").await?;
+            next_resignation = Instant::now() + RESIGNATION_INTERVAL;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }

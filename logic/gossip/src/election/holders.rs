@@ -28,6 +28,11 @@ impl Holders {
         self.by_seat.get(&seat).copied()
     }
 
+    /// Whether the node has a seat in the list, or had one in the previous list.
+    pub fn includes(&self, node: NodeId) -> bool {
+        self.by_seat.values().any(|holder| *holder == node)
+    }
+
     /// Whether the seat may be that of `node`: its holder is this node, or is not known yet.
     pub fn admits(&self, seat: SocketAddr, node: NodeId) -> bool {
         self.of(seat).is_none_or(|holder| holder == node)

@@ -20,7 +20,7 @@ use super::{Ballot, ElectorList, Holders, Proposal, Reply, Request};
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// After this time the proposer gives up.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The range of the random pause after being outbid, in ms. The pause lets one of two competing
 /// proposers finish.
 const OUTBID_PAUSE_MILLIS: Range<u64> = 50..800;

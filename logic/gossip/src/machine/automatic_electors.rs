@@ -50,10 +50,13 @@ impl Machine {
     }
 
     /// Proposes a list without this node, if it has a seat in an automatic list. For a while, this
-    /// node then does not answer a proposer that wants it as an elector.
+    /// node then does not answer a proposer that wants to add it as an elector.
     pub(super) fn resign(&mut self, now: Time) {
-        if self.election.list.holders.is_automatic && self.is_elector() {
-            self.change.resign(now);
+        if !self.election.list.holders.is_automatic {
+            return;
+        }
+        self.change.resign(now);
+        if self.is_elector() {
             let own = self.roster.own().id();
             let addresses = self
                 .seats()

@@ -194,8 +194,13 @@ impl Machine {
             }
             Request::Progress => self.is_serving().then_some(Reply::Serving),
             Request::Presence => {
-                let has_resigned = self.change.has_resigned(now);
-                (!has_resigned).then_some(Reply::Present)
+                // An elector keeps its seat until its own resignation is chosen. Otherwise electors
+                // that resign together would block each other.
+                if self.change.has_resigned(now) && !self.is_elector() {
+                    return None;
+                }
+                self.change.accept_nomination(now);
+                Some(Reply::Present)
             }
             Request::Prepare(ballot) => {
                 if !self.may_vote(list) {

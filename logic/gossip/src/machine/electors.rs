@@ -65,6 +65,24 @@ impl Machine {
         }
     }
 
+    /// Checks that the other nodes can do without this one: it has no seat, is not about to get one,
+    /// and is not handing its grants over.
+    pub fn check_retirement(&self, now: Time) -> Result<(), Refusal> {
+        if self.roster.peer_records().next().is_none() {
+            return Ok(());
+        }
+        if self.is_elector() {
+            return Err(Refusal::Elector);
+        }
+        let list = &self.election.list;
+        let had_seat = list.holders.includes(self.roster.own().id())
+            || list.previous.iter().any(|seat| self.is_self(*seat));
+        if self.change.is_nominated(now) || (had_seat && self.election.is_handing_over) {
+            return Err(Refusal::InProgress);
+        }
+        Ok(())
+    }
+
     pub(super) fn is_elector(&self) -> bool {
         self.seats().has_seat(self.roster.own().id())
     }

@@ -10,7 +10,7 @@ use rand::Rng;
 
 use crate::claim::Grant;
 use crate::election::handover::Handover;
-use crate::election::proposer::Proposer;
+use crate::election::proposer::{self, Proposer};
 use crate::election::{Election, ElectorList, Page, Proposal, Reply, Request};
 use crate::interface::Time;
 
@@ -31,6 +31,8 @@ pub struct ElectorChange {
     next_inquiry: Duration,
     inquiry_pauses: Backoff,
     resigned_until: Duration,
+    /// Until then, a proposer that has found this node present may give it a seat.
+    nominated_until: Duration,
 }
 
 #[derive(Debug)]
@@ -48,6 +50,7 @@ impl ElectorChange {
             next_inquiry: Duration::ZERO,
             inquiry_pauses: INQUIRY_PAUSES,
             resigned_until: Duration::ZERO,
+            nominated_until: Duration::ZERO,
         }
     }
 
@@ -71,6 +74,14 @@ impl ElectorChange {
 
     pub fn resign(&mut self, now: Time) {
         self.resigned_until = now.monotonic + RESIGNATION_TIME;
+    }
+
+    pub fn accept_nomination(&mut self, now: Time) {
+        self.nominated_until = now.monotonic + proposer::TIMEOUT;
+    }
+
+    pub fn is_nominated(&self, now: Time) -> bool {
+        now.monotonic < self.nominated_until
     }
 
     pub fn has_resigned(&self, now: Time) -> bool {

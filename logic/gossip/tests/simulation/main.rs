@@ -141,6 +141,22 @@ fn hosts_join_after_two_electors_have_vanished() {
 }
 
 #[test]
+fn vacant_seat_goes_to_a_former_elector() {
+    workers::service_electors(0);
+}
+
+#[test]
+fn hosts_leave_at_once() {
+    (0..3).for_each(workers::leave_at_once);
+}
+
+#[test]
+#[ignore = "slow"]
+fn hosts_leave_at_once_in_any_order() {
+    run_seeds(COMMAND_SEEDS, workers::leave_at_once);
+}
+
+#[test]
 #[ignore = "slow"]
 fn seats_pass_among_namesakes_also_during_partitions() {
     let changes = run_seeds(COMMAND_SEEDS, workers::run);

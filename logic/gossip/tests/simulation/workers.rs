@@ -17,16 +17,7 @@ const GRACE: Instant = 2 * SECOND;
 
 /// Runs one seed. Returns the number of lists that were chosen during partitions.
 pub fn run(seed: u64) -> u64 {
-    let cluster = Cluster {
-        electors: 1,
-        slots: HOSTS as u32,
-        quarantine: Duration::from_secs(3600),
-    };
-    let mut world = World::new(seed, HOSTS, cluster);
-    world.keeps_slots = true;
-    world.has_automatic_electors = true;
-    world.grace = Duration::from_micros(GRACE);
-    world.start(0);
+    let mut world = with_server(seed);
     let mut changes = 0;
     for host in 1..HOSTS {
         if host >= FIRST_HOSTS {
@@ -56,6 +47,71 @@ pub fn run(seed: u64) -> u64 {
     assert_eq!(slots(&world), before);
     assert_eq!(server(&world).nodes().count(), HOSTS);
     changes
+}
+
+/// Two electors are serviced in turn. The first one is back in time for the second one's seat.
+pub fn service_electors(seed: u64) {
+    let mut world = with_server(seed);
+    (1..HOSTS).for_each(|host| join(&mut world, host));
+    assert_eq!(electors(&world), [0, 1, 2]);
+    for host in [2, 1] {
+        world.crash(host);
+        settle(&mut world);
+        world.start(host);
+        world.run(world.now + 10 * SECOND, |_| false);
+    }
+    assert_eq!(electors(&world)[..2], [0, 2]);
+}
+
+/// Some or all hosts do what `heddle leave` does, at the same time. The others keep a quorum.
+pub fn leave_at_once(seed: u64) {
+    let mut world = with_server(seed);
+    (1..HOSTS).for_each(|host| join(&mut world, host));
+    let count = world.rng.random_range(2..=HOSTS);
+    let mut leaving: Vec<usize> = (0..count).collect();
+    let deadline = world.now + 60 * SECOND;
+    let mut resignations = [0; HOSTS];
+    while let Some(host) = leaving.iter().copied().choose(&mut world.rng) {
+        let machine = world.hosts[host].machine.as_ref().unwrap();
+        if machine.check_retirement(world.time(host)).is_ok() {
+            world.input(host, Input::Retire);
+            leaving.retain(|other| *other != host);
+        } else if !machine.electors(world.time(host)).is_handing_over
+            && world.now >= resignations[host]
+        {
+            world.input(host, Input::Resign);
+            resignations[host] = world.now + 3 * SECOND;
+        }
+        let pause = world.rng.random_range(0..SECOND / 100);
+        world.run(world.now + pause, |_| false);
+        assert!(world.now < deadline, "{leaving:?}: {}", describe(&world));
+    }
+    world.run(world.now + 30 * SECOND, |_| false);
+    for host in count..HOSTS {
+        let electors = world.hosts[host]
+            .machine
+            .as_ref()
+            .unwrap()
+            .electors(world.time(host));
+        assert!(
+            electors.missing.is_empty() && !electors.is_handing_over,
+            "{electors:?}"
+        );
+    }
+}
+
+fn with_server(seed: u64) -> World {
+    let cluster = Cluster {
+        electors: 1,
+        slots: HOSTS as u32,
+        quarantine: Duration::from_secs(3600),
+    };
+    let mut world = World::new(seed, HOSTS, cluster);
+    world.keeps_slots = true;
+    world.has_automatic_electors = true;
+    world.grace = Duration::from_micros(GRACE);
+    world.start(0);
+    world
 }
 
 /// The one permanent host, which issues the token.

@@ -28,6 +28,8 @@ pub(super) enum Order {
     /// Proposes a list without this node, which is about to leave, if the nodes choose their
     /// electors themselves.
     Resign(Responder<()>),
+    /// Leaves the cluster for good, unless the other nodes need this one.
+    Retire(Responder<()>),
     ShowRotation(Responder<RotationProgress>),
     RotateKey(AbsentNodes, Responder<()>),
     /// Removes the node with this name, even while it runs.
@@ -88,6 +90,11 @@ async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Resp
         Some(Err(problem)) => Err((StatusCode::CONFLICT, problem.to_string())),
         None => Err((StatusCode::SERVICE_UNAVAILABLE, NOT_STARTED.to_owned())),
     }
+}
+
+/// Makes the peers forget this node, which then sends nothing more.
+pub(crate) async fn retire(state: &State) -> Result<(), Problem> {
+    ask(state, Order::Retire).await
 }
 
 /// The result of an order from within the daemon.

@@ -48,7 +48,6 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
         has_sites: gossip.nodes().any(|member| member.reach != Reach::Local),
         older_nodes: older.map(|member| member.node.name.clone()).collect(),
         keys: gossip.keyring().keys().to_vec(),
-        is_elector: state.includes_this_node,
     }
 }
 

@@ -28,6 +28,12 @@ pub(super) fn input(
     match order {
         Order::ShowElectors(to) => respond(to, Ok((status(gossip, now), None))),
         Order::Resign(to) => respond(to, can_store.map(|()| ((), Some(Input::Resign)))),
+        Order::Retire(to) => {
+            let checked = gossip
+                .check_retirement(now)
+                .map_err(|refusal| Problem::new("cannot leave", refusal));
+            respond(to, checked.map(|()| ((), Some(Input::Retire))))
+        }
         Order::ShowRotation(to) => respond(to, Ok((gossip.rotation_progress().clone(), None))),
         Order::ChangeElectors(verb, nodes, to) => {
             let change = can_store.and_then(|()| change_electors(gossip, verb, &nodes, now));

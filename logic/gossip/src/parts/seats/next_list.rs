@@ -101,8 +101,8 @@ impl Seats<'_> {
         addresses
     }
 
-    /// The addresses for an automatic list: the current electors, then the owners of slots that
-    /// have run longest. Three if that many are available, otherwise at most one, because two
+    /// The addresses for an automatic list: the current electors, then the best candidates
+    /// that own a slot. Three if that many are available, otherwise at most one, because two
     /// electors tolerate no failure either.
     pub fn best_electors(&self, is_available: impl Fn(&Record) -> bool) -> Vec<SocketAddr> {
         let candidates = self.candidates().filter(|record| record.slot.is_some());
@@ -120,7 +120,9 @@ impl Seats<'_> {
         addresses
     }
 
-    /// The running members that could take a seat, in the order in which they have started.
+    /// The running members that could take a seat, in the order in which they have started. The
+    /// electors of the previous list come first, or rolling maintenance would move all seats away
+    /// from the servers.
     fn candidates(&self) -> impl Iterator<Item = &Record> {
         // If a member is behind NAT, the cluster has several sites, and a private address is of no
         // use to the other sites.
@@ -146,7 +148,7 @@ impl Seats<'_> {
                     && (record.is_since_0_3() || !has_kept_slots)
             })
             .collect();
-        candidates.sort_by_key(|record| record.session);
+        candidates.sort_by_key(|record| (!self.list.holders.includes(record.id()), record.session));
         candidates.into_iter()
     }
 
