@@ -8,6 +8,7 @@ mod first_steps;
 mod host_settings;
 mod neighbours;
 mod other_rules;
+mod sick_machine;
 
 use std::fs;
 
@@ -44,6 +45,7 @@ pub fn cases() -> Vec<Case> {
         other_rules::remedy_frees_a_captured_host_port: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
         other_rules::only_the_end_of_a_pod_removes_its_former_host_port: [Need::Program("iptables-nft")],
         other_rules::container_with_two_name_servers_is_reported,
+        sick_machine::hung_daemon_and_unwritable_disks_are_reported,
         gc_removes_remains_of_deleted_pods,
         gc_keeps_running_pods,
         source_validation_is_shown,

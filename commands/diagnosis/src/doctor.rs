@@ -11,6 +11,7 @@ mod connections;
 mod containers;
 mod context;
 mod daemon;
+mod disks;
 mod drops;
 mod encryption;
 mod forward_policy;
@@ -24,6 +25,7 @@ mod leases;
 mod managers;
 mod masquerade;
 mod names;
+mod neighbour_tables;
 mod networks;
 mod paths;
 mod plugins;
@@ -103,6 +105,8 @@ const CHECKS: &[Check] = &[
         ok_text: "no pod has reached the limit",
     },
     LEASES,
+    DISKS,
+    NEIGHBOURS,
     Check {
         name: "managers",
         run: managers::check,
@@ -242,6 +246,8 @@ const PLUGIN_CHECKS: &[Check] = &[
     },
     PODS,
     LEASES,
+    DISKS,
+    NEIGHBOURS,
     ATTACHMENTS,
     HOST_PORTS,
     RUNTIMES,
@@ -261,6 +267,16 @@ const HOST_PORTS: Check = Check {
     name: "host ports",
     run: host_ports::check,
     ok_text: "no stale rule captures them",
+};
+const DISKS: Check = Check {
+    name: "disks",
+    run: disks::check,
+    ok_text: "writable and not full",
+};
+const NEIGHBOURS: Check = Check {
+    name: "neighbours",
+    run: neighbour_tables::check,
+    ok_text: "the ARP and NDP tables have room",
 };
 const RUNTIMES: Check = Check {
     name: "runtimes",

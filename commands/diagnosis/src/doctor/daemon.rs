@@ -9,6 +9,7 @@ use node_api::status::{About, Warning};
 
 use super::context::Context;
 use super::problem::NodeProblem;
+use crate::client;
 
 const SUBJECT: &str = "heddle daemon";
 const KEYS: About = About::new("keys");
@@ -39,6 +40,20 @@ const CHECKED: [About; 11] = [
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = match &context.status {
         Ok(status) => status,
+        Err(error @ client::Error::Timeout(..)) => {
+            let remedy = if context.has_kubernetes() {
+                "delete Heddle's pod on this node"
+            } else if installer::has_systemd() {
+                "systemctl restart heddle; its log: journalctl -u heddle"
+            } else {
+                "kill `heddle daemon`, and restart it"
+            };
+            return Some(vec![NodeProblem::error(
+                SUBJECT,
+                format!("it runs, but hangs: {error}"),
+                remedy,
+            )]);
+        }
         Err(error) => {
             let remedy = if context.has_kubernetes() {
                 "kubectl get pods -A -l app.kubernetes.io/name=heddle -o wide; its log: kubectl -n NAMESPACE logs POD"

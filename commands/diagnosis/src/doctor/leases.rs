@@ -1,9 +1,7 @@
 //! Address leases without a pod, pods without a lease, and a full range.
 
-use nix::sys::statvfs::statvfs;
-use node_host::leases;
-
 use super::context::Context;
+use super::disks;
 use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 
@@ -11,7 +9,7 @@ use crate::inventory::Inventory;
 const LISTED: usize = 5;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    let mut problems: Vec<_> = full_file_system(context).into_iter().collect();
+    let mut problems: Vec<_> = disks::of_leases(context).into_iter().collect();
     let inventory = match Inventory::read(&mut context.route, context.config) {
         Ok(inventory) => inventory,
         Err(error) => {
@@ -50,26 +48,6 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         ));
     }
     Some(problems)
-}
-
-/// An error if the file system of the leases has no free block or inode: `host-local` creates a
-/// file for each address.
-fn full_file_system(context: &Context) -> Option<NodeProblem> {
-    let leases = leases::directory(&context.config.network);
-    let directory = leases.parent()?;
-    // The directory does not exist before the first pod. `check` reports other errors when it reads
-    // the leases.
-    let state = statvfs(directory).ok()?;
-    // Some file systems, such as btrfs, do not limit the number of files and report 0.
-    let has_no_inode = state.files() > 0 && state.files_free() == 0;
-    (state.blocks_free() == 0 || has_no_inode).then(|| {
-        let directory = directory.display();
-        NodeProblem::error(
-            directory.to_string(),
-            "the file system is full, so new pods get no address",
-            format!("df -h {directory}; df -i {directory}; delete files that are not needed"),
-        )
-    })
 }
 
 /// An error if all IPv4 addresses of this node are leased. IPv6 ranges cannot be exhausted.
