@@ -46,9 +46,9 @@ mod systemd;
 mod trace;
 mod version;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::{env, fs};
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
@@ -277,7 +277,7 @@ enum ImportCommand {
 impl Cli {
     /// Parses the command line, or ends the process with the help or a message.
     pub fn from_arguments() -> Self {
-        Self::try_parse().unwrap_or_else(|error| suggestions::improve(error).exit())
+        suggestions::parse(env::args_os().collect()).unwrap_or_else(|error| error.exit())
     }
 
     pub fn run(self) -> ExitCode {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use base::Protocol;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -58,7 +59,7 @@ pub struct Trace {
     /// A container or pod of this node: its name, id, address, interface or netns path; or "node"
     pub from: String,
     /// A container or pod of this node, a name in `heddle names` or `heddle nodes`, or any address,
-    /// also of a Service
+    /// also of a Service; append :PORT in place of --port
     pub to: String,
     /// The destination port, for policies and Services [default: the first port of a Service]
     #[arg(long)]
@@ -116,11 +117,32 @@ pub enum PolicyCommand {
     Suggest(Suggest),
 }
 
+/// The operand of `flows`.
+#[derive(Clone, Debug)]
+pub enum FlowsOf {
+    /// A container or pod, as for `--pod`.
+    Name(String),
+    Object(Subject),
+}
+
+impl FromStr for FlowsOf {
+    type Err = <Subject as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.contains('/') {
+            text.parse().map(Self::Object)
+        } else {
+            Ok(Self::Name(text.to_owned()))
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub struct Flows {
-    /// Only flows from or to this workload, pod or Service, such as deploy/web or sts/shop/db
-    #[arg(value_name = "TYPE/NAME")]
-    pub subject: Option<Subject>,
+    /// Only flows from or to this container, pod, workload or Service, such as web, deploy/web or
+    /// sts/shop/db
+    #[arg(value_name = "[TYPE/]NAME")]
+    pub subject: Option<FlowsOf>,
     /// Only refused connections
     #[arg(long)]
     pub refused: bool,

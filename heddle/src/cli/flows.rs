@@ -13,7 +13,7 @@ use std::hash::Hash;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cli_common::options::Flows;
+use cli_common::options::{Flows, FlowsOf};
 use cli_common::output::{
     Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped_line,
 };
@@ -27,6 +27,7 @@ use tokio::time::sleep;
 
 pub use self::table::table_of;
 use self::table::time;
+use super::suggestions::LIST_VERBS;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is in the history within this time, so `--follow` asks for this much of the past
@@ -38,13 +39,24 @@ const MAX_NAMED_NODES: usize = 5;
 /// Prints the flows that the options select. `route` is the daemon's route for the flows of this
 /// node or of all nodes.
 pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
-    let pod = match &options.pod {
+    let (subject, pod) = match (options.subject, options.pod) {
+        (None, pod) => (None, pod),
+        (Some(FlowsOf::Object(subject)), pod) => (Some(subject), pod),
+        (Some(FlowsOf::Name(word)), pod) if LIST_VERBS.contains(&word.as_str()) => (None, pod),
+        (Some(FlowsOf::Name(name)), None) => (None, Some(name)),
+        (Some(FlowsOf::Name(name)), Some(_)) => {
+            return Err(Failure::usage(format!(
+                "{name:?} and --pod both select a pod: use one of them"
+            )));
+        }
+    };
+    let pod = match &pod {
         Some(text) => Some(Directory::read(config).await.container_name(text)?),
         None => None,
     };
     let filter = Filter {
         refused: options.refused,
-        subject: options.subject,
+        subject,
         namespace: if options.all_namespaces {
             None
         } else {

@@ -11,14 +11,26 @@ use node_api::status::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
 };
 
+use super::suggestions::LIST_VERBS;
+
 /// The table lists at most this number of frontends of a port, and counts the others.
 const LISTED_FRONTENDS: usize = 6;
 
 /// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table.
 pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Result {
-    let services = services::list(config, scope.clone())
+    let mut services = services::list(config, scope.clone())
         .await
         .map_err(Failure::unavailable)?;
+    // A namespace with such a name takes precedence.
+    if services.is_empty()
+        && scope
+            .as_deref()
+            .is_some_and(|word| LIST_VERBS.contains(&word))
+    {
+        services = services::list(config, None)
+            .await
+            .map_err(Failure::unavailable)?;
+    }
     match scope.filter(|scope| scope.contains('/')) {
         Some(name) if services.is_empty() => {
             return Err(Failure::new(format!(

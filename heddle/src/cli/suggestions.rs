@@ -1,20 +1,65 @@
-//! What clap suggests for an unknown command.
+//! Command lines that follow the habits of other programs: some are accepted, and the others get a
+//! fitting suggestion.
+
+use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, Error};
+use clap::{CommandFactory, Error, Parser};
 
 use super::Cli;
 
 /// Names that other programs use, and for which the most similar command would be a wrong one.
-const SYNONYMS: [(&str, &str); 3] = [
+const SYNONYMS: [(&str, &str); 6] = [
+    ("remove", "forget"),
+    ("rm", "forget"),
+    ("delete", "forget"),
     ("uninstall", "install --uninstall"),
     ("logs", "events"),
     ("ping", "trace"),
 ];
 
+/// The commands that print a list, and have no subcommand for that.
+const LISTINGS: [&str; 10] = [
+    "bgp",
+    "containers",
+    "electors",
+    "events",
+    "names",
+    "networks",
+    "nodes",
+    "peers",
+    "pods",
+    "policy",
+];
+/// Many programs need one of these words to print a list.
+pub const LIST_VERBS: [&str; 2] = ["ls", "list"];
+
+pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, Error> {
+    let error = match Cli::try_parse_from(&arguments) {
+        Ok(cli) => return Ok(cli),
+        Err(error) => error,
+    };
+    let is_any = |words: &[&str], argument: &OsString| words.iter().any(|word| argument == word);
+    let listing = arguments
+        .windows(2)
+        .position(|pair| is_any(&LISTINGS, &pair[0]) && is_any(&LIST_VERBS, &pair[1]));
+    if let Some(index) = listing {
+        arguments.remove(index + 1);
+        return Cli::try_parse_from(arguments);
+    }
+    // The synonyms do not apply below a command, as in `heddle token remove`.
+    let understood = Cli::command()
+        .ignore_errors(true)
+        .try_get_matches_from(arguments);
+    if understood.is_ok_and(|matches| matches.subcommand().is_some()) {
+        return Err(error);
+    }
+    Err(improve(error))
+}
+
 /// Corrects the suggestions in clap's error about an unknown command: a synonym gets the command
 /// that it stands for, and hidden commands are left out.
-pub fn improve(mut error: Error) -> Error {
+fn improve(mut error: Error) -> Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
@@ -41,17 +86,46 @@ pub fn improve(mut error: Error) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
-    fn message(command: &str) -> String {
-        improve(Cli::try_parse_from(["heddle", command]).unwrap_err()).to_string()
+    fn parse_line(line: &str) -> Result<Cli, Error> {
+        parse(
+            format!("heddle {line}")
+                .split(' ')
+                .map(OsString::from)
+                .collect(),
+        )
+    }
+
+    fn message(line: &str) -> String {
+        parse_line(line).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn listings_accept_a_verb() {
+        for command in LISTINGS {
+            let plain = format!("{:?}", parse_line(&format!("{command} --json")).unwrap());
+            for verb in LIST_VERBS {
+                assert_eq!(
+                    format!(
+                        "{:?}",
+                        parse_line(&format!("{command} {verb} --json")).unwrap()
+                    ),
+                    plain
+                );
+            }
+        }
+        assert!(parse_line("token ls").is_ok() && parse_line("config show").is_ok());
+        assert!(parse_line("leave ls").is_err());
     }
 
     #[test]
     fn suggestions_lead_to_the_intended_command() {
         assert!(message("uninstall").contains("'install --uninstall'"));
+        assert!(
+            message("remove n1").contains("'forget'") && !message("remove n1").contains("leave")
+        );
+        assert!(!message("token remove 1").contains("forget"));
         assert!(message("stauts").contains("'status'"));
         assert!(!message("keep-socket").contains("keep-sockets"));
     }

@@ -236,3 +236,31 @@ fn pair(internet: &Internet) -> Result<(Member, Member)> {
     second.wait_ready(1)?;
     Ok((first, second))
 }
+
+pub fn operands_mean_what_they_look_like() -> Result {
+    let cluster = lab::overlay::Cluster::fixed("")?;
+    let member = &cluster.members[0];
+    let _client = member.add_pod_with_args("client", "IgnoreUnknown=1;K8S_POD_NAME=client")?;
+    let web = member.add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
+    for (to, expected) in [
+        ("web:80".to_owned(), web.addresses[0].to_string()),
+        (
+            format!("[{}]:80", web.addresses[1]),
+            web.addresses[1].to_string(),
+        ),
+        ("n2".to_owned(), "is the node n2".to_owned()),
+    ] {
+        let output = member.heddle(&format!("trace client {to}")).ok()?;
+        ensure!(output.contains(&expected), "{output}");
+    }
+    ensure!(member.heddle("trace client web:80 --port 81").ok().is_err());
+    for (short, long) in [("nobody", "--pod nobody"), ("web", "--pod web"), ("ls", "")] {
+        let output = member.heddle(&format!("flows {short}")).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        assert_eq!(
+            output.stderr,
+            member.heddle(&format!("flows {long}")).output()?.stderr
+        );
+    }
+    Ok(())
+}

@@ -37,7 +37,11 @@ impl<'a> Tracer<'a> {
         };
         self.pass_uplink(outer)?;
         let Some((name, peer)) = self.owner(egress.dst) else {
-            let effect = "is outside of the cluster: the rest of the path is unknown";
+            let mut peers = self.status.iter().flat_map(|status| &status.peers);
+            let effect = match peers.find(|(_, peer)| peer.endpoint == Some(egress.dst)) {
+                Some((name, _)) => format!("is the node {name}: its firewall is not checked"),
+                None => "is outside of the cluster: the rest of the path is unknown".to_owned(),
+            };
             return self.pass(Hop::new("underlay", outer.to_string(), effect));
         };
         if let Some(relay) = &peer.relay {

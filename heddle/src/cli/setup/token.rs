@@ -25,6 +25,7 @@ pub enum TokenCommand {
     /// Print a new token, which works while the daemon of this node runs
     Create(Limits),
     /// Show the valid tokens of this node, without their secrets
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         format: Format,
