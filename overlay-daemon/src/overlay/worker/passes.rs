@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::netlink_problem;
 use node_api::Problem;
@@ -42,7 +43,7 @@ use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
 use crate::overlay::wireguard::state::TunnelState;
-use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls};
+use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls, uplink};
 use crate::system::poll::wait_readable;
 
 const NFTABLES: &str = "nftables";
@@ -181,6 +182,8 @@ impl Host for KernelHost {
                 self.cached = None;
                 self.reporter.problems.push(problem);
                 self.restore_table();
+                let written = self.serve_local_pods(input);
+                self.reporter.problems.extend(written.err());
             }
         }
         let problems = self.reporter.problems.len();
@@ -286,6 +289,36 @@ impl KernelHost {
                 .is_ok_and(|exists| !exists)
     }
 
+    /// Writes masquerading, guards and forwarding while the configured uplink has been missing since
+    /// the boot. Pods then reach the outside through the host's other interfaces.
+    fn serve_local_pods(&mut self, input: &ReconcilerInput) -> Result<(), Problem> {
+        let Some(name) = self.config.underlay.clone() else {
+            return Ok(());
+        };
+        // Kubernetes starts no pods on such a node.
+        if forwarding::is_global(&self.config) || input.own.pod_cidrs.is_empty() {
+            return Ok(());
+        }
+        // A VXLAN device shows that an earlier daemon has written the complete table.
+        if self.plan.is_some() || !uplink::current_endpoints(&mut self.route)?.is_empty() {
+            return Ok(());
+        }
+        let firewall = Firewall::without_uplink(&input.own, &name, &self.config);
+        let count = self.table.write(&firewall, StaleObjects::Keep)?;
+        self.reporter.count_writes(NFTABLES, count);
+        let mut ranges = firewall.routed_ranges();
+        // With IPv6 forwarding, an interface that still waits for its first router advertisement
+        // would ignore it.
+        if !uplink::has_ipv6_default_route(&mut self.route)? {
+            ranges.retain(IpNetwork::is_ipv4);
+        }
+        let count = self
+            .forwarding
+            .write(&mut self.route, &self.config, &name, &ranges)?;
+        self.reporter.count_writes(NFTABLES, count);
+        self.write_for_host(&firewall)
+    }
+
     /// Plans for the input and writes the differences. The result becomes the cached kernel state,
     /// unless there was a problem.
     fn reconcile(
@@ -329,6 +362,9 @@ impl KernelHost {
             self.reporter.problems.extend(written.err());
         }
         self.reporter.set_peers(&plan.desired().peers);
+        self.reporter.draft.small_mtu = state
+            .underlay
+            .small_mtu(&input.own.pod_cidrs, self.config.membership);
         self.reporter.draft.replaced_port = self.vxlan_port.conflict();
         if let Some(tunnels) = &state.underlay.tunnels {
             let peers = &plan.desired().tunnel_peers;
