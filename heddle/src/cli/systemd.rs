@@ -18,9 +18,9 @@ pub fn stop_docker_driver(settings: &Settings) {
     }
 }
 
-/// Whether systemd manages this host (`sd_booted(3)`), and its unit uses this configuration.
+/// Whether systemd manages this host, and its unit uses this configuration.
 pub fn has_unit(settings: &Settings) -> bool {
-    Path::new("/run/systemd/system").is_dir() && settings.config == Path::new(UNIT_CONFIG)
+    installer::has_systemd() && settings.config == Path::new(UNIT_CONFIG)
 }
 
 #[allow(
