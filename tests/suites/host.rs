@@ -58,7 +58,7 @@ pub fn single_node(config: &str) -> Result<Cluster> {
 }
 
 /// The same with the names of containers, which need gossip.
-fn single_node_with_names() -> Result<Cluster> {
+pub fn single_node_with_names() -> Result<Cluster> {
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
     cluster.members.truncate(1);
     Ok(cluster)

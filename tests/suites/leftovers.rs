@@ -196,7 +196,8 @@ fn missing_pod_cidr_is_in_the_condition() -> Result {
 }
 
 fn later_service_of_ipvs_is_exempt_from_host_ports() -> Result {
-    let (cluster, _server) = started_after("true")?;
+    let (cluster, _server) =
+        started_after("nft add table ip nat; nft add chain ip nat KUBE-SERVICES")?;
     cluster.ready()?;
     let _pod = publishing_pod(&cluster.members[0], "ingress", 443)?;
     let node = cluster.members[0].node.space();

@@ -8,7 +8,7 @@ use lab::{Node, Plugins, Result, find};
 use serde_json::{Value, json};
 
 use super::doctor;
-use crate::host::{publishing_pod, single_node, start};
+use crate::host::{publishing_pod, single_node, single_node_with_names, start};
 use crate::portmap::portmap;
 
 fn finding<'a>(findings: &'a [Value], check: &str) -> Result<&'a Value> {
@@ -47,7 +47,7 @@ pub fn forward_policy_is_found_without_a_daemon() -> Result {
     for verb in ["check", "del", "add"] {
         pod.cnitool(verb, "heddle").ok()?;
     }
-    assert_eq!(verdict()?, "ok");
+    assert_eq!(verdict()?, "good");
     ping(pod.space(), "192.0.2.2".parse()?)?;
     sh(node.space(), "nft flush chain ip filter HEDDLE-FORWARD")?;
     ensure!(pod.cnitool("check", "heddle").ok().is_err());
@@ -89,7 +89,7 @@ pub fn remedy_frees_a_captured_host_port() -> Result {
     }
     assert_eq!(
         finding(&doctor(member, "")?.1, "host ports")?["verdict"],
-        "ok"
+        "good"
     );
     Ok(())
 }
@@ -121,7 +121,7 @@ pub fn only_the_end_of_a_pod_removes_its_former_host_port() -> Result {
 
 /// A file stands in for aardvark-dns.
 pub fn container_with_two_name_servers_is_reported() -> Result {
-    let mut cluster = single_node("names = true")?;
+    let mut cluster = single_node_with_names()?;
     start(&mut cluster)?;
     let member = &cluster.members[0];
     let _shop = member.add_pod_with_args("shop", "IgnoreUnknown=1;K8S_POD_NAME=shop")?;

@@ -4,7 +4,7 @@ use lab::Result;
 use lab::overlay::Cluster;
 use serde_json::{Value, json};
 
-use crate::host::{single_node, start};
+use crate::host::{single_node_with_names, start};
 
 pub fn names_of_podman_and_nomad_are_used() -> Result {
     let cluster = Cluster::fixed("")?;
@@ -34,7 +34,7 @@ pub fn names_of_podman_and_nomad_are_used() -> Result {
 }
 
 pub fn own_namespace_is_searched_first() -> Result {
-    let mut cluster = single_node("names = true")?;
+    let mut cluster = single_node_with_names()?;
     start(&mut cluster)?;
     let pod = cluster.members[0].node.pod("app")?;
     for (args, search) in [
