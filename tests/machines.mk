@@ -1,5 +1,5 @@
 # The tests in a new Debian, and on machines that boot one with systemd.
-.PHONY: fresh fresh-sid test-package test-systemd runtime-deps test-runtimes test-firewalls cargo-install machine-deps
+.PHONY: fresh fresh-sid test-package test-systemd runtime-deps test-runtimes firewall-system test-firewalls cargo-install machine-deps
 
 # Root has another home directory.
 export CARGO_HOME ?= $(HOME)/.cargo
@@ -34,9 +34,11 @@ test-runtimes: runtime-deps programs packages previous-release programs-of-0b3aa
 	@$(AS_ROOT) tests/fresh.sh runtimes
 	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
 
-test-firewalls: runtime-deps programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
+firewall-system: runtime-deps # The system of the machines with firewalls.
 	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman
 	@$(AS_ROOT) tests/fresh.sh firewalls
+
+test-firewalls: firewall-system programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
 	HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(call run_part,firewalls)
 
 # Without optimisation, so that most dependencies are already built. No directory in TOOLS may have the name of a

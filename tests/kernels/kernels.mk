@@ -12,9 +12,10 @@ test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Deb
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
 	env $(SHIPPED) $(CARGO_TEST) --test suites -- $(VERBOSE) $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
 
-test-relays: machine-deps packages previous-release older-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers
+test-relays: firewall-system packages previous-release older-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers and behind ufw
 	@$(AS_ROOT) tests/fresh.sh systemd
-	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" $(PACKAGES) $(LONG) $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat::"
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(LONG) \
+	$(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat:: systemd::encryption::"
 
 test-lacking: test-deps programs ## The cases for which this machine's kernel lacks a feature, and which `make test-kernels` leaves out, on Linux 6.12
 	@lacking=$$(HEDDLE_LACKING=1 $(CARGO_TEST) --quiet --test suites -- --list) && lacking=$$(echo "$$lacking" | sed -n 's/: test$$//p') && \

@@ -3,6 +3,7 @@
 mod cluster;
 mod compose;
 mod docker_units;
+mod encryption;
 mod firewalls;
 mod host;
 mod names;
@@ -39,6 +40,10 @@ pub fn cases() -> Vec<Case> {
         docker_units::debians_and_heddle_stop_independently,
         docker_units::containers_survive_the_upgrade: [Need::Release(PREVIOUS)],
         docker_units::v0_3_containers_survive_the_upgrade: [Need::Release(V0_3)],
+    ]);
+    cases.extend(cases![
+        [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
+        encryption::config_set_turns_it_on_behind_ufw,
     ]);
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());

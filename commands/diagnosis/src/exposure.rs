@@ -25,6 +25,6 @@ pub fn plain_public_traffic(config: &Config, status: Option<&Status>) -> Option<
     let is_public = config.public_address.is_some() || addresses.any(|ip| !is_private(ip));
     is_public.then(|| {
         Problem::new("encryption", "the nodes use public addresses without it, so others can read and forge the containers' traffic")
-            .with_remedy("create the cluster with `heddle init --encrypt`, or set encryption = \"preferred\" on all nodes, then \"required\", each time with `heddle init` and `systemctl reload heddle`")
+            .with_remedy("create the cluster with `heddle init --encrypt`, or run `heddle config set encryption preferred` on all nodes, and then the same with `required`")
     })
 }

@@ -210,7 +210,7 @@ pub fn footer(listing: &Listing, columns: usize) -> String {
     if !without_history.is_empty() {
         let nodes = node_names(without_history);
         notes.push(format!(
-            "allowed connections are not recorded by {nodes}: set flow_history = true"
+            "allowed connections are not recorded by {nodes}: set flow_history = true, on a host with `heddle config set flow_history true`"
         ));
     }
     notes.extend(omissions(listing));

@@ -62,7 +62,7 @@ fn check(key: &str, protocol: Protocol, address: SocketAddr) -> Result<(), Probl
     match bound {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             let remedy = format!(
-                "stop that program, or write `{key} = PORT` into heddle.toml before `heddle init` creates the cluster"
+                "stop that program, or run `heddle config set {key} PORT` before `heddle init` creates the cluster"
             );
             Err(Problem::new(
                 format!("{key:?}"),

@@ -116,7 +116,7 @@ pub(super) fn missing_path(token: &Token, issuer: IpAddr, error: &io::Error) -> 
             format!(
                 "the token has only the private address {issuer}, at which this host does not reach its issuer"
             ),
-            "set \"public_address\" on that node, restart its daemon, and run `heddle token create` there".to_owned(),
+            "run `heddle config set --force public_address ADDRESS` and `heddle token create` on that node".to_owned(),
         ),
         _ => return None,
     };

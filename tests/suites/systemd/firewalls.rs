@@ -16,7 +16,7 @@ use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 use crate::systemd::runtimes::{DOCKER, IMAGE, PODMAN, expect_page};
 
 /// The variable with the directory of the system, which `tests/fresh.sh firewalls` creates.
-const SYSTEM: &str = "HEDDLE_FIREWALLS";
+pub const SYSTEM: &str = "HEDDLE_FIREWALLS";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Servers on an open and a closed port, and one in a second network, a bridge with a further
 /// guest. `$N` is the number of the host.

@@ -29,7 +29,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(vec![NodeProblem::warning(
         "\"direct_access\"",
         "it is not set, so any machine with a route may reach all ports of the containers",
-        "set direct_access = [], or list the networks that may; then run `heddle init` and `systemctl reload heddle`, on hosts with firewalld first",
+        "run `heddle config set direct_access '[]'`, or list the networks that may, on each host; start with those that run firewalld",
     )])
 }
 

@@ -42,7 +42,7 @@ pub fn advice(endpoints: &[IpAddr]) -> Option<String> {
         return None;
     }
     let fact = format!("the token has only the private address {address}");
-    let remedy = "set \"public_address\" (--public-address), restart the daemon, and run `heddle token create`";
+    let remedy = "run `heddle config set --force public_address ADDRESS` (--public-address at `heddle init`), and then `heddle token create`";
     Some(match cloud() {
         Some(cloud) => format!(
             "warning: {fact}, but this is a server in a cloud ({cloud}). To let hosts outside its network join, {remedy}"

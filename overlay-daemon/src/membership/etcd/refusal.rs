@@ -113,10 +113,10 @@ impl EtcdRefusal {
                 "if this persists, give all members the same --auth-token and synchronise their clocks"
             }
             Self::NoToken => {
-                "etcd requires a user: set \"etcd_user\" and \"etcd_password\", then run `systemctl reload heddle`"
+                "etcd requires a user: set \"etcd_user\" and \"etcd_password\" with `heddle config set`"
             }
             Self::WrongPassword => {
-                "correct \"etcd_user\" and \"etcd_password\", then run `systemctl reload heddle`"
+                "correct \"etcd_user\" and \"etcd_password\" with `heddle config set`"
             }
             Self::PermissionDenied => {
                 "set \"etcd_user\" to a user whose role may read and write below \"etcd_prefix\", and for an import read flannel's keys: `etcdctl user get USER --detail`"
