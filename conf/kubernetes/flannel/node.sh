@@ -19,8 +19,9 @@ switch) # New pods are added by Heddle. Packets to other nodes use Heddle's rout
                 ip -6 route flush dev $device
             fi
         done' ;;
-remove) # Deletes what flannel leaves on the node.
+remove) # Deletes what flannel leaves on the node. Each start of its pod has written the conflist again.
     script='
+        rm -f /etc/cni/net.d/10-flannel.conflist
         for device in flannel.1 flannel-v6.1; do
             if [ -e /sys/class/net/$device ]; then ip link delete $device; fi
         done

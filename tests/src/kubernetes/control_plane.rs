@@ -29,8 +29,7 @@ const API_SERVER_FLAGS: [&str; 15] = [
     "--event-ttl=10m",
 ];
 
-const CONTROLLER_MANAGER_FLAGS: [&str; 10] = [
-    "--allocate-node-cidrs",
+const CONTROLLER_MANAGER_FLAGS: [&str; 9] = [
     "--cluster-cidr=10.244.0.0/16,fd00:10:244::/56",
     "--service-cluster-ip-range=10.96.0.0/16,fd00:10:96::/112",
     "--service-account-private-key-file=/etc/kubernetes/service-accounts.key",
@@ -44,6 +43,8 @@ const CONTROLLER_MANAGER_FLAGS: [&str; 10] = [
 
 #[derive(Debug)]
 pub struct ControlPlane {
+    /// Whether Nodes get pod CIDRs. A change applies from the next restart on.
+    pub allocates_node_cidrs: bool,
     node: Node,
     programs: Programs,
     certificates: Certificates,
@@ -82,6 +83,7 @@ impl ControlPlane {
         let users = users(workers);
         node.run(|| write_config(&certificates, &users))?;
         Ok(ControlPlane {
+            allocates_node_cidrs: true,
             node,
             programs: programs.clone(),
             certificates,
@@ -100,11 +102,14 @@ impl ControlPlane {
     fn start_all(&mut self) -> Result {
         self.start_etcd()?;
         self.start_api_server()?;
+        let allocation = format!("--allocate-node-cidrs={}", self.allocates_node_cidrs);
+        let mut manager_flags = CONTROLLER_MANAGER_FLAGS.to_vec();
+        manager_flags.push(&allocation);
         for (program, user, flags) in [
             (
                 "kube-controller-manager",
                 "system:kube-controller-manager",
-                &CONTROLLER_MANAGER_FLAGS[..],
+                &manager_flags[..],
             ),
             (
                 "kube-scheduler",

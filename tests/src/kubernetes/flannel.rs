@@ -56,16 +56,7 @@ pub fn prepare(cluster: &Cluster) -> Result<String> {
         }
     }
     for worker in &cluster.workers {
-        worker.node().run(|| -> Result {
-            fs::create_dir_all("/opt/cni/bin")?;
-            for name in PLUGINS {
-                fs::copy(
-                    find::reference_dir().join(name),
-                    format!("/opt/cni/bin/{name}"),
-                )?;
-            }
-            Ok(())
-        })?;
+        worker.install_reference_plugins(&PLUGINS)?;
     }
     configured(&manifest)
 }

@@ -341,6 +341,20 @@ impl Worker {
         Ok(self.node().run(|| fs::remove_file("/run/image.tar"))?)
     }
 
+    /// Copies these reference plugins to `/opt/cni/bin`.
+    pub fn install_reference_plugins(&self, names: &[&str]) -> Result {
+        self.node().run(|| -> Result {
+            fs::create_dir_all("/opt/cni/bin")?;
+            for name in names {
+                fs::copy(
+                    find::reference_dir().join(name),
+                    format!("/opt/cni/bin/{name}"),
+                )?;
+            }
+            Ok(())
+        })
+    }
+
     /// Installs `heddle` in `/opt/heddle`, with a configuration for this cluster, to run it outside
     /// of Kubernetes.
     pub fn install_heddle(&self) -> Result {

@@ -66,14 +66,24 @@ fn migrate(cluster: &SharedCluster) -> Result {
     let start = Instant::now();
     measure("flannel to Heddle", &pods, || {
         run_section(cluster, &pods, "Install Heddle")?;
-        run_section(cluster, &pods, "Switch the nodes")?;
-        run_section(cluster, &pods, "Remove flannel")
+        run_section(cluster, &pods, "Switch the nodes")
+    })?;
+    restart_flannel(cluster, NODES[2].0)?;
+    cluster.expect_healthy_daemons()?;
+    measure("the removal of flannel, and Helm", &pods, || {
+        run_section(cluster, &pods, "Remove flannel")?;
+        run_section(cluster, &pods, "Hand over to Helm")?;
+        run_helm_commands_of_other_pages(cluster, &pods)
     })?;
     println!("migrated in {:.0} s", start.elapsed().as_secs_f64());
     expect_same_pods(cluster, &pods)?;
     for worker in &cluster.kubernetes.workers {
         let space = worker.node().space();
-        let state = [ruleset(space)?, sh(space, "ip link; ip route")?].concat();
+        let state = [
+            ruleset(space)?,
+            sh(space, "ip link; ip route; ls /etc/cni/net.d")?,
+        ]
+        .concat();
         let left = state
             .lines()
             .find(|line| line.to_lowercase().contains("flannel"));
@@ -92,6 +102,38 @@ fn migrate(cluster: &SharedCluster) -> Result {
     expect_same_pods(cluster, &pods)?;
     delete_pod(cluster, "by-heddle")?;
     replace_pods(cluster, "flannel", &pods)
+}
+
+/// Waits until the new pod has undone the switch of the node.
+fn restart_flannel(cluster: &SharedCluster, node: &str) -> Result {
+    let delete = format!("-n kube-flannel delete pods --field-selector spec.nodeName={node}");
+    cluster.kubectl().command(&delete).deadline(TIMEOUT).ok()?;
+    let space = cluster.kubernetes.worker(node).node().space();
+    wait::until(TIMEOUT, "flannel's routes", || {
+        let routes = sh(space, "ip route show dev flannel.1")?;
+        ensure!(routes.lines().count() == NODES.len() - 1, "{routes}");
+        Ok(())
+    })
+}
+
+/// A change of a setting and an upgrade keep the settings on which flannel's pods depend.
+fn run_helm_commands_of_other_pages(cluster: &SharedCluster, pods: &[Pod]) -> Result {
+    let settings = || {
+        cluster
+            .kubectl()
+            .run("-n heddle get configmap heddle -o jsonpath={.data}")
+    };
+    let before = settings()?;
+    for (page, heading) in [
+        ("docs/operate/kubernetes.md", "Change the configuration"),
+        ("docs/operate/upgrade.md", "Upgrade on Kubernetes"),
+    ] {
+        let blocks = guide::blocks(page, heading, "sh")?;
+        let block = blocks.iter().find(|block| block.starts_with("helm "));
+        run_script(cluster, pods, block.context(page)?)?;
+        assert_eq!(settings()?, before);
+    }
+    Ok(())
 }
 
 /// `heddle gc` keeps the leases of the pods that flannel has added.
@@ -208,8 +250,7 @@ fn measure(name: &str, pods: &[Pod], body: impl FnOnce() -> Result) -> Result {
     Ok(())
 }
 
-/// Runs the commands in the `sh` blocks of a section. After each block all pods must be
-/// connected.
+/// Runs the commands in the `sh` blocks of a section.
 fn run_section(cluster: &SharedCluster, pods: &[Pod], heading: &str) -> Result {
     for block in guide::commands("migrate-from-flannel", heading)? {
         let scripts = match block.contains(FOR_EACH_NODE) {
@@ -219,16 +260,23 @@ fn run_section(cluster: &SharedCluster, pods: &[Pod], heading: &str) -> Result {
             false => vec![block],
         };
         for script in scripts {
-            let start = Instant::now();
-            let mut command = cluster
-                .kubectl()
-                .script(&format!("cd {DIRECTORY}\n{script}"));
-            command.deadline(2 * TIMEOUT).ok()?;
-            println!("{:.1} s: {}", start.elapsed().as_secs_f64(), script.trim());
-            expect_connected(pods).context(script)?;
+            run_script(cluster, pods, &script)?;
         }
     }
     Ok(())
+}
+
+/// Afterwards all pods must be connected, and `doctor` must accept each node.
+fn run_script(cluster: &SharedCluster, pods: &[Pod], script: &str) -> Result {
+    let start = Instant::now();
+    let mut command = cluster
+        .kubectl()
+        .script(&format!("cd {DIRECTORY}\n{script}"));
+    command.deadline(2 * TIMEOUT).ok()?;
+    println!("{:.1} s: {}", start.elapsed().as_secs_f64(), script.trim());
+    expect_connected(pods)
+        .and_then(|()| cluster.expect_healthy_daemons())
+        .with_context(|| script.to_owned())
 }
 
 /// The pods have not been replaced or restarted, and have their addresses.

@@ -14,6 +14,7 @@ mod advice;
 mod allocation;
 mod api_server;
 mod bandwidth;
+mod calico;
 mod chart;
 mod cluster_policies;
 mod conformance;
@@ -31,6 +32,7 @@ mod load_balancers;
 mod manifests;
 mod nodes;
 mod operator;
+mod other_networks;
 mod packet_loss;
 mod pod_churn;
 mod publishing;
@@ -41,6 +43,7 @@ mod service_proxy;
 mod services;
 mod shared_cluster;
 mod takeover;
+mod trial;
 mod tutorial;
 mod uninstall;
 mod upgrade;
@@ -218,8 +221,18 @@ fn groups() -> Vec<Group> {
             name: "migration",
             start: None,
             cases: cases![
-                NEEDS;
+                NEEDS.into_iter().chain(HELM);
                 flannel::pods_stay_connected_during_the_migration_and_the_return: flannel::NEEDS,
+            ],
+        },
+        Group {
+            name: "switching",
+            start: None,
+            cases: cases![
+                NEEDS.into_iter().chain(HELM);
+                trial::leaves_calico_working: calico::NEEDS,
+                trial::leaves_flannel_working: flannel::NEEDS,
+                other_networks::guide_leads_to_heddle_and_back: calico::NEEDS,
             ],
         },
         Group {

@@ -70,10 +70,19 @@ fn install(machines: &Machines, workers: [&Worker; 2], options: &str, values: &s
     kubectl.script(&helm).deadline(TIMEOUT).ok().map(drop)
 }
 
-/// Runs the commands that the Node's condition names, one for each leftover.
+/// Runs one command for each leftover. The daemon's status names that for the conflist, and from
+/// then on the Node's condition names the others.
 fn follow_remedies(machines: &Machines, node: &Worker) -> Result {
+    Kubectl::retry(TIMEOUT, "the remedy for the conflist", || {
+        let request = "GET /status HTTP/1.1\r\nHost: localhost";
+        let status = node
+            .node()
+            .run(|| http_request(TcpStream::connect("127.0.0.1:7948")?, request))?;
+        let command = status.split('`').find(|part| part.starts_with("mv "));
+        machines.script(node, command.context(status.clone())?).ok()
+    })?;
     let path = r#"{.status.conditions[?(@.type=="NetworkUnavailable")].message}"#;
-    for _ in 0..3 {
+    for _ in 0..2 {
         Kubectl::retry(TIMEOUT, "a remedy that works", || {
             let message = machines
                 .kubectl()

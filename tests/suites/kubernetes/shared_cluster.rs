@@ -265,6 +265,19 @@ impl SharedCluster {
         result.and(deleted)
     }
 
+    /// Waits until `heddle doctor` succeeds in each daemon's pod.
+    pub fn expect_healthy_daemons(&self) -> Result {
+        let kubectl = self.kubectl();
+        Kubectl::retry(TIMEOUT, "success of doctor", || {
+            let daemons =
+                kubectl.run("-n heddle get pods -l app.kubernetes.io/name=heddle -o name")?;
+            for daemon in daemons.lines() {
+                kubectl.run(&format!("-n heddle exec {daemon} -- /heddle doctor"))?;
+            }
+            Ok(())
+        })
+    }
+
     /// Logs, objects and warnings, for error messages.
     pub fn diagnostics(&self) -> String {
         let kubectl = self.kubectl();

@@ -1,0 +1,89 @@
+//! The chart is installed beside a working network with default values, and uninstalled again.
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use lab::Result;
+use lab::kubernetes::{Kubectl, flannel};
+use lab::probe::ping_within;
+use serde_json::json;
+
+use crate::calico;
+use crate::packet_loss::expect_no_loss;
+use crate::shared_cluster::{NODES, Pod, Setup, SharedCluster, TIMEOUT, conf, daemon_set};
+use crate::upgrade::network_conditions;
+
+/// Several times as long as a problem needs to reach the Node's condition.
+const DURATION: Duration = Duration::from_secs(60);
+
+pub fn leaves_calico_working() -> Result {
+    let cluster = calico::start_cluster()?;
+    calico::start(&cluster)?;
+    try_heddle(&cluster, calico::FILE).with_context(|| cluster.diagnostics())
+}
+
+pub fn leaves_flannel_working() -> Result {
+    let cluster = SharedCluster::without_heddle(Setup::Default)?;
+    cluster
+        .kubectl()
+        .apply(flannel::prepare(&cluster.kubernetes)?)?;
+    try_heddle(&cluster, "10-flannel.conflist").with_context(|| cluster.diagnostics())
+}
+
+fn try_heddle(cluster: &SharedCluster, file: &str) -> Result {
+    let kubectl = cluster.kubectl();
+    cluster.wait_until_ready()?;
+    kubectl.apply(daemon_set("web", json!({})).to_string())?;
+    let old = cluster.web_pods()?;
+    expect_connected(&old, &old)?;
+    let conditions = network_conditions(cluster)?;
+    expect_no_loss(&old[0], &[&old[1], &old[2]], || {
+        kubectl
+            .helm()
+            .args(["install", "heddle"])
+            .arg(conf("../helm/heddle"))
+            .ok()?;
+        expect_daemons_to_name(&kubectl, file)?;
+        let start = Instant::now();
+        while start.elapsed() < DURATION {
+            expect_new_pods(cluster, &old)?;
+            assert_eq!(network_conditions(cluster)?, conditions);
+        }
+        kubectl
+            .helm()
+            .args(["uninstall", "heddle", "--wait"])
+            .deadline(TIMEOUT)
+            .ok()?;
+        assert_eq!(network_conditions(cluster)?, conditions);
+        expect_new_pods(cluster, &old)
+    })
+}
+
+fn expect_daemons_to_name(kubectl: &Kubectl, file: &str) -> Result {
+    Kubectl::retry(TIMEOUT, file, || {
+        let daemons = kubectl.run("-n heddle get pods -o name")?;
+        ensure!(daemons.lines().count() == NODES.len(), "{daemons}");
+        for daemon in daemons.lines() {
+            let status = kubectl.output(&format!("-n heddle exec {daemon} -- /heddle status"))?;
+            ensure!(status.stdout.contains(file), "{status:?}");
+        }
+        Ok(())
+    })
+}
+
+/// A pod is scheduled to each node, which a taint would prevent, and reaches the `old` ones.
+pub fn expect_new_pods(cluster: &SharedCluster, old: &[Pod]) -> Result {
+    cluster.with_objects(&[daemon_set("new", json!({}))], || {
+        expect_connected(&cluster.pods("app=new", NODES.len())?, old)
+    })?;
+    cluster.pods("app=new", 0).map(drop)
+}
+
+fn expect_connected(from: &[Pod], to: &[Pod]) -> Result {
+    for pod in from {
+        for ip in to.iter().flat_map(|pod| pod.ips) {
+            ping_within(&pod.space, ip, TIMEOUT)
+                .with_context(|| format!("{} to {ip}", pod.name))?;
+        }
+    }
+    Ok(())
+}
