@@ -3,7 +3,7 @@
 
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
-FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack sysctl:procps strace:strace busybox:busybox-static \
+FOR_TEST := ip:iproute2 nft:nftables iptables:iptables conntrack:conntrack socat:socat sysctl:procps strace:strace busybox:busybox-static \
             /usr/lib/cni/bridge:containernetworking-plugins dbus-daemon:dbus-daemon openssl:openssl \
             /etc/ssl/certs/ca-certificates.crt:ca-certificates
 RUNTIME  := containerd:containerd runc:runc etcd:etcd-server

@@ -22,7 +22,7 @@
 //! - `node`, `netns_state`, `processes`, `cgroups`, `memory_cgroup`: virtual nodes, their pods, PID
 //!   namespaces and cgroups
 //! - [`systemd`]: machines that boot Debian
-//! - `network`, `fabric`: links and routes, the underlay
+//! - `network`, `fabric`, [`vpn`]: links and routes, the underlay, a VPN
 //! - `daemon`, `launcher`, `background`: programs and threads in the background
 //! - `authority`, `browser`: certificates, Chromium
 //! - `programs`, [`find`], [`releases`], [`conf`], `plugins`: programs under test, configurations,
@@ -97,6 +97,7 @@ pub mod system_bus;
 pub mod systemd;
 mod time_limit;
 pub mod tutorial;
+pub mod vpn;
 pub mod wait;
 pub mod whole_chain;
 

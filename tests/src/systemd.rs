@@ -149,6 +149,11 @@ impl Machine {
         install.stdin(content).ok().map(drop)
     }
 
+    /// The machine's network namespace, with the programs of the test.
+    pub fn space(&self) -> Result<&Space> {
+        Ok(self.running()?.node.space())
+    }
+
     /// The network namespace that `ip netns add` has created on the machine with this name.
     pub fn netns(&self, name: &str) -> Result<Space> {
         let running = self.running()?;

@@ -4,7 +4,9 @@
 mod electors;
 mod evidence;
 pub mod families;
+mod home_lab;
 mod public_addresses;
+mod vpn;
 
 use lab::overlay::NEEDS;
 use lab::{Case, cases, nat};
@@ -23,9 +25,14 @@ pub fn cases() -> Vec<Case> {
         families::host_with_both_connects_those_with_one,
         families::hosts_with_private_ipv4_use_ipv6,
         families::missing_family_is_named_or_served_by_the_issuer,
+        home_lab::driver_and_dns_option_are_named: lab::docker::NEEDS,
         public_addresses::sites_are_connected_without_encryption,
         public_addresses::name_follows_the_router_of_the_first_host,
         public_addresses::nat_is_named_as_the_cause,
         public_addresses::nodes_of_kubernetes_use_external_ips,
+        vpn::traffic_stays_inside_and_a_boot_needs_no_vpn: lab::vpn::NEEDS,
+        vpn::small_mtu_and_missing_underlay_are_reported: lab::vpn::NEEDS,
+        vpn::laptop_is_not_tied_to_its_vpn: lab::vpn::NEEDS,
+        vpn::ranges_avoid_that_of_tailscale: lab::vpn::NEEDS,
     ]
 }

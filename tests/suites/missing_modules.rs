@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::Cluster;
+use lab::overlay::{Cluster, Internet};
 use lab::{Case, Need, Node, Plugins, Result, cases, conf, wait, with_prev};
 use serde_json::{Value, json};
 
@@ -23,6 +23,7 @@ pub fn cases() -> Vec<Case> {
         errors_name_the_modules_of_links,
         errors_name_the_modules_of_rules,
         required_encryption_names_its_module: [Need::Heddle],
+        init_and_join_stop_without_a_module: [Need::Heddle],
         doctor_and_status_name_missing_modules: [Need::Heddle],
         policies_work_without_the_modules_for_flows: [Need::Heddle],
     ]
@@ -73,6 +74,32 @@ fn required_encryption_names_its_module() -> Result {
     host.node.run(|| fs::remove_dir_all("/etc/heddle"))?;
     let init = "init --no-install --node-name n2 --encrypt";
     expect_refusal(host, init, "this kernel has no WireGuard")
+}
+
+/// The issuer is stopped, so `join` names the module only if it checks before it asks.
+fn init_and_join_stop_without_a_module() -> Result {
+    fs::write("/proc/sys/kernel/modprobe", "\n")?;
+    let load = "modprobe -a veth bridge vxlan nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet";
+    sh(Node::new("modules")?.space(), load)?;
+    let internet = Internet::new()?;
+    let mut issuer = internet.server("n1", 11)?;
+    let host = internet.server("n2", 12)?;
+    issuer.heddle("init --no-install --node-name n1").ok()?;
+    sh(
+        issuer.node.space(),
+        "sed -i 's/^names = true/names = false/' /etc/heddle/heddle.toml",
+    )?;
+    issuer.start()?;
+    issuer.wait_ready(0)?;
+    let join = host.join_command(&issuer)?;
+    issuer.stop(false)?;
+    sh(host.node.space(), "rmmod vxlan")?;
+    expect_refusal(
+        &host,
+        "init --no-install --node-name n2",
+        "modprobe -a vxlan",
+    )?;
+    expect_refusal(&host, &join, "modprobe -a vxlan")
 }
 
 /// The daemon's tables need the first one, and `portmap` both.

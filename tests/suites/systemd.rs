@@ -15,6 +15,7 @@ mod runtimes;
 mod shutdown;
 mod tutorial;
 mod unit;
+mod vpn;
 
 use lab::releases::{PREVIOUS, V0_3};
 use lab::{Case, Need, cases, systemd};
@@ -49,6 +50,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
     cases.extend(tutorial::cases());
+    cases.extend(vpn::cases());
     cases.extend(firewalls::cases());
     cases.extend(publishing_cases());
     cases

@@ -55,7 +55,7 @@ fn containers_of_two_hosts_are_connected() -> Result {
 }
 
 /// A machine as the section "Before you start" leaves it.
-fn prepared_machine(fabric: &Fabric, name: &str, switch: u8, host: u8) -> Result<Machine> {
+pub fn prepared_machine(fabric: &Fabric, name: &str, switch: u8, host: u8) -> Result<Machine> {
     let machine = Machine::with_system(CURRENT_DOCKER, fabric, name, switch, host)?;
     machine.sh(&[IMAGE, PREPARATION, DOCKER].join("\n"))?;
     machine.write("/root/heddle", fs::read(find::heddle()?)?)?;

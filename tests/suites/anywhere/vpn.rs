@@ -1,0 +1,148 @@
+//! Hosts that meet in a VPN, or merely have one.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::{Internet, Machine, Member, Place};
+use lab::probe::{Capture, ping, ping_within};
+use lab::vpn::{Client, Vpn, is_for_container};
+use lab::{Result, wait};
+
+use crate::join::expect_refusal;
+
+/// For pings that must get no answer.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::Tailscale)?;
+    let mut server = internet.server("server", 11)?;
+    let mut home = Machine::new(
+        &internet.fabric,
+        "home",
+        Place {
+            switch: 2,
+            number: 12,
+        },
+    );
+    home.boot()?;
+    let _server_tunnel = vpn.connect(server.node.space(), 1)?;
+    let tunnel = vpn.connect(home.member()?.node.space(), 2)?;
+    let capture = Capture::start(internet.fabric.space(), None)?;
+    server.init("--underlay tailscale0")?;
+    home.member_mut()?.join(&server)?;
+    home.member()?.wait_ready(1)?;
+    let web = server.add_pod("web")?;
+    let client = home.member()?.add_pod("client")?;
+    ping(client.pod.space(), web.addresses[0])?;
+    wait::until(wait::TIMEOUT, "the promise of the elector", || {
+        home.sh("grep -r '\"is_claim_kept\":true' /var/lib/heddle")
+    })?;
+
+    // The VPN withdraws its routes, but keeps its addresses.
+    home.sh("ip route flush table 52; ip -6 route flush table 52")?;
+    ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
+    home.sh("nft list chain inet heddle vpn-only | grep '100.64.0.0/10 counter packets [1-9]'")?;
+
+    drop(tunnel);
+    home.power_off()?;
+    home.boot()?;
+    home.member_mut()?.start()?;
+    let member = home.member()?;
+    let pod = member.node.pod("alone")?;
+    wait::until(wait::TIMEOUT, "a container", || member.attach(&pod, ""))?;
+    ping(pod.space(), "192.0.1.1".parse()?)?;
+    for sender in [pod.space(), member.node.space()] {
+        ensure!(ping_within(sender, web.addresses[0], PATIENCE).is_err());
+    }
+
+    let _tunnel = vpn.connect(member.node.space(), 2)?;
+    member.wait_ready(1)?;
+    ping(pod.space(), web.addresses[0])?;
+    assert_eq!(capture.stop()?.into_iter().find(is_for_container), None);
+
+    // `leave` removes only the setting that the operator has not written.
+    member.delete_pod(&pod)?;
+    server.delete_pod(&web.pod)?;
+    for (host, is_kept) in [(member, false), (&server, true)] {
+        host.heddle("leave --force").ok()?;
+        assert_eq!(has_underlay(host)?, is_kept);
+    }
+    Ok(())
+}
+
+pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::WgQuick)?;
+    let mut server = internet.server("server", 11)?;
+    let mut home = internet.server("home", 12)?;
+    let _server_tunnel = vpn.connect(server.node.space(), 1)?;
+    let _tunnel = vpn.connect(home.node.space(), 2)?;
+    server.init("--underlay wg0")?;
+
+    let remedy = "raise that MTU to 1330";
+    sh(home.node.space(), "ip link set wg0 mtu 1329")?;
+    expect_refusal(&home, &home.join_command(&server)?, remedy)?;
+    let dual_stack =
+        "init --no-install --node-name home --underlay wg0 --cidr 10.32.0.0/12,fd00:32::/48";
+    expect_refusal(&home, dual_stack, remedy)?;
+    sh(home.node.space(), "ip link set wg0 mtu 1330")?;
+    home.heddle(&home.join_command(&server)?).ok()?;
+    // This is the configuration that release 0.4.0 writes.
+    sh(
+        home.node.space(),
+        "sed -i /^underlay/d /etc/heddle/heddle.toml",
+    )?;
+    home.start()?;
+    home.wait_ready(1)?;
+    home.add_pod("web")?;
+
+    sh(home.node.space(), "ip link set wg0 mtu 1280")?;
+    home.wait_for(remedy, |status| {
+        status["ready"] == false && status["problems"].to_string().contains(remedy)
+    })?;
+    let findings = home.heddle("doctor --json").output()?.stdout;
+    for text in [remedy, "heddle config set underlay wg0"] {
+        ensure!(findings.contains(text), "{findings}");
+    }
+    sh(home.node.space(), "ip link set wg0 mtu 1420")?;
+    home.wait_ready(1).map(drop)
+}
+
+/// The router at home gives the laptop an address of the LAN inside its VPN.
+pub fn laptop_is_not_tied_to_its_vpn() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::WgQuick)?;
+    let mut server = internet.server("server", 11)?;
+    let mut laptop = internet.server("laptop", 12)?;
+    vpn.hub.connect("lan", None, server.node.space(), "eth1")?;
+    vpn.hub.configure("lan", &["100.64.0.254/24"])?;
+    sh(&vpn.hub, "sysctl -qw net.ipv4.conf.lan.proxy_arp=1")?;
+    server.node.space().configure("eth1", &["100.64.0.1/24"])?;
+    server.init("--underlay eth1")?;
+    let tunnel = vpn.connect(laptop.node.space(), 2)?;
+    laptop.join(&server)?;
+    ensure!(!has_underlay(&laptop)?);
+    laptop.wait_for("the VPN", |status| status["underlay"] == "wg0")?;
+    drop(tunnel);
+    laptop
+        .wait_for("the other uplink", |status| status["underlay"] == "eth0")
+        .map(drop)
+}
+
+pub fn ranges_avoid_that_of_tailscale() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::Tailscale)?;
+    let server = internet.server("server", 11)?;
+    let _tunnel = vpn.connect(server.node.space(), 1)?;
+    server.node.space().route("10.0.0.0/8", "192.0.1.1")?;
+    let output = server.heddle("init --no-install --node-name server").ok()?;
+    ensure!(output.contains("range is 198.18.0.0/15, fd00:"), "{output}");
+    Ok(())
+}
+
+fn has_underlay(host: &Member) -> Result<bool> {
+    let config = sh(host.node.space(), "cat /etc/heddle/heddle.toml")?;
+    Ok(config.lines().any(|line| line.starts_with("underlay")))
+}
