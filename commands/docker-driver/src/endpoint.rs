@@ -13,13 +13,12 @@ use itertools::Itertools;
 use netlink::Mac;
 use netlink::netns::Netns;
 use node_host::port_mapping::{self, PortMapping};
+use node_host::runtime::DOCKER_DETAILS;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::protocol::PoolId;
 
-/// The key of [`Details`] among the capability arguments. No plugin declares it.
-const DETAILS: &str = "dev.heddle.docker";
 /// The argument from which `heddle pods` and `heddle trace` take the name.
 const NAME_ARG: &str = "K8S_POD_NAME";
 /// The argument that requests addresses.
@@ -43,6 +42,7 @@ pub struct Details {
     /// Docker's id of the endpoint; `None` before CreateEndpoint.
     pub id: Option<String>,
     /// False if Docker's network lacks `--ipv6`, or is older than the IPv6 CIDR of the node.
+    /// [`node_host::runtime::is_configured`] reads it too.
     pub has_ipv6: bool,
     /// The path of the container's network namespace; `None` before Join.
     pub sandbox: Option<PathBuf>,
@@ -72,7 +72,7 @@ pub struct Details {
 pub struct Description {
     /// Docker's id of the container.
     pub container: String,
-    /// The name of the container, its aliases in this network, and its hostname.
+    /// The name of the container, its aliases in this network, its hostname, and its healthy name.
     pub names: Vec<String>,
     /// All networks of the container, also those of other drivers.
     pub docker_networks: Vec<String>,
@@ -84,7 +84,7 @@ impl Details {
     /// The details in a cached attachment. Without valid ones, the endpoint counts as one that
     /// Docker has not created.
     fn stored_in(conf: &RuntimeConf) -> Self {
-        let Some(stored) = conf.capability_args.get(DETAILS) else {
+        let Some(stored) = conf.capability_args.get(DOCKER_DETAILS) else {
             return Self::default();
         };
         Self::deserialize(stored).unwrap_or_else(|error| {
@@ -137,7 +137,8 @@ impl Endpoint {
     pub fn save(&self, runtime: &Runtime, list: &Conflist) -> cni::Result<()> {
         let mut conf = self.conf.clone();
         let details = serde_json::json!(self.details);
-        conf.capability_args.insert(DETAILS.to_owned(), details);
+        conf.capability_args
+            .insert(DOCKER_DETAILS.to_owned(), details);
         runtime.update_cache(list, &conf, &self.result)
     }
 

@@ -1,4 +1,4 @@
-//! The stream of Docker's events that change the networks or the name of a container.
+//! The stream of Docker's events that change the networks or the names of a container.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,10 +16,12 @@ use tracing::debug;
 
 use super::api::Api;
 use super::error::Error;
+use super::healthy_name;
 use super::protocol::{MAX_MESSAGE, NAME, nullable};
 
-/// `{"event":["connect","disconnect","rename"]}`, encoded for a URL.
-const FILTERS: &str = "%7B%22event%22:%5B%22connect%22,%22disconnect%22,%22rename%22%5D%7D";
+/// `{"event":["connect","disconnect","rename","health_status","pause"]}`, encoded for a URL.
+/// A paused container becomes unhealthy without an event `health_status`.
+const FILTERS: &str = "%7B%22event%22:%5B%22connect%22,%22disconnect%22,%22rename%22,%22health_status%22,%22pause%22%5D%7D";
 
 #[derive(Debug)]
 pub struct Events {
@@ -35,7 +37,8 @@ pub struct Event {
     actor: Actor,
 }
 
-/// A network, or for `rename` the container.
+/// The network for `connect` and `disconnect`. Otherwise the container, whose labels are among the
+/// attributes.
 #[derive(Debug, Deserialize)]
 struct Actor {
     #[serde(rename = "ID")]
@@ -102,7 +105,7 @@ impl Event {
     pub fn container(&self) -> &str {
         let attributes = &self.actor.attributes;
         match attributes.get("container") {
-            Some(container) if self.action != "rename" => container,
+            Some(container) if self.is_of_network() => container,
             _ => &self.actor.id,
         }
     }
@@ -111,5 +114,15 @@ impl Event {
     pub fn is_join(&self) -> bool {
         let driver = self.actor.attributes.get("type");
         self.action == "connect" && driver.is_some_and(|driver| driver == NAME)
+    }
+
+    /// False for a change of health on which no name depends.
+    pub fn is_relevant(&self) -> bool {
+        let has_label = self.actor.attributes.contains_key(healthy_name::LABEL);
+        self.is_of_network() || self.action == "rename" || has_label
+    }
+
+    fn is_of_network(&self) -> bool {
+        matches!(self.action.as_str(), "connect" | "disconnect")
     }
 }

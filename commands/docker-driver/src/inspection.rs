@@ -8,10 +8,12 @@ use std::path::PathBuf;
 use base::Protocol;
 use node_host::port_mapping::PortMapping;
 use serde::Deserialize;
+use tracing::warn;
 
 use super::api::Api;
 use super::endpoint::Description;
 use super::error::Error;
+use super::healthy_name::{self, LABEL};
 use super::protocol::{nullable, optional};
 
 const SERVICE_LABEL: &str = "com.docker.compose.service";
@@ -29,6 +31,21 @@ pub struct Inspection {
     #[serde(deserialize_with = "nullable")]
     mounts: Vec<Mount>,
     network_settings: NetworkSettings,
+    state: ContainerState,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ContainerState {
+    /// `None` without a health check.
+    health: Option<Health>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Health {
+    /// `starting`, `healthy`, `unhealthy`, or `none` without a health check.
+    status: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -118,6 +135,9 @@ impl Inspection {
         let mut names = vec![self.name.trim_start_matches('/').to_owned()];
         names.extend(connection.aliases.iter().cloned());
         names.push(self.config.hostname.clone());
+        if let Some(name) = self.healthy_name(&names) {
+            names.push(name.clone());
+        }
         let service = self.config.labels.get(SERVICE_LABEL);
         let has_volume = self.mounts.iter().any(Mount::can_hold_data);
         Some(Description {
@@ -126,6 +146,27 @@ impl Inspection {
             docker_networks: networks.keys().cloned().collect(),
             service_with_volume: service.filter(|_| has_volume).cloned(),
         })
+    }
+
+    /// The name in the container's [`LABEL`], if it has that name at present. An empty value
+    /// switches off the label of an image.
+    fn healthy_name(&self, permanent: &[String]) -> Option<&String> {
+        let name = self
+            .config
+            .labels
+            .get(LABEL)
+            .filter(|name| !name.is_empty())?;
+        if let Err(reason) = healthy_name::check(name, permanent) {
+            let container = self.name.trim_start_matches('/');
+            warn!(container, "the label {LABEL}={name:?} is ignored: {reason}");
+            return None;
+        }
+        let status = self
+            .state
+            .health
+            .as_ref()
+            .map(|health| health.status.as_str());
+        matches!(status, None | Some("none" | "healthy")).then_some(name)
     }
 
     /// The ports that Docker has published, each for one address family.

@@ -46,6 +46,7 @@ mod events;
 pub mod fuzzing;
 mod gwbridge;
 mod handler;
+mod healthy_name;
 mod host;
 mod inspection;
 mod locks;

@@ -119,6 +119,9 @@ impl Upkeep {
     /// Starts an inspection for each event about a container of the driver.
     async fn follow_events(&self, mut events: Events) -> Result<(), Error> {
         while let Some(event) = events.next().await? {
+            if !event.is_relevant() {
+                continue;
+            }
             let id = event.container();
             let mut readings = self.readings.lock();
             if matches!(readings.get(id), Some(Reading::Running | Reading::Outdated)) {

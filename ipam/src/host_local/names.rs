@@ -125,6 +125,11 @@ impl NameStore {
         Ok(all)
     }
 
+    /// The names that [`NameStore::set`] makes of these.
+    pub fn would_store<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+        normalise(names.into_iter().map(String::as_str))
+    }
+
     /// Replaces the names of `lease` by the valid ones of `names`. Nothing changes if the lease is
     /// gone or has another owner.
     ///
@@ -155,7 +160,7 @@ impl NameStore {
     /// Replaces the file of an address. The caller holds the lock, and knows that `details` has the
     /// owner of the lease.
     pub(super) fn write(&self, address: IpAddr, mut details: LeaseDetails) -> io::Result<()> {
-        details.names = normalise(details.names.iter().map(String::as_str));
+        details.names = Self::would_store(&details.names);
         let record = NameRecord {
             boot_id: read_boot_id()?,
             details,
