@@ -1,14 +1,15 @@
 //! Finds a container by any form in which a command prints it: its name or alias, with or without
 //! network and domain, its id, its interface, or an address.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use itertools::Itertools;
 use node_api::config::Config;
-use node_api::socket::names::{ListedName, NameOrigin, PATH};
+use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH};
 
 use crate::client;
-use crate::pods::{Pod, pods};
+use crate::pods::{Pod, docker_leases, pods};
 
 /// Shorter prefixes of container ids are ambiguous.
 pub(crate) const MIN_ID_PREFIX: usize = 6;
@@ -25,6 +26,7 @@ pub struct Ambiguous {
 #[derive(Debug)]
 pub struct Directory {
     pods: Vec<Pod>,
+    docker_leases: BTreeMap<String, Vec<IpAddr>>,
     names: Vec<ListedName>,
     /// The DNS domain of the names, without a dot at either end.
     domain: String,
@@ -38,6 +40,7 @@ impl Directory {
         Self {
             // The check `leases` of `heddle doctor` reports why the pods cannot be read.
             pods: pods(config).unwrap_or_default(),
+            docker_leases: docker_leases(&config.network),
             names: client::get(&config.run_dir, PATH).await.unwrap_or_default(),
             domain: config.names_domain.clone(),
         }
@@ -54,11 +57,8 @@ impl Directory {
         if let Some(pod) = self.pods.iter().find(|pod| is_called(pod, text)) {
             return Ok(pod.addresses.clone());
         }
-        let typed = text.trim_end_matches('.').to_ascii_lowercase();
-        let name = typed
-            .strip_suffix(&format!(".{}", self.domain))
-            .unwrap_or(&typed);
-        let exact = self.addresses_of_record(name);
+        let name = self.relative_name(text);
+        let exact = self.addresses_of_record(&name);
         if !exact.is_empty() {
             return Ok(exact);
         }
@@ -84,6 +84,24 @@ impl Directory {
             });
         }
         Ok(containers.pop().unwrap_or_default())
+    }
+
+    /// The records that give a name to a container, in any of its networks.
+    ///
+    /// # Errors
+    /// As [`Self::addresses`].
+    pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
+        // Up to 0.4.0, `names add` also named the leases that a Docker container does not use.
+        let addresses = match self.docker_leases.get(container) {
+            Some(leases) => leases.clone(),
+            None => self.addresses(container)?,
+        };
+        let name = self.relative_name(name);
+        let records = self
+            .names
+            .iter()
+            .filter(|listed| addresses.contains(&listed.address) && has_name(listed, &name));
+        Ok(records.collect())
     }
 
     /// The name under which flows and policies know the container. An unknown text is returned as
@@ -113,6 +131,13 @@ impl Directory {
         Ok(name_of_local_pod.or(name_in_dns).unwrap_or(text).to_owned())
     }
 
+    /// A name in lower case, without the domain.
+    fn relative_name(&self, text: &str) -> String {
+        let typed = text.trim_end_matches('.').to_ascii_lowercase();
+        let relative = typed.strip_suffix(&format!(".{}", self.domain));
+        relative.unwrap_or(&typed).to_owned()
+    }
+
     /// The records with the containers' own names, as opposed to aliases and names that the
     /// operator has added.
     fn main_names(&self) -> impl Iterator<Item = &ListedName> {
@@ -134,6 +159,14 @@ fn is_called(pod: &Pod, text: &str) -> bool {
     is_id || pod.name.as_deref() == Some(text) || pod.interface.as_deref() == Some(text)
 }
 
+/// Whether the record is `name` or `name.NETWORK`.
+fn has_name(listed: &ListedName, name: &str) -> bool {
+    // The daemon does not tell the network of a removed record.
+    let may_have_network = listed.network.is_some() || listed.state == NameState::Removed;
+    let unqualified = listed.name.rsplit_once('.').map(|(start, _)| start);
+    listed.name == name || (may_have_network && unqualified == Some(name))
+}
+
 /// `NAME` for a record `NAME.NETWORK`; any other record's name as it is.
 fn without_network(listed: &ListedName) -> &str {
     match (&listed.network, listed.name.rsplit_once('.')) {
@@ -144,8 +177,6 @@ fn without_network(listed: &ListedName) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use node_api::socket::names::NameState;
-
     use super::*;
 
     fn address(host: u8) -> IpAddr {
@@ -170,6 +201,7 @@ mod tests {
                 netns: None,
                 ports: Vec::new(),
             }],
+            docker_leases: [("both".into(), vec![address(4), address(5), address(6)])].into(),
             names: vec![
                 listed("web", NameOrigin::Container, 3),
                 listed("www", NameOrigin::Alias, 3),
@@ -200,6 +232,23 @@ mod tests {
             assert_eq!(directory().container_name(text), Ok(name.into()), "{text}");
         }
         assert_eq!(directory().addresses("8d1f"), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn records_of_a_docker_container_are_found_in_all_its_networks() {
+        let directory = directory();
+        for (name, count) in [
+            ("db", 2),
+            ("DB.blog.heddle.internal", 1),
+            ("api", 1),
+            ("web", 0),
+        ] {
+            assert_eq!(
+                directory.records(name, "both").unwrap().len(),
+                count,
+                "{name}"
+            );
+        }
     }
 
     #[test]

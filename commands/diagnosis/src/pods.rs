@@ -47,9 +47,13 @@ pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
     for attachment in inventory.attachments() {
         let conf = cached.remove(&attachment);
         let host_end = host_link_name(&attachment);
+        let mut addresses = inventory.addresses_of(&attachment);
+        if let Some(conf) = &conf {
+            addresses.retain(|address| runtime::is_configured(conf, *address));
+        }
         pods.push(Pod {
             name: conf.as_ref().and_then(runtime::pod_name),
-            addresses: inventory.addresses_of(&attachment),
+            addresses,
             interface: inventory.has_link(&host_end).then_some(host_end),
             ports: conf.as_ref().map(PortMapping::all_of).unwrap_or_default(),
             netns: conf.and_then(|conf| conf.netns),
@@ -57,4 +61,19 @@ pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
         });
     }
     Ok(pods)
+}
+
+/// The leased addresses of each Docker container, by its name. Such a container is one [`Pod`] for
+/// each of its networks.
+pub(crate) fn docker_leases(network: &str) -> BTreeMap<String, Vec<IpAddr>> {
+    let mut leases: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (conf, result) in runtime::local().results(network) {
+        if conf.capability_args.contains_key(runtime::DOCKER_DETAILS)
+            && let Some(name) = runtime::pod_name(&conf)
+        {
+            let addresses = result.ips.iter().map(|ip| ip.address.ip());
+            leases.entry(name).or_default().extend(addresses);
+        }
+    }
+    leases
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use cli_common::output::{Failure, Format, Result, print, table};
+use cli_common::output::{Failure, Format, Result, print, print_error, table};
 use diagnosis::directory::Directory;
 use hyper::Method;
 use itertools::Itertools;
@@ -46,11 +46,7 @@ impl Names {
         let config = &settings.load_optional()?;
         match self.change {
             None => list(config, self.format).await?,
-            Some(Change::Add { name, address }) => {
-                for address in addresses(config, &address).await? {
-                    add(config, &name, address).await?;
-                }
-            }
+            Some(Change::Add { name, address }) => add_to(config, &name, &address).await?,
             Some(Change::Remove {
                 name,
                 address: None,
@@ -58,11 +54,7 @@ impl Names {
             Some(Change::Remove {
                 name,
                 address: Some(text),
-            }) => {
-                for address in addresses(config, &text).await? {
-                    remove(config, &name, Some(address)).await?;
-                }
-            }
+            }) => remove_from(config, &name, &text).await?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -74,10 +66,39 @@ async fn list(config: &Config, format: Format) -> Result<()> {
     format.print(&names[..], text)
 }
 
-/// The addresses that an argument stands for: itself if it is an address, or else those of the
-/// container that it names.
-async fn addresses(config: &Config, text: &str) -> Result<Vec<IpAddr>> {
-    let addresses = Directory::read(config).await.addresses(text)?;
+/// Restores a name of the container or address `target`, or else adds one.
+async fn add_to(config: &Config, name: &str, target: &str) -> Result<()> {
+    let directory = Directory::read(config).await;
+    let mut own_records = directory.records(name, target)?;
+    own_records.retain(|record| record.origin != NameOrigin::Manual);
+    for address in addresses(&directory, &own_records, target)? {
+        add(config, name, address).await?;
+    }
+    if own_records.is_empty() && target.parse::<IpAddr>().is_err() {
+        print_error(&format!(
+            "{name} stays with the address, which another container can get after a reboot: for a name that follows the container, start it with --network-alias"
+        ));
+    }
+    Ok(())
+}
+
+async fn remove_from(config: &Config, name: &str, target: &str) -> Result<()> {
+    let directory = Directory::read(config).await;
+    let records = directory.records(name, target)?;
+    for address in addresses(&directory, &records, target)? {
+        remove(config, name, Some(address)).await?;
+    }
+    Ok(())
+}
+
+/// The addresses of the records. Without records, `text` itself if it is an address, or else the
+/// addresses of the container that it names.
+fn addresses(directory: &Directory, records: &[&ListedName], text: &str) -> Result<Vec<IpAddr>> {
+    if !records.is_empty() {
+        let addresses = records.iter().map(|record| record.address);
+        return Ok(addresses.sorted().dedup().collect());
+    }
+    let addresses = directory.addresses(text)?;
     if addresses.is_empty() {
         return Err(Failure::usage(format!(
             "{text:?} is neither an address nor a container: `heddle pods` lists those of this node"

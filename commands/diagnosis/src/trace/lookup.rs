@@ -116,9 +116,17 @@ fn by_id_prefix(network: &str, prefix: &str) -> Option<TraceEnd> {
     if prefix.len() < MIN_ID_PREFIX {
         return None;
     }
+    let cached = runtime::local().attachments(network);
+    let is_configured = |lease: &&Lease| {
+        let conf = cached
+            .iter()
+            .find(|conf| owner(lease) == Some(&conf.attachment));
+        conf.is_none_or(|conf| runtime::is_configured(conf, lease.address))
+    };
     let addresses: Vec<IpAddr> = readable_leases(network)
         .iter()
         .filter(|lease| owner(lease).is_some_and(|owner| owner.container_id.starts_with(prefix)))
+        .filter(is_configured)
         .map(|lease| lease.address)
         .collect();
     let first = *addresses.first()?;
@@ -180,10 +188,10 @@ fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<TraceE
 /// The network namespace with the address that is leased to an attachment.
 fn netns_by_lease(network: &str, attachment: &Attachment) -> Option<Netns> {
     let leases = readable_leases(network);
-    let lease = leases
+    leases
         .iter()
-        .find(|lease| owner(lease) == Some(attachment))?;
-    netns_with_address(lease.address)
+        .filter(|lease| owner(lease) == Some(attachment))
+        .find_map(|lease| netns_with_address(lease.address))
 }
 
 /// The leases of the network, or none if they cannot be read. An error would keep the caller from
