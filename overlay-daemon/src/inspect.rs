@@ -28,6 +28,8 @@ pub struct Uplink {
     pub endpoints: Vec<IpAddr>,
     /// Whether the interface is that of a VPN.
     pub is_vpn: bool,
+    /// Whether the daemon keeps the traffic between nodes inside that VPN.
+    pub is_confined: bool,
     /// The problem of an MTU that is too small for the cluster's IPv6 range.
     pub small_mtu: Option<Problem>,
 }
@@ -40,7 +42,8 @@ pub struct Uplink {
 pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
     let underlay = Underlay::find(handle, config)?;
     Ok(Uplink {
-        is_vpn: underlay.vpn.is_some(),
+        is_vpn: underlay.is_vpn,
+        is_confined: underlay.confinement.is_some(),
         small_mtu: underlay.small_mtu(&config.cluster_cidrs, config.membership),
         name: underlay.name,
         endpoints: underlay.endpoints,

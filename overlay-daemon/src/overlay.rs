@@ -29,6 +29,7 @@
 //! - A *direct test* is a probe from a VTEP's address to a peer's underlay address.
 
 mod cleanup;
+pub mod confinement;
 mod connection_limit;
 #[cfg(test)]
 mod convergence_tests;

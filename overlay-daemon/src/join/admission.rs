@@ -73,7 +73,7 @@ impl Admission {
             .borrow()
             .underlay
             .as_ref()
-            .map(|underlay| underlay.vpn.is_some());
+            .map(|underlay| underlay.is_vpn);
         Ok(Self {
             settings,
             is_in_vpn,

@@ -41,9 +41,9 @@ use node_host::tables::TABLE;
 
 use self::rules::FirewallRules;
 use crate::nft::log_limit;
+use crate::overlay::confinement::Confinement;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
-use crate::system::vpn::Vpn;
 
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
@@ -101,8 +101,7 @@ pub struct Firewall {
     endpoint: Option<IpAddr>,
     bridge: String,
     uplink: String,
-    /// The ranges of the VPN that the traffic between nodes must not leave; `None` without one.
-    vpn_ranges: Option<Vec<IpNetwork>>,
+    confinement: Option<Confinement>,
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
@@ -127,20 +126,24 @@ pub struct Firewall {
 impl Firewall {
     /// The table without peers.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
-        let vpn = underlay.vpn.as_ref().filter(|_| vpn_only::applies(config));
         let firewall = Self {
             local_vxlan_port: underlay.vxlan_port,
             endpoint: underlay.endpoints.first().copied(),
-            vpn_ranges: vpn.map(Vpn::ranges),
+            confinement: underlay.confinement.clone(),
             ..Self::configured(own, &underlay.name, config)
         };
         firewall.with_rules_id()
     }
 
     /// The table of a node that waits for the interface `uplink`, which may be that of a VPN.
-    pub fn without_uplink(own: &Node, uplink: &str, config: &Config) -> Self {
+    pub fn without_uplink(
+        own: &Node,
+        uplink: &str,
+        confinement: Option<Confinement>,
+        config: &Config,
+    ) -> Self {
         let firewall = Self {
-            vpn_ranges: vpn_only::applies(config).then(Vec::new),
+            confinement,
             ..Self::configured(own, uplink, config)
         };
         firewall.with_rules_id()
@@ -169,7 +172,7 @@ impl Firewall {
             endpoint: None,
             bridge: config.bridge.clone(),
             uplink: uplink.to_owned(),
-            vpn_ranges: None,
+            confinement: None,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,

@@ -13,6 +13,7 @@ use node_api::names::{DEVICES, PROTOCOL};
 use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
 
+use super::confinement::Confinement;
 use super::uplink;
 use super::wireguard::pairs::Pair;
 use super::wireguard::state::TunnelState;
@@ -27,8 +28,10 @@ pub struct Underlay {
     pub mtu: u32,
     /// The addresses that peers can reach: at most one of each family, IPv4 first.
     pub endpoints: Vec<IpAddr>,
-    /// `None` unless the interface is that of a VPN.
-    pub vpn: Option<Vpn>,
+    /// Whether the interface is that of a VPN.
+    pub is_vpn: bool,
+    /// `None` unless the traffic between nodes must stay inside that VPN.
+    pub confinement: Option<Confinement>,
     /// The routes through this interface.
     pub routes: Vec<UplinkRoute>,
     /// The UDP port that the VXLAN devices open. It differs from the configured one while another
@@ -150,8 +153,14 @@ impl Underlay {
                 mtu: route.mtu,
             })
             .collect();
+        let vpn = Vpn::of(handle, &link)?;
+        let confinement = match &vpn {
+            Some(vpn) => Confinement::read(handle, config, vpn.ranges())?,
+            None => None,
+        };
         Ok(Self {
-            vpn: Vpn::of(handle, &link)?,
+            is_vpn: vpn.is_some(),
+            confinement,
             index: link.index,
             name: link.name,
             mtu: link.mtu,

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::{Handle, Link};
 use node_api::names::is_overlay_device;
@@ -79,15 +80,22 @@ pub fn is_vpn(link: &Link) -> bool {
         && !is_overlay_device(&link.name)
 }
 
-/// The subnet of an address; for a single address, the range of Tailscale that contains it.
-fn range_of(address: IpNetwork) -> Option<IpNetwork> {
-    if address != IpNetwork::from(address.ip()) {
-        return IpNetwork::new(address.network(), address.prefix()).ok();
-    }
-    TAILSCALE_RANGES
-        .into_iter()
-        .filter_map(|(ip, prefix)| IpNetwork::new(ip, prefix).ok())
-        .find(|range| range.contains(address.ip()))
+/// The subnet of an address. A single address stands for the range of Tailscale that contains it,
+/// or else for the subnet of the usual size.
+pub fn range_of(address: IpNetwork) -> Option<IpNetwork> {
+    let ip = address.ip();
+    let family = IpFamily::of(ip);
+    let prefix = if address.prefix() < family.bits() {
+        address.prefix()
+    } else {
+        let tailscale = TAILSCALE_RANGES
+            .into_iter()
+            .filter_map(|(ip, prefix)| IpNetwork::new(ip, prefix).ok())
+            .find(|range| range.contains(ip));
+        tailscale.map_or(family.choose(24, 64), |range| range.prefix())
+    };
+    let subnet = IpNetwork::new(ip, prefix).ok()?;
+    IpNetwork::new(subnet.network(), prefix).ok()
 }
 
 #[cfg(test)]
@@ -95,16 +103,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn single_addresses_have_a_range_only_with_tailscale() {
+    fn single_addresses_stand_for_a_range() {
         for (address, expected) in [
-            ("10.8.0.2/24", Some("10.8.0.0/24")),
-            ("10.8.0.2/32", None),
-            ("100.90.1.2/16", Some("100.90.0.0/16")),
-            ("100.90.1.2/32", Some("100.64.0.0/10")),
-            ("fd7a:115c:a1e0::2/128", Some("fd7a:115c:a1e0::/48")),
+            ("10.8.0.2/24", "10.8.0.0/24"),
+            ("10.8.0.2/32", "10.8.0.0/24"),
+            ("fd08::2/128", "fd08::/64"),
+            ("100.90.1.2/16", "100.90.0.0/16"),
+            ("100.90.1.2/32", "100.64.0.0/10"),
+            ("fd7a:115c:a1e0::2/128", "fd7a:115c:a1e0::/48"),
         ] {
             let range = range_of(address.parse().unwrap()).map(|range| range.to_string());
-            assert_eq!(range.as_deref(), expected);
+            assert_eq!(range.as_deref(), Some(expected));
         }
     }
 }

@@ -15,7 +15,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         return None;
     }
     if config.underlay.is_some() {
-        return Some(Vec::new());
+        return uplink.is_confined.then(Vec::new);
     }
     let name = &uplink.name;
     Some(vec![NodeProblem::warning(

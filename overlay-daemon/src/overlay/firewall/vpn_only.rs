@@ -5,7 +5,6 @@
 //! stop them too, but also the host's other traffic to these ranges.
 
 use netlink::nft::{Expr, Hook, Op};
-use node_api::config::{Config, MembershipKind};
 use node_api::names::{DEVICE, TUNNEL};
 
 use super::Firewall;
@@ -15,30 +14,26 @@ const VPN_ONLY: &str = "vpn-only";
 /// After source NAT, which gives the host's own connections to pods an address of its pod CIDR.
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(VPN_ONLY, Some(Hook::LAST_POSTROUTING))];
 
-/// Whether the uplink is the only way to the pods of other nodes. With Kubernetes, with BGP and
-/// during a migration, other programs may route the cluster's ranges too.
-pub(super) fn applies(config: &Config) -> bool {
-    config.underlay.is_some()
-        && config.membership != MembershipKind::Kubernetes
-        && config.bgp.is_none()
-        && config.previous_devices.is_empty()
-}
-
 impl Firewall {
     pub(super) fn add_vpn_only(&self, rules: &mut FirewallRules) {
-        let Some(vpn_ranges) = &self.vpn_ranges else {
+        let Some(confinement) = &self.confinement else {
             return;
         };
         for permitted in [
             Expr::output_interface(&self.uplink, Op::Equal),
             Expr::output_interface(&self.bridge, Op::Equal),
+            Expr::output_interface("lo", Op::Equal),
             Expr::output_interface_prefix(DEVICE, Op::Equal),
             Expr::output_interface_prefix(TUNNEL, Op::Equal),
         ] {
             rules.add(VPN_ONLY, permitted, Expr::accept());
         }
-        // Peers outside these ranges stay reachable: the gateway of a VPN can have some in its LAN.
-        for &range in vpn_ranges {
+        for (interface, destination) in &confinement.exceptions {
+            let routed = Expr::output_interface(interface, Op::Equal)
+                .then(Expr::destination(*destination, Op::Equal));
+            rules.add(VPN_ONLY, routed, Expr::accept());
+        }
+        for &range in &confinement.vpn_ranges {
             let to_member = self.vxlan().then(Expr::destination(range, Op::Equal));
             rules.add(VPN_ONLY, to_member.counted(), Expr::drop_packet());
         }

@@ -16,7 +16,7 @@ use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::netlink_problem;
 use node_api::Problem;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::view::View;
 use node_host::tables::TABLE;
 use tracing::{debug, debug_span, warn};
@@ -29,6 +29,7 @@ use super::vxlan_port::VxlanPort;
 use super::{Host, Wakeup, changes};
 use crate::core::State;
 use crate::nft::{KernelTable, Monitor};
+use crate::overlay::confinement::Confinement;
 use crate::overlay::diff::{self, Change};
 use crate::overlay::firewall::Firewall;
 use crate::overlay::firewall::forward::ForwardRules;
@@ -45,6 +46,7 @@ use crate::overlay::wireguard::encryption::Encryptor;
 use crate::overlay::wireguard::state::TunnelState;
 use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls, uplink};
 use crate::system::poll::wait_readable;
+use crate::system::vpn::range_of;
 
 const NFTABLES: &str = "nftables";
 
@@ -132,6 +134,9 @@ impl Host for KernelHost {
         if let Err(error) = self.events.read(links, &mut wakeup) {
             warn!(%error, "cannot read kernel events");
         }
+        // The exceptions of a confinement depend on the routes of all interfaces.
+        let is_confined = underlay.is_some_and(|underlay| underlay.confinement.is_some());
+        wakeup.has_drift |= is_confined && wakeup.has_host_changed;
         wakeup
     }
 
@@ -221,14 +226,30 @@ impl KernelHost {
         self.reporter.count_writes(NFTABLES, count);
         let ranges = firewall.routed_ranges();
         sysctls::stop_redirects(&self.config, &ranges);
-        if let Some(uplink) = &self.reporter.draft.underlay {
-            let count =
-                self.forwarding
-                    .write(&mut self.route, &self.config, &uplink.name, &ranges)?;
-            self.reporter.count_writes(NFTABLES, count);
-        }
+        self.write_forwarding(ranges.clone())?;
         let count = routing_rules::write(&mut self.route, &ranges)?;
         self.reporter.count_writes("route", count);
+        Ok(())
+    }
+
+    /// Enables forwarding for these ranges, also while the configured uplink is missing.
+    fn write_forwarding(&mut self, mut ranges: Vec<IpNetwork>) -> Result<(), Problem> {
+        let uplink = if let Some(underlay) = &self.reporter.draft.underlay {
+            &underlay.name
+        } else if let Some(name) = dispensable_uplink(&self.config) {
+            // With IPv6 forwarding, an interface that still waits for its first router
+            // advertisement would ignore it.
+            if !uplink::has_ipv6_default_route(&mut self.route)? {
+                ranges.retain(IpNetwork::is_ipv4);
+            }
+            name
+        } else {
+            return Ok(());
+        };
+        let count = self
+            .forwarding
+            .write(&mut self.route, &self.config, uplink, &ranges)?;
+        self.reporter.count_writes(NFTABLES, count);
         Ok(())
     }
 
@@ -284,38 +305,28 @@ impl KernelHost {
     fn yields_to_rival(&self, desired: &Desired) -> bool {
         self.vxlan_indices[0].is_none()
             && changes::rival_device(desired).is_some()
-            && netlink::nft::Handle::new()
-                .and_then(|mut nft| nft.has_table(TABLE))
-                .is_ok_and(|exists| !exists)
+            && is_table_missing()
     }
 
     /// Writes masquerading, guards and forwarding while the configured uplink has been missing since
-    /// the boot. Pods then reach the outside through the host's other interfaces.
+    /// the daemon's start. Pods then reach the outside through the host's other interfaces.
     fn serve_local_pods(&mut self, input: &ReconcilerInput) -> Result<(), Problem> {
-        let Some(name) = self.config.underlay.clone() else {
+        let Some(name) = dispensable_uplink(&self.config) else {
             return Ok(());
         };
-        // Kubernetes starts no pods on such a node.
-        if forwarding::is_global(&self.config) || input.own.pod_cidrs.is_empty() {
+        if self.plan.is_some() || input.own.pod_cidrs.is_empty() {
             return Ok(());
         }
-        // A VXLAN device shows that an earlier daemon has written the complete table.
-        if self.plan.is_some() || !uplink::current_endpoints(&mut self.route)?.is_empty() {
-            return Ok(());
+        // Only the VXLAN devices of an earlier daemon have addresses.
+        let endpoints = uplink::current_endpoints(&mut self.route)?;
+        let vpn_ranges = endpoints.iter().filter_map(|ip| range_of((*ip).into()));
+        let confinement = Confinement::read(&mut self.route, &self.config, vpn_ranges.collect())?;
+        let firewall = Firewall::without_uplink(&input.own, name, confinement, &self.config);
+        // That daemon has seen the uplink, so its table is the better one.
+        if endpoints.is_empty() || is_table_missing() {
+            let count = self.table.write(&firewall, StaleObjects::Keep)?;
+            self.reporter.count_writes(NFTABLES, count);
         }
-        let firewall = Firewall::without_uplink(&input.own, &name, &self.config);
-        let count = self.table.write(&firewall, StaleObjects::Keep)?;
-        self.reporter.count_writes(NFTABLES, count);
-        let mut ranges = firewall.routed_ranges();
-        // With IPv6 forwarding, an interface that still waits for its first router advertisement
-        // would ignore it.
-        if !uplink::has_ipv6_default_route(&mut self.route)? {
-            ranges.retain(IpNetwork::is_ipv4);
-        }
-        let count = self
-            .forwarding
-            .write(&mut self.route, &self.config, &name, &ranges)?;
-        self.reporter.count_writes(NFTABLES, count);
         self.write_for_host(&firewall)
     }
 
@@ -543,6 +554,19 @@ impl KernelHost {
         let problem = result.err().map(|error| netlink_problem(&error));
         self.reporter.problems.extend(problem);
     }
+}
+
+/// The configured uplink, if pods run without it. Kubernetes starts none on such a node.
+fn dispensable_uplink(config: &Config) -> Option<&str> {
+    let is_kubernetes = config.membership == MembershipKind::Kubernetes;
+    config.underlay.as_deref().filter(|_| !is_kubernetes)
+}
+
+/// False if the kernel cannot be asked.
+fn is_table_missing() -> bool {
+    netlink::nft::Handle::new()
+        .and_then(|mut nft| nft.has_table(TABLE))
+        .is_ok_and(|exists| !exists)
 }
 
 /// Whether a change deletes a VXLAN device, or one of its addresses, neighbours or FDB entries.
