@@ -13,7 +13,6 @@ use cni::runtime::RuntimeConf;
 use node_api::config::{Config, MembershipKind};
 use serde_json::Value;
 
-use crate::pod_name::PodName;
 use crate::{conflists, runtime};
 
 /// The plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
@@ -27,6 +26,9 @@ const OTHER_PLUGINS: [&str; 8] = [
     "ptp",
     "weave-net",
 ];
+/// The example networks of CRI-O, podman and nerdctl. They connect no nodes, so pods that fall back
+/// to one still depend on Heddle.
+const HOST_ONLY_NETWORKS: [&str; 3] = ["crio", "podman", "bridge"];
 /// The name that both runtimes give to a pod's first interface.
 const FIRST_INTERFACE: &str = "eth0";
 
@@ -38,8 +40,11 @@ pub enum PodNetwork {
     /// The runtime has used Heddle although another network's file sorts first.
     HeddleByName,
     /// Another network may be in use: an unknown plugin comes first, our conflist is missing, or
-    /// the newest pod belongs to a network that is still configured.
+    /// the newest pod belongs to a network that the runtime may still use.
     Uncertain,
+    /// An unknown plugin such as Multus comes first, and the next candidate for its default network
+    /// is another network's file.
+    Delegated,
     /// This file of another network sorts before ours.
     Other { file: PathBuf, plugin: String },
 }
@@ -49,29 +54,34 @@ impl PodNetwork {
         if config.membership != MembershipKind::Kubernetes {
             return Self::Heddle;
         }
-        let others = other_files(config);
-        let Some((file, first)) = others.first() else {
-            return Self::Heddle;
-        };
         let own = config.conflist_path();
+        let others = other_files(config);
         let newest = newest_pod(config);
-        if *file < own && !first.uses_heddle {
+        let first = others.first().filter(|(_, network)| !network.uses_heddle);
+        if let Some((file, network)) = first.filter(|(file, _)| *file < own) {
             if newest.is_some_and(|(time, network)| network.uses_heddle && predates(file, time)) {
                 return Self::HeddleByName;
             }
-            if OTHER_PLUGINS.contains(&first.plugin.as_str()) {
+            if network.has_other_plugin() {
                 return Self::Other {
                     file: file.clone(),
-                    plugin: first.plugin.clone(),
+                    plugin: network.plugin.clone(),
                 };
+            }
+            let mut preceding = others.iter().filter(|(file, _)| *file < own);
+            if preceding.any(|(_, network)| network.has_other_plugin()) {
+                return Self::Delegated;
             }
             return Self::Uncertain;
         }
-        let is_fallback = !own.is_file() && !first.uses_heddle;
-        let has_foreign_pod = newest.is_some_and(|(_, network)| {
-            !network.uses_heddle && others.iter().any(|(_, other)| *other == network)
+        let is_missing = !own.is_file();
+        let has_fallback = is_missing && others.iter().any(|(_, other)| other.is_pod_network());
+        // A runtime that ignores our conflist reads another directory, as k3s does for its flannel.
+        let has_foreign_pod = newest.is_some_and(|(time, network)| {
+            let is_configured = others.iter().any(|(_, other)| *other == network);
+            !network.uses_heddle && (is_configured || is_missing || predates(&own, time))
         });
-        if is_fallback || has_foreign_pod {
+        if has_fallback || has_foreign_pod {
             Self::Uncertain
         } else {
             Self::Heddle
@@ -115,6 +125,16 @@ impl Network {
             uses_heddle: is_copy || is_reference,
         })
     }
+
+    fn has_other_plugin(&self) -> bool {
+        OTHER_PLUGINS.contains(&self.plugin.as_str())
+    }
+
+    /// Whether it may connect the pods of a cluster without Heddle.
+    fn is_pod_network(&self) -> bool {
+        let name = self.name.as_deref().unwrap_or_default();
+        !self.uses_heddle && !HOST_ONLY_NETWORKS.contains(&name)
+    }
 }
 
 /// The configurations besides our conflist, in the runtime's order.
@@ -134,9 +154,10 @@ fn other_files(config: &Config) -> Vec<(PathBuf, Network)> {
 
 /// When the newest pod was added, and to which network.
 fn newest_pod(config: &Config) -> Option<(SystemTime, Network)> {
-    // podman and nerdctl share the cache, but their containers have no namespace.
+    // podman, nerdctl and Nomad share the cache, but pass neither argument.
     let is_pod = |attachment: &RuntimeConf| {
-        PodName::of(attachment).is_some_and(|name| name.namespace().is_some())
+        let mut keys = attachment.args.iter().map(|(key, _)| key.as_str());
+        keys.any(|key| matches!(key, "K8S_POD_UID" | "K8S_POD_NAMESPACE"))
     };
     let (time, list) = runtime::local().newest_add(FIRST_INTERFACE, is_pod)?;
     let configuration = serde_json::from_slice(&list.bytes).ok()?;

@@ -2,7 +2,7 @@
 //!
 //! - `schedule` decides when a pass is due
 //! - `inbox` and `kernel_events` wake the thread
-//! - `passes` compares and writes, with `changes` and `vxlan_port`
+//! - `passes` compares and writes, with `changes` and `vxlan_port`, unless the node is on `standby`
 //! - `reporter` publishes the results
 
 mod changes;
@@ -11,6 +11,7 @@ mod kernel_events;
 mod passes;
 mod reporter;
 mod schedule;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod vxlan_port;

@@ -340,8 +340,13 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
 
     /// Publishes the state for the operator, and the scope that the pod watch needs.
     fn publish(&self) {
+        let isolated_pods = if self.is_unused() {
+            0
+        } else {
+            self.inventory.isolated_pods()
+        };
         let state = PolicyState {
-            isolated_pods: self.inventory.isolated_pods(),
+            isolated_pods,
             sets: self.inventory.rules().sets.len(),
             unprotected_pods: self.unprotected_pods,
             pods_without_labels: self.inventory.pods_without_labels(),

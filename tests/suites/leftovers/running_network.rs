@@ -3,12 +3,16 @@ use anyhow::ensure;
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, new_node};
 use lab::overlay::{Cluster, Member, NODES};
-use lab::{Result, wait};
+use lab::{Pod, Result, wait};
 use serde_json::{Value, json};
 
-use super::{expect_condition, expect_problem, started_after};
+use super::{
+    expect_condition, expect_connected_pods, expect_problem, follow_remedy, started_after,
+};
 
 const CALICO: &str = "10-calico.conflist";
+const FLANNEL_DEVICE: &str =
+    "ip link add flannel.1 up type vxlan id 1 dstport 8472 dev eth0 nolearning";
 const POD_ARGS: &str = "IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=web";
 
 /// Without a pod CIDR, each daemon has a problem from its start.
@@ -35,6 +39,27 @@ pub fn keeps_its_condition() -> Result {
     Ok(())
 }
 
+/// Both daemons are healthy. On n1, Multus can delegate only to Heddle.
+pub fn behind_multus_keeps_its_condition() -> Result {
+    let (mut cluster, server) = Cluster::on_kubernetes("", &FakeObjects::default(), |node| {
+        set_condition(node, "True", "CalicoIsDown");
+    })?;
+    for member in &cluster.members[..2] {
+        configure(
+            member,
+            "00-multus.conflist",
+            &json!({"type": "multus-shim"}),
+        )?;
+    }
+    configure(&cluster.members[1], CALICO, &json!({"type": "calico"}))?;
+    cluster.members[1].start()?;
+    cluster.members[1].wait_for("readiness", |status| status["ready"] == true)?;
+    cluster.members[0].start()?;
+    expect_condition(&server, "False", "")?;
+    assert_eq!(server.patched_condition("n2"), Value::Null);
+    Ok(())
+}
+
 pub fn loses_the_taint_of_an_earlier_daemon() -> Result {
     let (mut cluster, server) = without_pod_cidrs("True", "HeddleIsWaiting")?;
     configure(&cluster.members[0], CALICO, &json!({"type": "calico"}))?;
@@ -42,12 +67,67 @@ pub fn loses_the_taint_of_an_earlier_daemon() -> Result {
     expect_condition(&server, "False", "another network")
 }
 
+/// k3s keeps the conflist of its flannel to itself.
+pub fn in_another_directory_loses_the_taint() -> Result {
+    let (mut cluster, server) = without_pod_cidrs("True", "HeddleIsWaiting")?;
+    let member = &mut cluster.members[0];
+    let _pod = add_foreign_pod(member)?;
+    sh(member.node.space(), "rm /etc/cni/net.d/20-other.conflist")?;
+    member.start()?;
+    expect_condition(&server, "False", "another network")
+}
+
+/// Without the taint, pods would start on a bridge that has neither policies nor other nodes.
+pub fn of_podman_does_not_prevent_the_taint() -> Result {
+    let (mut cluster, server) = without_pod_cidrs("False", "HeddleIsUp")?;
+    let member = &mut cluster.members[0];
+    let conflist = json!({"name": "podman", "plugins": [{"type": "bridge"}]});
+    sh(
+        member.node.space(),
+        &format!("echo '{conflist}' >/etc/cni/net.d/87-podman-bridge.conflist"),
+    )?;
+    member.start()?;
+    expect_condition(&server, "True", "no pod CIDR")
+}
+
+/// The daemon starts before flannel does. The table is that of an earlier release.
+pub fn keeps_its_vxlan_port_after_a_boot() -> Result {
+    let file = "/etc/cni/net.d/10-flannel.conflist";
+    let conflist = json!({"name": "cbr0", "plugins": [{"type": "flannel"}]});
+    let (cluster, _server) = started_after(&format!(
+        "echo '{conflist}' >{file}; touch /opt/cni/bin/flannel; nft add table inet heddle"
+    ))?;
+    let member = &cluster.members[0];
+    expect_problem(member, "while flannel connects")?;
+    ensure!(!has_table(member, "heddle")?);
+    sh(member.node.space(), FLANNEL_DEVICE)?;
+
+    follow_remedy(member, &format!("mv {file} {file}.disabled"))?;
+    follow_remedy(member, "ip link delete flannel.1")?;
+    expect_connected_pods(&cluster)
+}
+
 pub fn with_our_vni_is_not_filtered() -> Result {
-    let (cluster, _server) =
-        started_after("ip link add flannel.1 up type vxlan id 1 dstport 8472 dev eth0 nolearning")?;
+    let (cluster, _server) = started_after(FLANNEL_DEVICE)?;
     let member = &cluster.members[0];
     expect_problem(member, "flannel.1")?;
     ensure!(!has_table(member, "heddle")?);
+    Ok(())
+}
+
+pub fn with_our_vni_leaves_our_pods_guarded() -> Result {
+    let (mut cluster, _server) = started_after("true")?;
+    cluster.ready()?;
+    let member = &mut cluster.members[0];
+    let _pod = member.add_pod("web")?;
+    member.stop(false)?;
+    sh(
+        member.node.space(),
+        &format!("ip link delete vxlan.heddle; nft delete table inet heddle; {FLANNEL_DEVICE}"),
+    )?;
+    member.start()?;
+    expect_problem(member, "flannel.1")?;
+    ensure!(has_table(member, "heddle")?);
     Ok(())
 }
 
@@ -75,10 +155,10 @@ pub fn is_recognised_by_the_newest_pod() -> Result {
     let (cluster, server) = started_after("true")?;
     cluster.ready()?;
     let member = &cluster.members[0];
-    let _older = member.add_pod_with_args("older", &format!("{POD_ARGS}-0"))?;
+    let _older = member.add_pod_with_args("older", POD_ARGS)?;
     configure(member, CALICO, &json!({"type": "calico"}))?;
     expect_problem(member, CALICO)?;
-    let _newer = member.add_pod_with_args("newer", &format!("{POD_ARGS}-1"))?;
+    let _newer = member.add_pod_with_args("newer", "IgnoreUnknown=1;K8S_POD_UID=newer")?;
     cluster.ready()?;
     let findings = member.heddle("doctor").output()?.stdout;
     ensure!(!findings.contains(CALICO), "{findings}");
@@ -94,19 +174,29 @@ pub fn is_recognised_by_the_newest_pod() -> Result {
     let (name, mut object) = new_node(name, &endpoints.join(","), number);
     object["status"]["conditions"] = json!([server.patched_condition("n1")]);
     server.update_nodes([(name, object)].into());
-    let ptp = json!({"type": "heddle-ptp", "ipam": {"type": "heddle-host-local", "subnet": "10.99.0.0/24"}});
-    configure(member, "20-other.conflist", &ptp)?;
-    let pod = member.node.pod("foreign")?;
-    pod.cnitool("add", "other").env("CNI_ARGS", POD_ARGS).ok()?;
+    let _foreign = add_foreign_pod(member)?;
     expect_condition(&server, "False", "another network")
 }
 
 fn without_pod_cidrs(status: &str, reason: &str) -> Result<(Cluster, FakeApiServer)> {
     Cluster::on_kubernetes("", &FakeObjects::default(), |node| {
         node["spec"] = json!({});
-        node["status"]["conditions"] =
-            json!([{"type": "NetworkUnavailable", "status": status, "reason": reason}]);
+        set_condition(node, status, reason);
     })
+}
+
+fn set_condition(node: &mut Value, status: &str, reason: &str) {
+    node["status"]["conditions"] =
+        json!([{"type": "NetworkUnavailable", "status": status, "reason": reason}]);
+}
+
+/// Adds a pod to a network whose file sorts after ours.
+fn add_foreign_pod(member: &Member) -> Result<Pod> {
+    let ptp = json!({"type": "heddle-ptp", "ipam": {"type": "heddle-host-local", "subnet": "10.99.0.0/24"}});
+    configure(member, "20-other.conflist", &ptp)?;
+    let pod = member.node.pod("foreign")?;
+    pod.cnitool("add", "other").env("CNI_ARGS", POD_ARGS).ok()?;
+    Ok(pod)
 }
 
 /// Writes a conflist for the network `other`.

@@ -83,6 +83,13 @@ impl<T: ManagedTable> TableWriter<T> {
         }
     }
 
+    /// Deletes the table, if it exists. The next write creates all of it.
+    pub fn delete(&mut self) -> netlink::Result<()> {
+        self.written = None;
+        self.table.delete()?;
+        Ok(())
+    }
+
     /// Makes the kernel's table the desired one: by a patch if it has the desired rules, otherwise
     /// by replacing it. Returns the number of transactions.
     fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {

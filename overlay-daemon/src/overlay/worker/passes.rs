@@ -25,6 +25,7 @@ use super::inbox::Inbox;
 use super::kernel_events::{KernelEvents, OverlayLinks};
 use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
+use super::standby::{self, Standby};
 use super::vxlan_port::VxlanPort;
 use super::{Host, Wakeup, changes};
 use crate::core::State;
@@ -63,6 +64,7 @@ pub(super) struct KernelHost {
     own_cidrs: OwnCidrRoutes,
     encryptor: Encryptor,
     vxlan_port: VxlanPort,
+    standby: Standby,
     /// The last resync and all writes since; `None` after a problem.
     cached: Option<KernelState>,
     plan: Option<Plan>,
@@ -102,6 +104,7 @@ impl KernelHost {
                 monitor.manage(forwarding::TABLE, inbox.on_host_change())?,
             ),
             vxlan_port: VxlanPort::new(config.vxlan_port),
+            standby: Standby::new(state),
             own_cidrs: OwnCidrRoutes::default(),
             cached: None,
             plan: None,
@@ -254,7 +257,7 @@ impl KernelHost {
     }
 
     /// Reads our kernel objects, and writes all differences. Breaks if new input preempts the
-    /// dumps. Does nothing while the nodes are unknown.
+    /// dumps. Writes nothing while the nodes are unknown, or on [standby].
     fn read_and_reconcile(
         &mut self,
         input: &ReconcilerInput,
@@ -264,6 +267,14 @@ impl KernelHost {
         let Some(view) = &input.view else {
             return ControlFlow::Continue(());
         };
+        if let Some(problem) = self.standby.problem(&mut self.route, &self.config) {
+            self.reporter.problems.push(problem);
+            self.cached = None;
+            self.plan = None;
+            let deleted = self.table.delete();
+            self.note_error(deleted);
+            return ControlFlow::Continue(());
+        }
         // New input can be applied only against a cached state, so without one an interruption
         // gains nothing.
         let is_preemptible = resync.is_preemptible && self.cached.is_some();
@@ -289,7 +300,7 @@ impl KernelHost {
     /// uplink, too.
     fn restore_table(&mut self) {
         let Some(plan) = &self.plan else { return };
-        if self.yields_to_rival(plan.desired()) {
+        if standby::yields_to_rival(&mut self.route, plan.desired(), &self.config) {
             return;
         }
         let written = self.table.write(&plan.desired().firewall, self.stale);
@@ -297,15 +308,6 @@ impl KernelHost {
             Ok(count) => self.reporter.count_writes(NFTABLES, count),
             Err(error) => self.note_error(Err(error)),
         }
-    }
-
-    /// Whether the table must not be created, because another overlay has our VNI and port. The
-    /// guards would drop that overlay's packets from each node without a daemon. An existing table
-    /// is kept up to date.
-    fn yields_to_rival(&self, desired: &Desired) -> bool {
-        self.vxlan_indices[0].is_none()
-            && changes::rival_device(desired).is_some()
-            && is_table_missing()
     }
 
     /// Writes masquerading, guards and forwarding while the configured uplink has been missing since
@@ -449,8 +451,10 @@ impl KernelHost {
                     .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
             self.reporter.count_writes("route", count);
         }
-        if self.yields_to_rival(desired) {
-            return Ok(());
+        if self.vxlan_indices[0].is_none()
+            && standby::yields_to_rival(&mut self.route, desired, &self.config)
+        {
+            return self.table.delete();
         }
         let firewall = &desired.firewall;
         let count = match affected {

@@ -66,6 +66,7 @@ impl Daemon {
         std::fs::write(directory.path().join("pods.json"), "{}").unwrap();
         let config = Config {
             cluster_cidrs: vec!["10.0.0.0/16".parse().unwrap()],
+            network: "without-leases".into(),
             run_dir: directory.path().into(),
             state_dir: directory.path().into(),
             ..Config::default()
@@ -249,6 +250,15 @@ async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_p
     assert_eq!(daemon.state().await.problem, None);
     assert_eq!(daemon.table.writes(), [Write::Replace]);
     assert!(daemon.decide(CLIENT).await.is_allowed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_of_another_network_do_not_count_as_isolated() {
+    let daemon = Daemon::in_force().await;
+    daemon.set_policy(json!([]));
+    assert_eq!(daemon.state().await.isolated_pods, 1);
+    publish(&daemon.context.state.output(), PodNetwork::Delegated);
+    assert_eq!(daemon.state().await.isolated_pods, 0);
 }
 
 #[tokio::test(start_paused = true)]
