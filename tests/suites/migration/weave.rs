@@ -12,6 +12,8 @@ use serde_json::json;
 const GUIDE: &str = "migrate-from-weave-net";
 /// The underlay addresses of the nodes.
 const NODES: [&str; 3] = ["192.0.1.11", "192.0.1.12", "192.0.2.13"];
+/// The names of Weave's policy sets contain characters that a shell interprets.
+const POLICY_SET: &str = "weave-a;b|c(d$e*f";
 
 /// Pods in Weave's network and in Heddle's reach each other until Weave's objects are removed.
 pub fn commands_replace_weave_net() -> Result {
@@ -41,7 +43,10 @@ pub fn commands_replace_weave_net() -> Result {
     run(&cluster, "Remove Weave Net")?;
     for member in &cluster.members {
         let space = member.node.space();
-        let state = sh(space, "ip link; ls /etc/cni/net.d /opt/cni/bin /var/lib")?;
+        let state = sh(
+            space,
+            "ip link; ipset list -n; ls /etc/cni/net.d /opt/cni/bin /var/lib",
+        )?;
         let state = state + &ruleset(space)?;
         ensure!(!state.to_lowercase().contains("weave"), "{state}");
     }
@@ -84,6 +89,11 @@ fn create_weave(member: &Member, index: usize) -> Result<Placed> {
              iptables -t nat -A WEAVE -s 10.32.0.0/12 ! -d 10.32.0.0/12 -j MASQUERADE\n\
              iptables -N WEAVE-EXPOSE\n\
              iptables -A FORWARD -o weave -m comment --comment 'NOTE: this must go before -j KUBE-FORWARD' -j WEAVE-EXPOSE\n\
+             iptables -A FORWARD -i weave ! -o weave -j ACCEPT\n\
+             ipset create '{POLICY_SET}' hash:ip\n\
+             ipset create weaver-no-masq-local hash:ip\n\
+             iptables -N WEAVE-NPC-DEFAULT\n\
+             iptables -A WEAVE-NPC-DEFAULT -m set --match-set '{POLICY_SET}' dst -j ACCEPT\n\
              mkdir /var/lib/weave\n\
              touch /var/lib/weave/weave-netdata.db /opt/cni/bin/weave-net /opt/cni/bin/weave-ipam\n\
              echo '{conflist}' >/etc/cni/net.d/10-weave.conflist",
