@@ -3,6 +3,7 @@
 
 mod addresses;
 mod crowd;
+mod healthy_name;
 mod internal;
 mod lifecycle;
 mod mistakes;
@@ -29,6 +30,8 @@ pub fn cases() -> Vec<Case> {
         debians_with_systemd_resolved: resolved::NEEDS,
         networks::current_one_isolates_them: both(),
         networks::debians_isolates_them,
+        healthy_name::follows_health_in_the_current_one: [Release::NEED],
+        healthy_name::debians_follows_health,
         internal::debians_resolves_no_outside_name: resolved::NEEDS,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
         addresses::node_without_ipv6_has_containers: [Release::NEED],
