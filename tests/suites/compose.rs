@@ -33,7 +33,7 @@ pub fn cases() -> Vec<Case> {
         upgrade::v0_3_containers_keep_their_connections: [Need::Release(V0_3)],
         upgrade::v0_2_containers_keep_their_connections: [Need::Release(V0_2)],
         upgrade::restored_container_with_three_networks_restarts,
-        programs::nginx_keeps_its_upstreams_on_other_hosts: [Need::Program("nginx")],
+        programs::nginx_follows_its_upstreams_on_other_hosts: [Need::Program("nginx")],
         programs::traefik_finds_the_port: [Need::Program("traefik")],
         programs::postgresql_admits_clients_by_name: [Need::Program(programs::POSTGRES)],
     ]

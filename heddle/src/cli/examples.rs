@@ -23,7 +23,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("See the path and the round trip time to each other node", "peers"),
     ("List the containers of this node", "pods"),
     ("List the DNS names of all containers", "names"),
-    ("Give the container web a second name", "names add shop web"),
+    ("Before you stop the container web, take it out of the name shop", "names remove shop web"),
     ("See which containers share a network", "networks"),
     ("Show the endpoints of the Service web in the namespace shop", "services shop/web"),
     ("Ask whether the policies allow a connection", "policy trace shop/web shop/db --port 5432"),

@@ -1,4 +1,4 @@
-//! Programs that depend on stable addresses, on the ports in Docker's API, and on reverse lookups.
+//! Programs that depend on names, on the ports in Docker's API, and on reverse lookups.
 //! No registry is reachable, so they come from this machine, and run in the image of busybox.
 
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ const SYSTEM: [&str; 5] = [
 const NGINX_CONF: &str = "daemon off; user root; pid /tmp/pid; events {}
 http { access_log off; include /etc/nginx/conf.d/*.conf; }";
 
-/// Follows the guide. nginx has no `resolver`, so it uses the addresses of its start for ever.
-pub fn nginx_keeps_its_upstreams_on_other_hosts() -> Result {
+/// Follows the guide. In the end, an upstream has another address.
+pub fn nginx_follows_its_upstreams_on_other_hosts() -> Result {
     let site = Site::new(3)?;
     site.write(
         PROJECT,
@@ -75,8 +75,8 @@ pub fn nginx_keeps_its_upstreams_on_other_hosts() -> Result {
     upstreams[0].compose(PROJECT, "restart app")?;
     upstreams[1].compose(PROJECT, "up --detach --force-recreate app")?;
     expect_pages(&site, front, upstreams)?;
-    upstreams[0].compose(PROJECT, "down")?;
-    upstreams[0].compose(PROJECT, commands[0])?;
+    upstreams[0].compose(PROJECT, "up --detach --scale app=2 app")?;
+    upstreams[0].docker.run("rm --force shop-app-1")?;
     expect_pages(&site, front, upstreams)
 }
 
