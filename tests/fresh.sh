@@ -6,6 +6,7 @@
 # `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad, and a copy of
 # this one with the current Docker, Compose and systemd-resolved.
 # `tests/fresh.sh firewalls`, run by `make test-firewalls`, creates a copy of the last one with ufw, firewalld and Quadlet.
+# `tests/fresh.sh examples`, run by `make test-runtimes`, creates another copy with the programs for the images in tests/stand-ins.
 # shellcheck source=tests/debian.sh
 . "$(dirname "$0")/debian.sh"
 
@@ -82,10 +83,25 @@ firewalls() {
     mv "$root" "$cache/firewalls"
 }
 
+examples() {
+    compose
+    [ ! -d "$cache/examples" ] || return 0
+    rm -rf "$root"
+    cp -a "$cache/compose" "$root"
+    rm "$root/etc/resolv.conf"
+    run chroot "scripts/require.sh curl:curl caddy:caddy psql:postgresql-15 wg:wireguard-tools wireguard-go:wireguard-go" \
+        >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    install -t "$root/usr/bin" target/tools/coredns
+    ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
+    : >"$root/etc/machine-id"
+    mv "$root" "$cache/examples"
+}
+
 case "$1" in
 package) package ;;
 systemd) systemd ;;
 publishing) publishing ;;
 runtimes) compose ;;
 firewalls) firewalls ;;
+examples) examples ;;
 esac

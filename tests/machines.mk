@@ -24,15 +24,16 @@ test-systemd: machine-deps programs packages ## The packages on machines with sy
 	$(if $(CASE),HEDDLE_SUITES=systemd::$(CASE) $(LAB_TEST),$(call run_part,systemd))
 
 runtime-deps: machine-deps # The container runtimes of the machines with systemd.
-	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose traefik
+	@scripts/conda-forge.sh $(TOOLS) nomad docker-compose traefik coredns
 	@scripts/require.sh $(RUNTIME) dockerd:docker.io /usr/lib/postgresql/15/bin/postgres:postgresql-15
 	@scripts/unpack-deb.sh $(TOOLS) nginx /usr/sbin/nginx
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 
 test-runtimes: runtime-deps programs packages previous-release programs-of-0b3aa207 ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
-	@$(AS_ROOT) tests/fresh.sh runtimes
-	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
+	@$(AS_ROOT) tests/fresh.sh examples
+	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" \
+	HEDDLE_EXAMPLES="$(CURDIR)/target/fresh/examples" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
 
 firewall-system: runtime-deps # The system of the machines with firewalls.
 	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman

@@ -4,6 +4,7 @@ mod cluster;
 mod compose;
 mod docker_units;
 mod encryption;
+mod examples;
 mod firewalls;
 mod host;
 mod names;
@@ -41,6 +42,8 @@ pub fn cases() -> Vec<Case> {
         docker_units::debians_and_heddle_stop_independently,
         docker_units::containers_survive_the_upgrade: [Need::Release(PREVIOUS)],
         docker_units::v0_3_containers_survive_the_upgrade: [Need::Release(V0_3)],
+        docker_units::containers_survive_the_upgrade_of_the_package: [Need::Release(PREVIOUS), Need::Variable(host::RELEASE)],
+        docker_units::v0_3_containers_survive_the_upgrade_of_the_package: [Need::Release(V0_3), Need::Variable(host::RELEASE)],
     ]);
     cases.extend(cases![
         [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
@@ -50,6 +53,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
     cases.extend(tutorial::cases());
+    cases.extend(examples::cases());
     cases.extend(vpn::cases());
     cases.extend(firewalls::cases());
     cases.extend(publishing_cases());
