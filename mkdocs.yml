@@ -54,6 +54,8 @@ nav:
   - Hosts:
       - start/hosts.md
       - guides/compose.md
+      - guides/web-application.md
+      - guides/laptop.md
       - guides/docker.md
       - guides/podman.md
       - guides/nomad.md
@@ -61,6 +63,7 @@ nav:
       - guides/names.md
       - guides/networks.md
       - guides/anywhere.md
+      - guides/vpn.md
       - guides/multicast.md
       - operate/hosts.md
       - operate/daemon.md
@@ -79,6 +82,7 @@ nav:
       - concepts/services.md
       - guides/load-balancer.md
       - guides/migrate-from-flannel.md
+      - guides/migrate-from-other-networks.md
       - concepts/kubernetes.md
   - Plugins:
       - start/plugins.md
