@@ -10,7 +10,7 @@ use lab::{Fabric, Result};
 use serde_json::Value;
 
 use super::mistakes::AS_NAMESAKE;
-use super::{cidrs, expect_traffic, hosts, place};
+use super::{cidrs, expect_traffic, hosts, place, wait_for_electors};
 use crate::compatibility::programs::Programs;
 
 pub fn ten_namesakes_join_and_leave_at_once() -> Result {
@@ -152,4 +152,34 @@ pub fn outdated_issuer_changes_no_working_host() -> Result {
     );
     assert_eq!(member.heddle("config get probe_port").ok()?, "7947\n");
     expect_traffic(&n2, &n3, "web")
+}
+
+pub fn last_host_leaves_after_the_others_are_gone() -> Result {
+    let [n1, mut n2] = hosts("")?;
+    let member = n1.member()?;
+    member.heddle("config set grace_seconds 1").ok()?;
+    n2.power_off()?;
+    member.wait_for("the end of the routes", |status| {
+        status["peers"]["n2"]["path"] == "none"
+    })?;
+    member.heddle("leave").ok().map(drop)
+}
+
+/// The programs are upgraded, but the daemon has not restarted. The link loses packets.
+pub fn older_daemon_hands_over_before_it_leaves() -> Result {
+    let [mut n1, n2, n3] = hosts("")?;
+    // This makes n1 the only elector.
+    n3.member()?.heddle("leave").ok()?;
+    wait_for_electors(n1.member()?, 1)?;
+    n1.stop(false)?;
+    Programs::of_release(PREVIOUS)?.install(n1.member()?)?;
+    n1.member_mut()?.start()?;
+    n1.member()?.wait_ready(1)?;
+    Programs::current()?.install(n1.member()?)?;
+    n2.sh(
+        "nft 'add table inet loss; add chain inet loss out { type filter hook output priority 0; }
+        add rule inet loss out udp dport 7946 numgen inc mod 2 == 0 drop'",
+    )?;
+    n1.member()?.heddle("leave").ok()?;
+    wait_for_electors(n2.member()?, 1)
 }

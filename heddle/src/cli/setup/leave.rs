@@ -119,16 +119,15 @@ async fn tell_peers(config: &Config) -> Result<bool> {
 /// Repeats the request to leave for as long as the cluster keeps changing, as it does when several
 /// hosts leave at once.
 async fn retire(config: &Config) -> Result<()> {
+    let request = |route| api::call::<()>(config, Method::POST, route);
     let mut known_state = None;
     let mut changed_at = Instant::now();
     let mut next_resignation = Instant::now();
     loop {
-        let Err(refusal) = api::call::<()>(config, Method::POST, "/leave").await else {
-            return Ok(());
-        };
         let peers = status::request(config).await?.peers.len();
         let Ok(list) = electors::request_status(config).await else {
-            return Err(refusal);
+            // Gossip has not started, and the daemon's refusal has the remedy.
+            return request("/leave").await;
         };
         let is_handover = list.change == ChangeState::Handover;
         let state = Some((list.number, is_handover, peers));
@@ -136,19 +135,22 @@ async fn retire(config: &Config) -> Result<()> {
             known_state = state;
             changed_at = Instant::now();
             next_resignation = changed_at;
-        } else if peers == 0 {
-            return Err(refusal);
         }
         let patience = if is_handover {
             electors::HANDOVER_TIMEOUT
         } else {
             PATIENCE
         };
-        if changed_at.elapsed() > patience {
-            return Err(refusal);
+        if changed_at.elapsed() > patience || (peers == 0 && !list.automatic) {
+            return request("/leave").await;
+        }
+        // A daemon before 0.5.0 would leave before its successors have copied the grants.
+        let may_hand_over = list.automatic && list.change != ChangeState::Complete && peers > 0;
+        if !may_hand_over && request("/leave").await.is_ok() {
+            return Ok(());
         }
         if list.automatic && !is_handover && Instant::now() >= next_resignation {
-            api::call::<()>(config, Method::POST, "/resign").await?;
+            request("/resign").await?;
             next_resignation = Instant::now() + RESIGNATION_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;

@@ -73,7 +73,8 @@ pub fn leave_at_once(seed: u64) {
     let mut resignations = [0; HOSTS];
     while let Some(host) = leaving.iter().copied().choose(&mut world.rng) {
         let machine = world.hosts[host].machine.as_ref().unwrap();
-        if machine.check_retirement(world.time(host)).is_ok() {
+        let is_alone = machine.nodes().count() == 1;
+        if is_alone || machine.check_retirement(world.time(host)).is_ok() {
             world.input(host, Input::Retire);
             leaving.retain(|other| *other != host);
         } else if !machine.electors(world.time(host)).is_handing_over

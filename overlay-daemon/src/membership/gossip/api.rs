@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::core::State;
 use crate::core::produces;
-use crate::membership::source::KeyStanding;
+use crate::membership::source::{KeyStanding, Membership};
 
 produces!(crate::membership::MembershipFeature: Order);
 
@@ -29,7 +29,11 @@ pub(super) enum Order {
     /// electors themselves.
     Resign(Responder<()>),
     /// Leaves the cluster for good, unless the other nodes need this one.
-    Retire(Responder<()>),
+    Retire {
+        /// Whether the node has no peers: all are gone for the grace period, or it is excluded.
+        is_alone: bool,
+        responder: Responder<()>,
+    },
     ShowRotation(Responder<RotationProgress>),
     RotateKey(AbsentNodes, Responder<()>),
     /// Removes the node with this name, even while it runs.
@@ -94,7 +98,12 @@ async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Resp
 
 /// Makes the peers forget this node, which then sends nothing more.
 pub(crate) async fn retire(state: &State) -> Result<(), Problem> {
-    ask(state, Order::Retire).await
+    let is_alone = state.watch::<Membership>().borrow().nodes.is_empty();
+    let order = |responder| Order::Retire {
+        is_alone,
+        responder,
+    };
+    ask(state, order).await
 }
 
 /// The result of an order from within the daemon.

@@ -28,11 +28,15 @@ pub(super) fn input(
     match order {
         Order::ShowElectors(to) => respond(to, Ok((status(gossip, now), None))),
         Order::Resign(to) => respond(to, can_store.map(|()| ((), Some(Input::Resign)))),
-        Order::Retire(to) => {
-            let checked = gossip
-                .check_retirement(now)
-                .map_err(|refusal| Problem::new("cannot leave", refusal));
-            respond(to, checked.map(|()| ((), Some(Input::Retire))))
+        Order::Retire {
+            is_alone,
+            responder,
+        } => {
+            let outcome = match gossip.check_retirement(now) {
+                Err(refusal) if !is_alone => Err(Problem::new("cannot leave", refusal)),
+                _ => Ok(((), Some(Input::Retire))),
+            };
+            respond(responder, outcome)
         }
         Order::ShowRotation(to) => respond(to, Ok((gossip.rotation_progress().clone(), None))),
         Order::ChangeElectors(verb, nodes, to) => {
