@@ -90,7 +90,7 @@ fn effective(settings: &Settings) -> Result<Config> {
         return settings.load();
     }
     change::expect_host(settings, &text)?;
-    text.parse_with_placeholders(host_addresses)
+    text.load_with_placeholders(settings, host_addresses)
         .map_err(Failure::configuration)
 }
 
@@ -131,12 +131,21 @@ async fn check(config: &Config, path: &Path) -> Result {
 }
 
 /// Why the daemon that runs with this file would not reload it; `None` if it would, or if no daemon
-/// runs with the file. The default `run_dir` is tried too, because the daemon still listens there
-/// if that key is what has changed.
+/// runs with the file.
 pub async fn reload_refusal(
     config: &Config,
     path: &Path,
 ) -> std::result::Result<Option<String>, client::Error> {
+    let verdict = reload_verdict(config, path).await?;
+    Ok(verdict.and_then(|verdict| verdict.refusal))
+}
+
+/// `None` if no daemon runs with the file. The default `run_dir` is tried too, because the daemon
+/// still listens there if that key is what has changed.
+async fn reload_verdict(
+    config: &Config,
+    path: &Path,
+) -> std::result::Result<Option<ReloadVerdict>, client::Error> {
     for run_dir in [&config.run_dir, &Config::default().run_dir] {
         let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
             Ok((status, body)) if status.is_success() => body,
@@ -145,13 +154,16 @@ pub async fn reload_refusal(
             Err(error) => return Err(error),
         };
         let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
-        // A path that cannot be resolved, such as that of a pipe, is not the daemon's file.
-        let is_daemons_file = path.canonicalize().is_ok_and(|path| path == verdict.file);
-        if is_daemons_file {
-            return Ok(verdict.refusal);
+        if is_daemons_file(path, &verdict) {
+            return Ok(Some(verdict));
         }
     }
     Ok(None)
+}
+
+/// A path that cannot be resolved, such as that of a pipe, is not the daemon's file.
+fn is_daemons_file(path: &Path, verdict: &ReloadVerdict) -> bool {
+    path.canonicalize().is_ok_and(|path| path == verdict.file)
 }
 
 /// `heddle config init`: creates the configuration file with a new key. Does not replace an
@@ -175,7 +187,7 @@ fn init(path: &Path) -> Result {
         .map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
     print(&format!(
-        "created {}: run `heddle init` or `heddle join TOKEN`, or set \"electors\" and copy \"keys\" to all nodes",
+        "created {}: run `heddle init` or `heddle join TOKEN`, or give all nodes the same \"electors\" and \"keys\" with `heddle config set`",
         path.display()
     ))?;
     Ok(ExitCode::SUCCESS)

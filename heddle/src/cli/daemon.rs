@@ -19,7 +19,7 @@ pub async fn run(settings: &Settings) -> Result {
     let load = |text: Option<&str>| {
         access::check_configuration(&settings.config)?;
         match text {
-            Some(text) => Config::parse(text, &settings.config, settings, host_addresses),
+            Some(text) => Config::load_text(text, &settings.config, settings, host_addresses),
             None => Config::load(&settings.config, settings, host_addresses),
         }
     };

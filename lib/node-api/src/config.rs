@@ -426,7 +426,17 @@ impl Config {
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
         let text = files::read_text(file).map_err(|error| messages::unreadable(file, &error))?;
-        let mut config = Self::parse(&text, file, flags, addresses).map_err(shorten)?;
+        Self::load_text(&text, file, flags, addresses)
+    }
+
+    /// What [`Config::load`] would return if the file had this content.
+    pub fn load_text(
+        text: &str,
+        file: &Path,
+        flags: impl Serialize,
+        addresses: HostAddresses,
+    ) -> Result<Self, Problem> {
+        let mut config = Self::parse(text, file, flags, addresses).map_err(shorten)?;
         if config.has_secrets() && !is_private(file) {
             config.exposed = Some(file.to_path_buf());
         }
@@ -440,7 +450,7 @@ impl Config {
             || self.bgp.as_ref().is_some_and(Bgp::has_secrets)
     }
 
-    /// Like [`Config::load`] with the file's content.
+    /// Like [`Config::load_text`], without the discovered CIDRs and the check of the file's mode.
     pub fn parse(
         text: &str,
         file: &Path,

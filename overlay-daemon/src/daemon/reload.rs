@@ -90,7 +90,7 @@ pub async fn requested(
                     (Err(_), None) => None,
                     (Err(problem), Some(_)) => Some(problem.clone()),
                 };
-                let verdict = verdict(current, file, new.ok(), refusal);
+                let verdict = verdict(current, file, new.as_ref().ok(), refusal);
                 // A client that has gone needs no result.
                 let _ = result.send(verdict);
             }
@@ -101,17 +101,16 @@ pub async fn requested(
 fn verdict(
     current: &Config,
     file: &Path,
-    new: Option<Config>,
+    new: Option<&Config>,
     refusal: Option<Problem>,
 ) -> ProposalVerdict {
-    let exposed = current.exposed.clone();
     ProposalVerdict {
         reload: ReloadVerdict {
             // A file that has disappeared keeps the name with which the daemon was started.
             file: file.canonicalize().unwrap_or_else(|_| file.to_owned()),
             refusal: refusal.map(|problem| problem.to_string()),
         },
-        is_in_force: new.is_some_and(|new| *current == Config { exposed, ..new }),
+        is_in_force: new == Some(current),
         // A configuration that was read from TOML serializes to it.
         settings: toml::Table::try_from(current).unwrap_or_default(),
     }

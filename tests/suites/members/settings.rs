@@ -4,8 +4,10 @@ use anyhow::ensure;
 use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Internet, PROGRAM};
+use lab::releases::PREVIOUS;
 
 use super::{expect_traffic, hosts};
+use crate::compatibility::programs::Programs;
 
 const SHOW_FILE: &str = "cd /etc/heddle; stat -c '%i %y' heddle.toml; cat heddle.toml";
 
@@ -35,6 +37,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         ("set rooting auto", 78, "did you mean"),
         ("set routing fast", 78, "\"fast\""),
         ("set vni -1", 78, "\"vni\""),
+        ("set etcd_user - etcd_password -", 2, "only one value"),
         ("set keys hunter2", 78, "too short"),
         ("set vxlan_port 4790", 78, "heddle config set --force"),
     ] {
@@ -46,6 +49,15 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         );
         assert_eq!(n2.sh(SHOW_FILE)?, before, "{words}");
     }
+    let output = n2.sh(&format!(
+        "sed -i '1i grace_seconds = 400' /etc/heddle/heddle.toml; kill -HUP {}
+        {PROGRAM} config set http 203.0.113.9:80 2>&1",
+        member.pid()?
+    ))?;
+    ensure!(
+        output.contains("\nin force") && output.contains("cannot open TCP port 80"),
+        "{output}"
+    );
     expect_traffic(&n1, &n2, "web")?;
 
     n2.member_mut()?.stop(false)?;
@@ -59,6 +71,70 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
     ensure!(member.heddle("config set node_prefix_v4 23").ok().is_err());
     member
         .heddle("config set --force node_prefix_v4 23")
+        .ok()
+        .map(drop)
+}
+
+pub fn failed_change_leaves_the_file_and_the_firewall() -> Result {
+    let [host] = hosts("")?;
+    host.sh(
+        r"mkdir -p /etc/ufw /run/fake; echo ENABLED=yes >/etc/ufw/ufw.conf; touch /etc/ufw/user.rules /run/calls
+        printf '#!/bin/sh\necho $* >>/run/calls; exit 1\n' >/run/fake/ufw; chmod +x /run/fake/ufw",
+    )?;
+    let content = || host.sh("cat /etc/heddle/heddle.toml");
+    let before = content()?;
+    let change = format!("! PATH=/run/fake:$PATH {PROGRAM} config set direct_access 10.8.0.0/24");
+    let output = host.sh(&format!(
+        "unshare --mount sh -ec 'mount -o bind,ro /etc/heddle /etc/heddle; {change}' 2>&1"
+    ))?;
+    ensure!(output.contains("writable mount"), "{output}");
+    assert_eq!(host.sh("cat /run/calls")?, "");
+
+    let output = host.sh(&format!("{change} 2>&1"))?;
+    ensure!(output.contains("--no-firewall"), "{output}");
+    assert_eq!(content()?, before);
+    Ok(())
+}
+
+pub fn stopped_node_is_protected_under_any_path() -> Result {
+    let [mut host] = hosts("")?;
+    host.stop(false)?;
+    let member = host.member()?;
+    let is_refused = |words: &str| -> Result<bool> {
+        Ok(member.heddle(words).output()?.status.code() == Some(78))
+    };
+    member
+        .heddle("config set flow_history true --run-dir /run/other")
+        .ok()?;
+    let output = member
+        .heddle("config set routing vxlan")
+        .env("HEDDLE_DIRECT_ROUTING", "auto")
+        .output()?;
+    ensure!(output.stderr.contains("overrides it"), "{output:?}");
+
+    host.sh("cd /etc/heddle; ln -s heddle.toml link.toml; cp heddle.toml copy.toml")?;
+    let change = "config set node_prefix_v4 23 --config /etc/heddle";
+    ensure!(is_refused(&format!("{change}/link.toml"))?);
+    ensure!(!is_refused(&format!("{change}/copy.toml"))?);
+    host.sh("cd /etc/heddle; mv heddle.toml moved.toml")?;
+    ensure!(is_refused(&format!("{change}/moved.toml"))?);
+    Ok(())
+}
+
+pub fn older_daemon_blocks_only_its_own_file() -> Result {
+    let [mut host] = hosts("")?;
+    host.stop(false)?;
+    Programs::of_release(PREVIOUS)?.install(host.member()?)?;
+    host.member_mut()?.start()?;
+    let member = host.member()?;
+    member.wait_ready(0)?;
+    Programs::current()?.install(member)?;
+    let before = host.sh(SHOW_FILE)?;
+    let output = member.heddle("config set routing vxlan").output()?;
+    ensure!(output.stderr.contains("restart it first"), "{output:?}");
+    assert_eq!(host.sh(SHOW_FILE)?, before);
+    member
+        .heddle("config set routing vxlan --config /run/other.toml")
         .ok()
         .map(drop)
 }

@@ -1,4 +1,5 @@
-//! `heddle config set` and `unset`. All checks come before the file is replaced.
+//! `heddle config set` and `unset`. All checks come before the file is replaced, and the firewall
+//! and the daemon follow the file.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -19,7 +20,7 @@ use toml::Table;
 use super::reload::RunningDaemon;
 use super::{advice, check_files};
 use crate::cli::systemd::UNIT_CONFIG;
-use crate::cli::{Settings, firewall};
+use crate::cli::{Settings, firewall, status};
 
 /// The limit for a value on standard input, in bytes.
 const MAX_INPUT: u64 = 64 << 10;
@@ -47,6 +48,11 @@ impl Change {
                 "each key takes one value: separate the items of a list with commas, and quote a value with spaces",
             ));
         }
+        if pairs.iter().filter(|word| *word == "-").count() > 1 {
+            return Err(Failure::usage(
+                "standard input holds only one value: write - once",
+            ));
+        }
         let mut edits = Vec::new();
         for (key, value) in pairs.iter().tuples() {
             let value = if value == "-" {
@@ -68,23 +74,24 @@ impl Change {
     }
 
     pub(in crate::cli) async fn apply(&self, settings: &Settings) -> Result {
-        let file = &settings.config;
-        let _lock = lock(file)?;
-        let old_text = ConfigText::read(file).map_err(Failure::configuration)?;
+        let _lock = lock(&settings.config)?;
+        let old_text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if !self.options.force {
             expect_host(settings, &old_text)?;
         }
         let text = self.edit(&old_text)?;
+        self.expect_no_override(settings)?;
         let new = text
-            .parse_with_placeholders(host_addresses)
+            .load_with_placeholders(settings, host_addresses)
             .map_err(Failure::configuration)?;
+        new.check_mistakes().map_err(Failure::configuration)?;
         let warnings = check_files(&new)?;
         // The change may be the repair of an invalid file.
         let old = settings.load().ok();
-        let daemon = RunningDaemon::find(settings, old.as_ref().unwrap_or(&new), &text).await?;
-        // Another file may be meant for another host.
-        let is_of_this_node =
-            daemon.is_some() || (file == Path::new(UNIT_CONFIG) && old_text.names_cluster());
+        let current = old.as_ref().unwrap_or(&new);
+        let daemon = RunningDaemon::find(settings, current, &text).await?;
+        let is_of_this_node = daemon.is_some()
+            || (old_text.names_cluster() && is_node_file(&settings.config, current));
         if is_of_this_node && !self.options.force {
             expect_harmless(daemon.as_ref(), old.as_ref(), &new)?;
         }
@@ -94,33 +101,35 @@ impl Change {
         let has_other_ports = old
             .as_ref()
             .is_none_or(|old| openings(old) != openings(&new));
-        if is_of_this_node && !self.options.no_firewall && (has_other_ports || is_unapplied_edit) {
-            firewall::open(&new).await?;
-        }
+        let changes_firewall =
+            is_of_this_node && !self.options.no_firewall && (has_other_ports || is_unapplied_edit);
         if is_edited {
             text.write_keeping_permissions()?;
         }
-        let state = match daemon {
-            Some(daemon) => match daemon.apply(&new, &text, &old_text).await? {
-                Some(in_force) => self.compare(&new, &in_force)?,
-                None => "not in force yet: restart the daemon",
-            },
-            None if text.names_cluster() => "not in force yet: no daemon runs with this file",
-            None => "not in force yet: run `heddle init` or `heddle join`",
+        let outcome = async {
+            if changes_firewall {
+                firewall::open(&new).await?;
+            }
+            self.reload(daemon, &new, &text).await
         };
+        let state = match outcome.await {
+            Err(failure) if is_edited => {
+                undo(&old_text, old.as_ref().filter(|_| changes_firewall)).await?;
+                return Err(failure);
+            }
+            outcome => outcome?,
+        };
+
         self.print_values(&new, is_edited)?;
         print(state)?;
         if is_edited {
-            for note in self
-                .keys()
-                .filter_map(|key| advice::of(key, &new, text.names_cluster()))
-                .unique()
-            {
-                print(&format!("note: {note}"))?;
-            }
+            self.print_advice(&new, &text)?;
         }
         for warning in warnings {
             print_error(&format!("warning: {warning}"));
+        }
+        if is_of_this_node {
+            self.print_daemon_warnings(&new).await;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -137,15 +146,45 @@ impl Change {
                 None => text.remove(key),
             };
             edited.map_err(Failure::configuration)?;
-            // The validation would see the variable instead of the new value.
-            let variable = format!("HEDDLE_{}", key.top_level().to_uppercase());
-            if env::var_os(&variable).is_some() {
+        }
+        Ok(text)
+    }
+
+    /// Fails if the validation would see a variable or an option instead of a new value.
+    fn expect_no_override(&self, settings: &Settings) -> Result<()> {
+        let options = Table::try_from(settings)?;
+        for key in self.keys() {
+            let mut variables = key.variables().into_iter();
+            if let Some(variable) = variables.find(|name| env::var_os(name).is_some()) {
                 return Err(Failure::configuration(format!(
                     "\"{key}\": the environment variable {variable} overrides it: unset the variable first"
                 )));
             }
+            if key.find(&options).is_some() {
+                let option = key.top_level().replace('_', "-");
+                return Err(Failure::usage(format!(
+                    "\"{key}\": the option --{option} overrides it: leave the option out"
+                )));
+            }
         }
-        Ok(text)
+        Ok(())
+    }
+
+    /// Puts the file in force if a daemon runs, and says whether the change is in force.
+    async fn reload(
+        &self,
+        daemon: Option<RunningDaemon>,
+        new: &Config,
+        text: &ConfigText,
+    ) -> Result<&'static str> {
+        match daemon {
+            Some(daemon) => match daemon.apply(new, text).await? {
+                Some(in_force) => self.compare(new, &in_force),
+                None => Ok("not in force yet: restart the daemon"),
+            },
+            None if text.names_cluster() => Ok("not in force yet: no daemon runs with this file"),
+            None => Ok("not in force yet: run `heddle init` or `heddle join`"),
+        }
     }
 
     /// Says whether the daemon's settings have the new values.
@@ -172,6 +211,51 @@ impl Change {
         }
         Ok(())
     }
+
+    /// A valid value may not work on this host, such as a port that another program holds.
+    async fn print_daemon_warnings(&self, new: &Config) {
+        let Ok(status) = status::request(new).await else {
+            return;
+        };
+        for warning in status.warnings {
+            let is_named = |key| warning.text.contains(&format!("\"{key}\""));
+            if self.keys().any(is_named) {
+                print_error(&format!("warning: {}: {}", warning.text, warning.remedy));
+            }
+        }
+    }
+
+    fn print_advice(&self, new: &Config, text: &ConfigText) -> Result<()> {
+        let notes = self
+            .keys()
+            .filter_map(|key| advice::of(key, new, text.names_cluster()));
+        for note in notes.unique() {
+            print(&format!("note: {note}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Restores the file, and the firewall's rules if their configuration is given.
+async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result<()> {
+    old_text.write_keeping_permissions()?;
+    if let Some(config) = firewall_config
+        && let Err(failure) = firewall::open(config).await
+    {
+        print_error(&format!("warning: cannot restore the firewall: {failure}"));
+    }
+    Ok(())
+}
+
+/// Whether a stopped daemon of this host will start with the file. Beside the unit's file, another
+/// one may be meant for another host.
+fn is_node_file(file: &Path, config: &Config) -> bool {
+    let unit_file = Path::new(UNIT_CONFIG);
+    if ConfigText::read(unit_file).is_ok_and(|text| text.names_cluster()) {
+        file.canonicalize().ok() == unit_file.canonicalize().ok()
+    } else {
+        StoredIdentity::load(&config.state_dir).is_some()
+    }
 }
 
 fn read_value() -> Result<String> {
@@ -186,7 +270,8 @@ fn read_value() -> Result<String> {
 
 /// Makes concurrent changes take turns. The file itself is replaced, so its directory is locked.
 fn lock(file: &Path) -> Result<File> {
-    let locked = std::path::absolute(file).and_then(|file| {
+    let target = file.canonicalize().or_else(|_| std::path::absolute(file));
+    let locked = target.and_then(|file| {
         let path = file.parent().unwrap_or(&file);
         fs::create_dir_all(path)?;
         let directory = File::open(path)?;
@@ -214,7 +299,7 @@ pub(super) fn expect_host(settings: &Settings, text: &ConfigText) -> Result<()> 
             .is_ok_and(|config| config.membership == MembershipKind::Kubernetes)
     {
         return Err(Failure::configuration(
-            "on Kubernetes, the settings come from the Helm chart or the ConfigMap: run `helm upgrade heddle CHART --reuse-values --set config.KEY=VALUE`, or use --force for a daemon outside a pod",
+            "on Kubernetes, the settings come from the Helm chart or the ConfigMap: run `helm upgrade heddle CHART --reuse-values --set config.KEY=VALUE`; for a daemon outside a pod, use `heddle config set --force`",
         ));
     }
     Ok(())

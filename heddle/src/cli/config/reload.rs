@@ -1,5 +1,6 @@
 //! Asks the running daemon about a new configuration, and puts that in force.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,11 +14,14 @@ use node_api::status::Status;
 use tokio::time::sleep;
 use toml::Table;
 
+use super::{is_daemons_file, reload_verdict};
 use crate::cli::Settings;
 use crate::cli::systemd::{has_unit, systemctl};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a socket may refuse connections between two daemons. That of a stopped one does so too.
+const RELOAD_GAP: Duration = Duration::from_secs(2);
 /// After this time, a node that is not ready again gets a warning.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -35,18 +39,21 @@ impl RunningDaemon {
         old: &Config,
         text: &ConfigText,
     ) -> Result<Option<Self>> {
-        let verdict = match ask(&old.run_dir, text).await {
-            Ok(verdict) => verdict,
-            Err(client::Error::Connect { .. }) => return Ok(None),
-            Err(error) => {
-                return Err(Failure::unavailable(format!(
-                    "nothing was changed: {error}"
-                )));
+        let unchanged = |error| Failure::unavailable(format!("nothing was changed: {error}"));
+        let verdict = match ask_across_reload(&old.run_dir, text).await {
+            Ok(Some(verdict)) if is_daemons_file(&settings.config, &verdict.reload) => verdict,
+            Ok(Some(_)) | Err(client::Error::Connect { .. }) => return Ok(None),
+            Ok(None) => {
+                let verdict = reload_verdict(old, &settings.config).await;
+                return match verdict.map_err(unchanged)? {
+                    Some(_) => Err(Failure::unavailable(
+                        "nothing was changed: the running daemon is older than this command: restart it first, as with `systemctl restart heddle`",
+                    )),
+                    None => Ok(None),
+                };
             }
+            Err(error) => return Err(unchanged(error)),
         };
-        if settings.config.canonicalize().ok().as_ref() != Some(&verdict.reload.file) {
-            return Ok(None);
-        }
         Ok(Some(Self {
             run_dir: old.run_dir.clone(),
             has_unit: has_unit(settings),
@@ -66,14 +73,9 @@ impl RunningDaemon {
         }
     }
 
-    /// Makes the daemon use the file, which has `text`. Returns the daemon's settings; `None` if the
-    /// operator has to restart it. If the daemon does not come back, the file gets `old_text` again.
-    pub async fn apply(
-        self,
-        new: &Config,
-        text: &ConfigText,
-        old_text: &ConfigText,
-    ) -> Result<Option<Table>> {
+    /// Makes the daemon use the file, which has `text`. Returns the daemon's settings; `None` if
+    /// the operator has to restart it.
+    pub async fn apply(self, new: &Config, text: &ConfigText) -> Result<Option<Table>> {
         if self.verdict.is_in_force {
             return Ok(Some(self.verdict.settings));
         }
@@ -93,28 +95,49 @@ impl RunningDaemon {
             }
             _ => return Ok(None),
         };
-        if let Some(settings) = await_start(run_dir, text, was_ready).await {
-            return Ok(Some(settings));
+        match await_start(run_dir, text, was_ready).await {
+            Some(settings) => Ok(Some(settings)),
+            None => Err(Failure::unavailable(
+                "the daemon does not run with the change, so the file is as before: see its log (`journalctl -u heddle`) and `heddle status`",
+            )),
         }
-        old_text.write_keeping_permissions()?;
-        Err(Failure::unavailable(
-            "the daemon does not run with the change, so the file is as before: see `journalctl -u heddle` and `heddle status`",
-        ))
     }
 }
 
+/// As [`ask`], but waits for a daemon that is reloading, as it is when `systemctl reload` returns.
+async fn ask_across_reload(
+    run_dir: &Path,
+    text: &ConfigText,
+) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+    let start = Instant::now();
+    let mut patience = RELOAD_GAP;
+    loop {
+        let answer = ask(run_dir, text).await;
+        match &answer {
+            Err(client::Error::Request(_) | client::Error::Rejected(_)) => patience = READY_TIMEOUT,
+            Err(client::Error::Connect { source, .. })
+                if source.kind() == ErrorKind::ConnectionRefused => {}
+            _ => return answer,
+        }
+        if start.elapsed() > patience {
+            return answer;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `None` if the daemon is of a release before 0.5.0, which lacks the route.
 async fn ask(
     run_dir: &Path,
     text: &ConfigText,
-) -> std::result::Result<ProposalVerdict, client::Error> {
-    let cause = match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
-        (StatusCode::OK, body) => return Ok(serde_json::from_slice(&body)?),
-        (StatusCode::NOT_FOUND, _) => {
-            "the running daemon is older than this command: restart it first".to_owned()
-        }
-        (status, _) => format!("the daemon responded {status}: try again"),
-    };
-    Err(client::Error::Rejected(cause))
+) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+    match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
+        (StatusCode::OK, body) => Ok(Some(serde_json::from_slice(&body)?)),
+        (StatusCode::NOT_FOUND, _) => Ok(None),
+        (status, _) => Err(client::Error::Rejected(format!(
+            "the daemon responded {status}: try again"
+        ))),
+    }
 }
 
 async fn status(run_dir: &Path) -> Option<Status> {
@@ -126,7 +149,8 @@ async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Opti
     let start = Instant::now();
     while start.elapsed() < START_TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let (Ok(verdict), Some(status)) = (ask(run_dir, text).await, status(run_dir).await) else {
+        let (Ok(Some(verdict)), Some(status)) = (ask(run_dir, text).await, status(run_dir).await)
+        else {
             continue;
         };
         let is_unready = was_ready && !status.ready;

@@ -1,16 +1,16 @@
 //! The name of a setting on the command line, and the conversion of a typed value to its type.
 
-use std::fmt;
 use std::path::Path;
+use std::{fmt, iter};
 
 use figment::Figment;
 use figment::error::Kind;
 use figment::providers::Serialized;
 use toml::{Table, Value};
 
-use super::Config;
 use super::former_names::ALIASES;
 use super::messages::{shorten, value_error};
+use super::{Config, REDACTED};
 use crate::Problem;
 
 /// More than any setting has. Further dots are part of the last name.
@@ -56,6 +56,13 @@ impl SettingKey {
         })
     }
 
+    /// The environment variables that override this setting.
+    pub fn variables(&self) -> Vec<String> {
+        let keys = iter::once(self.clone()).chain(self.former());
+        keys.map(|key| format!("HEDDLE_{}", key.top_level().to_uppercase()))
+            .collect()
+    }
+
     /// Fails unless the configuration `file` can have this key.
     pub fn expect_known(&self, file: &Path) -> Result<(), Problem> {
         let problem = match self.type_error(&Value::Boolean(true)) {
@@ -75,13 +82,19 @@ impl SettingKey {
     /// Reads `text` as a TOML value, a string without quotes, or a comma-separated list, whichever
     /// has this setting's type. If none has, the validation reports the likeliest one.
     pub(super) fn parse_value(&self, text: &str) -> Result<Value, Problem> {
+        let refuse = |cause: &str, remedy: &str| {
+            Err(Problem::new(format!("\"{self}\""), cause).with_remedy(remedy))
+        };
+        if text.contains(REDACTED) {
+            let cause = format!("{REDACTED} is what `heddle config get` prints for a secret");
+            return refuse(&cause, "replace it by the secret");
+        }
         let literal: Option<Value> = text.trim().parse().ok();
         if literal.is_none() && text.contains(char::is_control) {
-            return Err(Problem::new(
-                format!("\"{self}\""),
+            return refuse(
                 "the value contains a line break or another control character",
-            )
-            .with_remedy("pass one value on one line"));
+                "pass one value on one line",
+            );
         }
         let unquoted = literal.as_ref().and_then(Value::as_str).unwrap_or(text);
         let is_list = self.type_error(&Value::Array(Vec::new())).is_none();
@@ -91,6 +104,13 @@ impl SettingKey {
             Value::from(unquoted)
         };
         let Some(literal) = literal else {
+            // The validation would quote the broken table, which may contain a password.
+            if text.contains('{') && self.type_error(&plain).is_some() {
+                return refuse(
+                    "the value is not TOML",
+                    r#"quote its text, and all of it for the shell, as in '[{name="text",number=1}]'"#,
+                );
+            }
             return Ok(plain);
         };
         if self.type_error(&literal).is_some() && self.type_error(&plain).is_none() {

@@ -10,11 +10,12 @@
 mod edit;
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use cni::files::{self, Durability};
+use serde::Serialize;
 use toml::Table;
 
 use super::messages::{shorten, syntax_error, unreadable};
@@ -197,15 +198,20 @@ impl ConfigText {
         Ok(config)
     }
 
-    /// As [`Self::parse`], with placeholders for what `heddle init` or `heddle join` has yet to add.
-    pub fn parse_with_placeholders(&self, addresses: HostAddresses) -> Result<Config, Problem> {
+    /// The configuration that a command with these `flags` would load, with placeholders for what
+    /// `heddle init` or `heddle join` has yet to add.
+    pub fn load_with_placeholders(
+        &self,
+        flags: impl Serialize,
+        addresses: HostAddresses,
+    ) -> Result<Config, Problem> {
         let mut complete = self.clone();
         if !self.names_cluster() {
             let mut missing = Self::example(&self.path)?.table;
             missing.retain(|key, _| !self.has_own(key));
             complete.set(&missing)?;
         }
-        complete.parse(addresses)
+        Config::load_text(&complete.text, &self.path, flags, addresses)
     }
 
     /// The content of the file, with its secrets.
@@ -245,7 +251,20 @@ impl ConfigText {
             .unwrap_or_else(|_| self.path.clone());
         fs::create_dir_all(path.parent().unwrap_or(&path))
             .and_then(|()| files::replace_with(&path, 0o600, Durability::Fsync, write))
-            .map_err(|error| Problem::new(path.display(), format!("cannot write it: {error}")))
+            .map_err(|error| unwritable(&path, &error))
+    }
+}
+
+fn unwritable(file: &Path, error: &io::Error) -> Problem {
+    let problem = Problem::new(file.display(), format!("cannot write it: {error}"));
+    match error.kind() {
+        // A file that is a mount point cannot be replaced.
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy => problem
+            .with_remedy("make its directory a writable mount, or change the file at its source"),
+        ErrorKind::PermissionDenied => {
+            problem.with_remedy("run this command as root; if you did, see `lsattr` for the file")
+        }
+        _ => problem,
     }
 }
 

@@ -59,6 +59,10 @@ pub fn missing_ranges_are_discovered_and_grow() -> Result {
     );
     expect_no_masquerading(&pods[0], &pods[2])?;
     assert_eq!(cluster.members[0].log().matches("reloading").count(), 2);
+    let output = cluster.members[0]
+        .heddle("config set --force flow_history true")
+        .ok()?;
+    ensure!(output.contains("\nin force"), "{output}");
     Ok(())
 }
 

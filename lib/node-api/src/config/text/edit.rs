@@ -10,7 +10,8 @@ use crate::Problem;
 use crate::config::SettingKey;
 
 impl ConfigText {
-    /// Sets a key to a value from the command line. [`Self::parse`] validates the result.
+    /// Sets a key to a value from the command line. [`Self::load_with_placeholders`] validates the
+    /// result.
     ///
     /// # Errors
     /// If the key is unknown, or the value has several lines.

@@ -116,6 +116,8 @@ fn mistakes_are_named_and_change_nothing() {
         ("", "1", "unknown key"),
         ("multicast", "true\nvni = 2", "line break"),
         ("etcd_user", "\"a\"\nvni = 2", "line break"),
+        ("bgp.peers", "[{password='(redacted)'}]", "the secret"),
+        ("bgp.peers", "[{password=hunter2,asn=1}]", "is not TOML"),
     ] {
         let mut text = file("");
         let problem = text.assign(&SettingKey::new(key), typed).unwrap_err();
