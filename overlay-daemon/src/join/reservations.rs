@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::store::Applicant;
 
-/// Another host with this hostname only gets a suffix, so the name can be held until a daemon is
-/// started by hand.
-const HOSTNAME_HOLD: Duration = Duration::from_secs(3600);
+/// Enough for a slow host to start its daemon. Not longer, because a host that has failed to join
+/// and returns at another address counts as a namesake, and gets a suffix.
+const HOSTNAME_HOLD: Duration = Duration::from_secs(300);
 /// Another host for which the operator has chosen the name is refused. It may be the replacement of
 /// a host that failed to join.
 const CHOSEN_HOLD: Duration = Duration::from_secs(15);
@@ -77,5 +77,8 @@ mod tests {
             names.prune(|_| is_member);
             assert_eq!(names.is_taken(&host(2), true), is_taken);
         }
+        names.reserve(host(1));
+        tokio::time::advance(Duration::from_secs(600)).await;
+        assert!(!names.is_taken(&host(2), true));
     }
 }

@@ -107,7 +107,11 @@ pub fn join_repairs_an_unfinished_attempt_without_lowering_encryption() -> Resul
         )
     };
     edit(&second, "off", "preferred")?;
-    second.heddle(&second.join_command(&first)?).ok()?;
+    let output = second.heddle(&second.join_command(&first)?).output()?;
+    ensure!(
+        output.status.success() && output.stderr.contains("config set --force encryption"),
+        "{output:?}"
+    );
     edit(&second, "preferred", "off")?;
     second.start()?;
     second.wait_ready(1).map(drop)

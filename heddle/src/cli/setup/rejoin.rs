@@ -19,6 +19,7 @@ use super::readiness::Role;
 use super::service::{self, Start};
 use crate::cli::Settings;
 
+const ENCRYPTION: &str = "encryption";
 /// What a member does not take from the issuer. Other electors would count as a change by hand.
 const OWN_SETTINGS: [&str; 4] = ["electors", "network", "names_port", DIRECT_ACCESS];
 
@@ -94,13 +95,13 @@ fn missed_peers(status: &Status) -> usize {
 
 /// Leaves only a higher `encryption` in the issuer's settings, and says how to adopt the others.
 fn decline_differences(values: &mut Table) {
-    for (key, value) in values.iter().filter(|(key, _)| *key != "encryption") {
+    for (key, value) in values.iter().filter(|(key, _)| *key != ENCRYPTION) {
         let value = value.to_string().replace('\'', r"'\''");
         print_error(&format!(
-            "warning: the token's issuer has another {key}, but this host works and keeps its own; to change it, run `heddle config set --force {key} '{value}'`"
+            "warning: the token's issuer has another {key}, but this host reaches most nodes and keeps its own: correct the issuer, or if that is right, run `heddle config set --force {key} '{value}'`"
         ));
     }
-    values.retain(|key, _| key == "encryption");
+    values.retain(|key, _| key == ENCRYPTION);
 }
 
 struct Repair<'a> {
@@ -194,13 +195,16 @@ impl Repair<'_> {
 
 /// Removes a value of `encryption` that is lower than the host's. The issuer may be outdated.
 pub fn keep_encryption(own: &Config, admission: &mut Admission) {
-    admission.settings.retain(|key, value| {
-        key != "encryption"
-            || value
-                .clone()
-                .try_into()
-                .is_ok_and(|offered: Encryption| offered >= own.encryption)
-    });
+    let Some(offered) = admission.settings.get(ENCRYPTION).cloned() else {
+        return;
+    };
+    let is_sufficient = |level: Encryption| level >= own.encryption;
+    if !offered.clone().try_into().is_ok_and(is_sufficient) {
+        admission.settings.remove(ENCRYPTION);
+        print_error(&format!(
+            "warning: the token's issuer has encryption = {offered}, but this host keeps its stronger value: correct the issuer, or if that is right, run `heddle config set --force encryption {offered}`"
+        ));
+    }
 }
 
 /// Whether the token is for a cluster with a gossip key that this node has, in its file or in
