@@ -44,6 +44,8 @@ pub enum Need {
     /// The backend `nftables` of the reference plugin `portmap`, which older releases lack.
     ReferenceNftables,
     MemoryCgroup,
+    /// Mounting an image with ext4, and the program `mkfs.ext4`.
+    Ext4Image,
     /// A kind of link, as `ip link add type` names it, or `tap`.
     Link(&'static str),
     VlanFiltering,
@@ -115,6 +117,11 @@ impl Need {
                 Ok(dir) => Some(format!("{} does not exist", dir.join(name).display())),
                 Err(error) => Some(error.to_string()),
             },
+            Need::Ext4Image => Need::Program("mkfs.ext4").check().or_else(|| {
+                let has_device = fs::exists("/dev/loop0").unwrap_or_default();
+                let types = fs::read_to_string("/proc/filesystems").unwrap_or_default();
+                (!has_device || !types.contains("ext4")).then(|| "no loop device or no ext4".into())
+            }),
             Need::Flannel => find::flannel().err().map(|error| error.to_string()),
             Need::Program(name) => match find::program(name) {
                 Some(_) => None,

@@ -47,6 +47,8 @@ pub fn cases() -> Vec<Case> {
         other_rules::only_the_end_of_a_pod_removes_its_former_host_port: [Need::Program("iptables-nft")],
         other_rules::container_with_two_name_servers_is_reported,
         sick_machine::hung_daemon_and_unwritable_disks_are_reported,
+        sick_machine::read_only_sandbox_is_no_fault,
+        sick_machine::failed_ext4_is_reported: [Need::Ext4Image],
         gc_removes_remains_of_deleted_pods,
         gc_keeps_running_pods,
         source_validation_is_shown,

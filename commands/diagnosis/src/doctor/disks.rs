@@ -1,9 +1,14 @@
 //! File systems that are full, or that the kernel has made read-only after an error.
 
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use nix::sys::statvfs::{FsFlags, statvfs};
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::sys::statvfs::statvfs;
 use node_api::Severity;
+use node_api::config::Config;
 use node_host::leases;
 
 use super::context::Context;
@@ -18,11 +23,11 @@ enum Fault {
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
     let mut problems = Vec::new();
-    if let Some(fault) = Fault::of(&config.run_dir) {
+    if let Some(fault) = Fault::of(&config.run_dir, config) {
         problems.push(fault.problem(&config.run_dir, "new pods may fail to start"));
     }
     if context.expects_daemon()
-        && let Some(fault) = Fault::of(&config.state_dir)
+        && let Some(fault) = Fault::of(&config.state_dir, config)
     {
         // A daemon works on with the state that it has.
         let problem = fault.problem(&config.state_dir, "the daemon cannot save changes");
@@ -38,7 +43,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 pub fn of_leases(context: &Context) -> Option<NodeProblem> {
     let leases = leases::directory(&context.config.network);
     let directory = leases.parent()?;
-    let fault = Fault::of(directory)?;
+    let fault = Fault::of(directory, context.config)?;
     // The daemon's pod mounts the leases read-only.
     if fault == Fault::ReadOnly && context.config.is_in_pod() {
         return None;
@@ -46,13 +51,31 @@ pub fn of_leases(context: &Context) -> Option<NodeProblem> {
     Some(fault.problem(directory, "new pods get no address"))
 }
 
+/// Tries to create a file without a name. The flags of statvfs(3) are not enough: after an error,
+/// a current ext4 refuses writes, but remains mounted read-write.
+fn is_read_only(directory: &Path) -> bool {
+    let created = OpenOptions::new()
+        .write(true)
+        .custom_flags(OFlag::O_TMPFILE.bits())
+        .open(existing_ancestor(directory));
+    let code = created.err().and_then(|error| error.raw_os_error());
+    matches!(code.map(Errno::from_raw), Some(Errno::EROFS | Errno::EIO))
+}
+
+fn existing_ancestor(directory: &Path) -> &Path {
+    let mut ancestors = directory.ancestors();
+    ancestors.find(|path| path.exists()).unwrap_or(directory)
+}
+
 impl Fault {
     /// The fault of the file system that has this directory, or will have it.
-    fn of(directory: &Path) -> Option<Self> {
-        let state = directory.ancestors().find_map(|path| statvfs(path).ok())?;
-        if state.flags().contains(FsFlags::ST_RDONLY) {
+    fn of(directory: &Path, config: &Config) -> Option<Self> {
+        // No disk error affects /run. If it is read-only too, this command runs in a sandbox, such
+        // as a monitoring unit with ProtectSystem=strict.
+        if is_read_only(directory) && !is_read_only(&config.run_dir) {
             return Some(Self::ReadOnly);
         }
+        let state = statvfs(existing_ancestor(directory)).ok()?;
         // A file system without a limit reports a total of 0, as btrfs does for inodes.
         let has_no_block = state.blocks() > 0 && state.blocks_free() == 0;
         let has_no_inode = state.files() > 0 && state.files_free() == 0;
