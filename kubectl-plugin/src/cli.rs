@@ -21,6 +21,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use cli_common::options::split_port;
 use cli_common::output::{
     Failure, Result, block_on, is_reader_gone, print, print_error, terminal_columns, wrapped,
 };
@@ -298,6 +299,7 @@ impl Session<'_> {
         // clap requires both operands.
         let from = self.call.text("from").unwrap_or_default();
         let to = self.call.text("to").unwrap_or_default();
+        let (to, port) = split_port(&to, self.call.port())?;
         // The word "node" stands for the node itself as the source, whose address the trace finds
         // there.
         let source = if from == "node" {
@@ -317,7 +319,11 @@ impl Session<'_> {
                 "{from} and {to} have no address of the same family"
             ))
         })?;
-        let arguments = [self.call.arguments(&[]), operands.into()].concat();
+        let mut arguments = self.call.arguments(&["port"]);
+        if let Some(port) = port {
+            arguments.push(format!("--port={port}"));
+        }
+        arguments.extend(operands);
         let daemon = self.daemons.on(node).await.map_err(failure)?;
         let runner = self.privileged_runner().await?;
         runner.stream(&daemon, &arguments, None).await

@@ -1,7 +1,7 @@
 //! The options of the commands that the kubectl plugin runs on nodes.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use base::Protocol;
@@ -10,7 +10,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use flows::Subject;
 use jiff::SignedDuration;
 
-use crate::output::Format;
+use crate::output::{Failure, Format};
 use crate::period::{Period, parse_duration};
 
 #[derive(Debug, Args)]
@@ -72,6 +72,30 @@ pub struct Trace {
     pub live: bool,
     #[command(flatten)]
     pub format: Format,
+}
+
+/// The destination of a trace and its port, from `web:80` or `[fd00::2]:80`, or else from the value
+/// of `--port`. An IPv6 address and the path of a namespace stay whole.
+///
+/// # Errors
+/// If both name a port, and these differ.
+pub fn split_port(to: &str, option: Option<u16>) -> Result<(String, Option<u16>), Failure> {
+    let (host, port) = if let Ok(address) = to.parse::<SocketAddr>() {
+        (address.ip().to_string(), address.port())
+    } else if let Some((name, port)) = to.split_once(':')
+        && let Ok(port) = port.parse()
+        && !Path::new(to).is_absolute()
+    {
+        (name.to_owned(), port)
+    } else {
+        return Ok((to.to_owned(), option));
+    };
+    if option.is_some_and(|other| other != port) {
+        return Err(Failure::usage(format!(
+            "{to:?} and --port name different ports: use one of them"
+        )));
+    }
+    Ok((host, Some(port)))
 }
 
 #[derive(Debug, Args)]

@@ -19,7 +19,7 @@ const SYNONYMS: [(&str, &str); 6] = [
 ];
 
 /// The commands that print a list, and have no subcommand for that.
-const LISTINGS: [&str; 10] = [
+const LISTINGS: [&str; 11] = [
     "bgp",
     "containers",
     "electors",
@@ -30,6 +30,7 @@ const LISTINGS: [&str; 10] = [
     "peers",
     "pods",
     "policy",
+    "ps",
 ];
 /// Many programs need one of these words to print a list.
 pub const LIST_VERBS: [&str; 2] = ["ls", "list"];
@@ -40,11 +41,10 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, Error> {
         Err(error) => error,
     };
     let is_any = |words: &[&str], argument: &OsString| words.iter().any(|word| argument == word);
-    let listing = arguments
-        .windows(2)
-        .position(|pair| is_any(&LISTINGS, &pair[0]) && is_any(&LIST_VERBS, &pair[1]));
-    if let Some(index) = listing {
-        arguments.remove(index + 1);
+    if let Some(verb) = arguments.iter().position(|word| is_any(&LIST_VERBS, word))
+        && arguments[..verb].iter().any(|word| is_any(&LISTINGS, word))
+    {
+        arguments.remove(verb);
         return Cli::try_parse_from(arguments);
     }
     // The synonyms do not apply below a command, as in `heddle token remove`.
@@ -116,6 +116,7 @@ mod tests {
             }
         }
         assert!(parse_line("token ls").is_ok() && parse_line("config show").is_ok());
+        assert!(parse_line("nodes --json ls").is_ok());
         assert!(parse_line("leave ls").is_err());
     }
 

@@ -1,10 +1,7 @@
 //! `heddle trace`: the hops as lines of text.
 
-use std::net::SocketAddr;
-use std::path::Path;
-
 use cli_common::options;
-use cli_common::output::{Failure, Result, exit_code, print_error, wrapped_line};
+use cli_common::output::{Result, exit_code, print_error, wrapped_line};
 use diagnosis::trace::{self, Counters, Hop, Packet, Trace};
 use diagnosis::{client, services};
 use node_api::config::Config;
@@ -12,15 +9,9 @@ use node_api::config::Config;
 /// Follows a packet through the kernel's state, applies the rules of networks and policies, and
 /// prints the hops.
 pub async fn run(config: &Config, options: options::Trace) -> Result {
-    let (to, port) = split_port(&options.to);
-    if port.is_some() && options.port.is_some() && port != options.port {
-        return Err(Failure::usage(format!(
-            "{:?} and --port name different ports: use one of them",
-            options.to
-        )));
-    }
+    let (to, port) = options::split_port(&options.to, options.port)?;
     let packet = Packet {
-        port: port.or(options.port),
+        port,
         protocol: options.proto,
     };
     // The trace also works without the daemon. Its absence is reported with the result.
@@ -42,20 +33,6 @@ pub async fn run(config: &Config, options: options::Trace) -> Result {
     }
     options.format.print(&trace, text)?;
     Ok(exit_code(trace.arrives))
-}
-
-/// Splits `web:80` or `[fd00::2]:80`. An IPv6 address and the path of a namespace stay whole.
-fn split_port(text: &str) -> (String, Option<u16>) {
-    if let Ok(address) = text.parse::<SocketAddr>() {
-        return (address.ip().to_string(), Some(address.port()));
-    }
-    if let Some((name, port)) = text.split_once(':')
-        && let Ok(port) = port.parse()
-        && !Path::new(text).is_absolute()
-    {
-        return (name.to_owned(), Some(port));
-    }
-    (text.to_owned(), None)
 }
 
 /// The hops, the endpoints of a Service, the result of `--live`, and whether the packet arrives.

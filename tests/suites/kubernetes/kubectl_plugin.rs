@@ -116,7 +116,7 @@ pub fn further_commands_and_forms_work() -> Result {
             operator.wait_for_refusal(&pods[0], &pods[2], 80)?;
             wait::until(TIMEOUT, "the policy in the trace", || {
                 contains(
-                    &operator.expect("trace ds/web svc/forms", 1)?,
+                    &operator.expect("trace ds/web svc/forms:80", 1)?,
                     "refused by ingress default/closed",
                 )
             })?;
