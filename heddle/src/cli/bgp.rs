@@ -26,7 +26,8 @@ fn is_healthy(session: &BgpSession) -> bool {
 /// A row for each session, then the state of BFD and the problems.
 pub fn text(sessions: &[BgpSession], columns: usize) -> String {
     if sessions.is_empty() {
-        return "no BGP peers are configured: see [bgp] in heddle.toml".into();
+        return "no BGP peers are configured: see the settings \"bgp.asn\" and \"bgp.peers\""
+            .into();
     }
     let header = ["PEER", "AS", "STATE", "SINCE", "RECEIVED", "ANNOUNCED"].map(str::to_owned);
     let rows = sessions.iter().map(|session| {

@@ -10,7 +10,7 @@ pub fn clone_of(name: &str, original: impl Display) -> Problem {
         "this host is a clone of the node at {original}, which has the same name and still runs"
     );
     Problem::new(name, cause).with_remedy(
-        "give this host its own \"node_name\" (or host name, if the key is not set) and run `systemctl restart heddle`; if it replaces that node, stop that one instead, then restart",
+        "give this host its own \"node_name\" with `heddle config set --force node_name NAME`; if it replaces that node, stop that one instead, then restart",
     )
 }
 

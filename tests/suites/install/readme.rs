@@ -11,14 +11,10 @@ use crate::install::daemon::{installed_files, machine_with_empty_prefix};
 use crate::install::machine::*;
 
 /// Programs that the commands use and the machine does not have. systemd is replaced by the unit's
-/// command in the background, and the operator by one who sets this node as the only elector.
-const SUBSTITUTES: [(&str, &str); 4] = [
+/// command in the background.
+const SUBSTITUTES: [(&str, &str); 3] = [
     ("ping", "exec busybox ping \"$@\""),
     ("sudo", "exec \"$@\""),
-    (
-        "editor",
-        "sed -i 's/^electors = .*/electors = [\"192.0.1.11\"]/' \"$1\"",
-    ),
     (
         "systemctl",
         "unit=/etc/systemd/system/heddle.service\n\
@@ -171,11 +167,10 @@ pub fn nodes_section_starts_a_daemon() -> Result {
     fabric.join(&node, 1, 11)?;
     let before = installed_files(&node)?;
     let processes = Processes::new(&node)?;
-    let output = run_commands(
-        &node,
-        &processes,
-        &commands("docs/operate/hosts.md", "Configure nodes by hand")?,
-    )?;
+    let script = commands("docs/operate/hosts.md", "Configure nodes by hand")?
+        .replace("192.0.2.11,192.0.2.12,192.0.2.13", "192.0.1.11")
+        .replace("SECRET", "the-key-of-this-cluster");
+    let output = run_commands(&node, &processes, &script)?;
     ensure!(output.contains("state: ready"), "{output}");
     let output = run(&node, "--uninstall")?;
     ensure!(
