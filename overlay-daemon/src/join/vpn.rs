@@ -1,5 +1,7 @@
 //! Tells a cluster that runs over a VPN from a VPN that only happens to be on while a host joins.
 
+use std::net::IpAddr;
+
 use netlink::Handle;
 
 use super::messages::Admission;
@@ -29,14 +31,41 @@ pub fn vpn_to_issuer(token: &Token, admission: &Admission) -> netlink::Result<Op
     let Some(vpn) = Vpn::all(&mut Handle::new()?)?.into_iter().find(has_source) else {
         return Ok(None);
     };
-    // The range is weaker evidence: some routers give their VPN's clients addresses of the LAN.
-    let is_in_range = vpn
-        .ranges()
-        .iter()
-        .any(|range| range.contains(connection.dialed));
-    let is_member = admission.is_in_vpn.unwrap_or(is_in_range);
+    let is_member = admission
+        .is_in_vpn
+        .unwrap_or_else(|| is_single_member(&vpn, connection.dialed));
     Ok(Some(VpnToIssuer {
         name: vpn.name,
         is_only_way: is_member && token.public.is_none(),
     }))
+}
+
+/// The guess for an issuer that does not tell: whether it is in the range of a VPN that gives out
+/// single addresses. A shared subnet proves nothing, because some routers give their VPN's clients
+/// addresses of the LAN, and the daemon finds such a VPN without the setting.
+fn is_single_member(vpn: &Vpn, issuer: IpAddr) -> bool {
+    let is_in_subnet = vpn.addresses.iter().any(|own| own.contains(issuer));
+    !is_in_subnet && vpn.ranges().iter().any(|range| range.contains(issuer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_issuer_counts_as_a_member_only_beside_a_single_address() {
+        for (own, issuer, expected) in [
+            ("100.90.1.2/32", "100.70.0.1", true),
+            ("10.8.0.2/32", "10.8.0.1", true),
+            ("10.8.0.2/32", "192.168.1.10", false),
+            ("192.168.178.201/24", "192.168.178.10", false),
+        ] {
+            let vpn = Vpn {
+                name: "wg0".to_owned(),
+                addresses: vec![own.parse().unwrap()],
+            };
+            let is_member = is_single_member(&vpn, issuer.parse().unwrap());
+            assert_eq!(is_member, expected, "{own}");
+        }
+    }
 }

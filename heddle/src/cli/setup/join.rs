@@ -75,7 +75,6 @@ pub async fn join_as_new(
     // An admission spends a use of the token, so what every cluster needs is checked before it.
     let minimal = Config {
         masquerade: false,
-        network_policy: false,
         ..Config::default()
     };
     expect_usable_kernel(&minimal).map_err(unsuitable)?;
