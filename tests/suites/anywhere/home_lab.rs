@@ -1,4 +1,4 @@
-//! A host without systemd, whose Docker runs containers in a user namespace.
+//! Hosts without systemd.
 
 use anyhow::{Context, ensure};
 use lab::docker::{Docker, IMAGE, Release};
@@ -6,6 +6,7 @@ use lab::inspect::sh;
 use lab::overlay::{Internet, PROGRAM};
 use lab::{Result, wait};
 
+/// Docker runs its containers in a user namespace.
 pub fn driver_and_dns_option_are_named() -> Result {
     let internet = Internet::new()?;
     let mut host = internet.server("nas", 11)?;
@@ -46,6 +47,21 @@ pub fn driver_and_dns_option_are_named() -> Result {
             .context(findings)
             .map(drop)
     })
+}
+
+pub fn early_barrier_is_named() -> Result {
+    let internet = Internet::new()?;
+    let host = internet.server("nas", 11)?;
+    let init = "init --no-install --node-name nas";
+    let barrier = "`heddle block-unencrypted`";
+    ensure!(!host.heddle(init).ok()?.contains(barrier));
+    sh(
+        host.node.space(),
+        r#"sed -i '/^encryption/d; 1i encryption = "required"' /etc/heddle/heddle.toml"#,
+    )?;
+    let output = host.heddle(init).ok()?;
+    ensure!(output.contains(barrier), "{output}");
+    Ok(())
 }
 
 fn doctor(docker: &Docker) -> Result<String> {

@@ -8,7 +8,7 @@ use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::doctor::dns_option_advice;
 use ipnetwork::IpNetwork;
 use nix::sys::signal::{Signal, kill};
-use node_api::config::{Config, ConfigText, PublicAddress};
+use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
 use node_api::status::Status;
 use overlay_daemon::commands::{Arrival, begin_installation};
 use tokio::time::sleep;
@@ -95,6 +95,12 @@ impl Start {
                 config_option(settings)
             ))?;
             print_driver(settings)?;
+            if config.encryption == Encryption::Required {
+                print(&format!(
+                    "at boot, `heddle block-unencrypted{}` must run once before the network comes up",
+                    config_option(settings)
+                ))?;
+            }
             return Ok(None);
         }
         let status = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await;
