@@ -30,13 +30,25 @@ iptables -A ts-input ! -i tailscale0 -s 100.115.92.0/23 -j RETURN
 iptables -A ts-input ! -i tailscale0 -s 100.64.0.0/10 -j DROP
 iptables -I INPUT -j ts-input
 iptables -N ts-forward
-iptables -A ts-forward -i tailscale0 -j MARK --set-mark 0x40000/0xff0000
-iptables -A ts-forward -m mark --mark 0x40000/0xff0000 -j ACCEPT
 iptables -A ts-forward -o tailscale0 -s 100.64.0.0/10 -j DROP
-iptables -A ts-forward -o tailscale0 -j ACCEPT
-iptables -I FORWARD -j ts-forward
-iptables -t nat -A POSTROUTING -m mark --mark 0x40000/0xff0000 -j MASQUERADE";
-const WG_QUICK: &str = "ip link set wg0 mtu 1420 up; ip address add 100.64.0.$own/24 dev wg0";
+ip6tables -N ts-forward
+for tables in iptables ip6tables; do
+    $tables -I ts-forward 1 -i tailscale0 -j MARK --set-mark 0x40000/0xff0000
+    $tables -I ts-forward 2 -m mark --mark 0x40000/0xff0000 -j ACCEPT
+    $tables -A ts-forward -o tailscale0 -j ACCEPT
+    $tables -I FORWARD -j ts-forward
+    $tables -t nat -I POSTROUTING -m mark --mark 0x40000/0xff0000 -j MASQUERADE
+    $tables -t mangle -I OUTPUT -m conntrack --ctstate NEW -m mark ! --mark 0/0xff0000 \
+        -j CONNMARK --save-mark --mask 0xff0000
+    $tables -t mangle -I PREROUTING -m conntrack --ctstate ESTABLISHED,RELATED \
+        -m connmark ! --mark 0/0xff0000 -j CONNMARK --restore-mark --mask 0xff0000
+done
+sysctl -qw net.ipv4.conf.all.src_valid_mark=1";
+const WG_QUICK: &str = "ip link set wg0 mtu 1420 up; ip address add 10.8.0.$own/24 dev wg0";
+const SINGLE_ADDRESS: &str = "
+ip link set wg0 mtu 1420 up
+ip address add 10.8.0.$own/32 dev wg0
+ip route add 10.8.0.0/24 dev wg0";
 
 /// The program whose setup a host gets.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +57,8 @@ pub enum Client {
     Tailscale,
     /// `wg0`, with a subnet.
     WgQuick,
+    /// `wg0`, with a single address and a route.
+    SingleAddress,
 }
 
 #[derive(Debug)]
@@ -63,12 +77,13 @@ impl Vpn {
         Ok(Vpn { hub, client })
     }
 
-    /// Gives a host the address 100.64.0.`number`, from 1 to 3. Dropping the result deletes its
-    /// device.
+    /// Gives a host the address 10.8.0.`number`, or with Tailscale 100.64.0.`number`, from 1 to 3.
+    /// Dropping the result deletes its device.
     pub fn connect(&self, host: &Space, number: u8) -> Result<Daemon> {
         let (device, setup) = match self.client {
             Client::Tailscale => ("tailscale0", TAILSCALE),
             Client::WgQuick => ("wg0", WG_QUICK),
+            Client::SingleAddress => ("wg0", SINGLE_ADDRESS),
         };
         let hub_end = format!("TUN,tun-name=host{number},iff-no-pi,up");
         let host_end = format!("TUN,tun-name={device},iff-no-pi");
@@ -77,7 +92,7 @@ impl Vpn {
         wait::until(wait::TIMEOUT, "the tun device", || {
             sh(&self.hub, &format!("ip link set {device} netns {netns}"))
         })?;
-        for prefix in ["100.64.0.", "fd7a:115c:a1e0::"] {
+        for prefix in ["10.8.0.", "100.64.0.", "fd7a:115c:a1e0::"] {
             sh(
                 &self.hub,
                 &format!("ip route add {prefix}{number} dev host{number}"),

@@ -7,7 +7,7 @@ use lab::inspect::sh;
 use lab::overlay::{Internet, Machine, Member, Place};
 use lab::probe::{Capture, ping, ping_within};
 use lab::vpn::{Client, Vpn, is_for_container};
-use lab::{Result, wait};
+use lab::{Result, Space, wait};
 
 use crate::join::expect_refusal;
 
@@ -72,6 +72,96 @@ pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
     Ok(())
 }
 
+pub fn single_address_is_confined_but_routes_of_others_work() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::SingleAddress)?;
+    let mut server = internet.server("server", 11)?;
+    let mut home = internet.server("home", 12)?;
+    let _server_tunnel = vpn.connect(server.node.space(), 1)?;
+    let _tunnel = vpn.connect(home.node.space(), 2)?;
+    let capture = Capture::start(internet.fabric.space(), None)?;
+    server.init("--underlay wg0")?;
+    home.join(&server)?;
+    home.wait_ready(1)?;
+    let web = server.add_pod("web")?;
+    let client = home.add_pod("client")?;
+    let host = home.node.space();
+    let reaches = |address| {
+        wait::until(wait::TIMEOUT, "an answer", || {
+            ping(client.pod.space(), address)
+        })
+    };
+    reaches(web.addresses[0])?;
+
+    // Another program creates a network in the cluster's range.
+    let guest = Space::bare("guest")?;
+    host.connect("guests", None, &guest, "eth0")?;
+    host.configure("guests", &["10.42.0.1/24"])?;
+    guest.configure("eth0", &["10.42.0.2/24"])?;
+    guest.route("0.0.0.0/0", "10.42.0.1")?;
+    reaches("10.42.0.2".parse()?)?;
+
+    sh(host, "ip route flush dev wg0")?;
+    ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
+
+    // The administrator leads this member's address through a second link.
+    host.connect("wg1", None, server.node.space(), "wg1")?;
+    for (space, peer) in [(host, 1), (server.node.space(), 2)] {
+        sh(
+            space,
+            &format!("ip link set wg1 up; ip route add 10.8.0.{peer} dev wg1"),
+        )?;
+    }
+    wait::until(wait::TIMEOUT, "the exception", || {
+        sh(
+            host,
+            "nft list chain inet heddle vpn-only | grep 'wg1.* 10.8.0.1 accept'",
+        )
+    })?;
+    assert_eq!(capture.stop()?.into_iter().find(is_for_container), None);
+    Ok(())
+}
+
+pub fn containers_keep_the_internet_during_an_outage() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::WgQuick)?;
+    let mut laptop = internet.server("laptop", 12)?;
+    let tunnel = vpn.connect(laptop.node.space(), 2)?;
+    laptop.init("--underlay wg0")?;
+    let web = laptop.add_pod("web")?;
+    let outside = "192.0.1.1".parse()?;
+    let expect_internet =
+        |what| wait::until(wait::TIMEOUT, what, || ping(web.pod.space(), outside));
+    drop(tunnel);
+    laptop.wait_for("the outage", |status| status["ready"] == false)?;
+
+    let host = laptop.node.space();
+    sh(
+        host,
+        "ip link delete eth0; sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.default.forwarding=0",
+    )?;
+    internet
+        .fabric
+        .space()
+        .connect("wifi", Some("sw2"), host, "wlan0")?;
+    host.configure("wlan0", &["192.0.2.12/24"])?;
+    host.route("0.0.0.0/0", "192.0.2.1")?;
+    expect_internet("the internet by Wi-Fi")?;
+
+    laptop.stop(false)?;
+    sh(
+        laptop.node.space(),
+        "nft flush ruleset; iptables -P FORWARD DROP",
+    )?;
+    laptop.start()?;
+    expect_internet("the internet after a restart")?;
+    sh(
+        laptop.node.space(),
+        "nft list chain inet heddle vpn-only | grep 10.8.0.0/24",
+    )
+    .map(drop)
+}
+
 pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
     let internet = Internet::new()?;
     let vpn = Vpn::new(Client::WgQuick)?;
@@ -117,9 +207,9 @@ pub fn laptop_is_not_tied_to_its_vpn() -> Result {
     let mut server = internet.server("server", 11)?;
     let mut laptop = internet.server("laptop", 12)?;
     vpn.hub.connect("lan", None, server.node.space(), "eth1")?;
-    vpn.hub.configure("lan", &["100.64.0.254/24"])?;
+    vpn.hub.configure("lan", &["10.8.0.254/24"])?;
     sh(&vpn.hub, "sysctl -qw net.ipv4.conf.lan.proxy_arp=1")?;
-    server.node.space().configure("eth1", &["100.64.0.1/24"])?;
+    server.node.space().configure("eth1", &["10.8.0.1/24"])?;
     server.init("--underlay eth1")?;
     let tunnel = vpn.connect(laptop.node.space(), 2)?;
     laptop.join(&server)?;

@@ -92,7 +92,7 @@ fn create_cluster(first: &Machine, second: &Machine, client: Client) -> Result {
     };
     let (interface, is_ipv4_only) = match client {
         Client::Tailscale => ("tailscale0", true),
-        Client::WgQuick => ("wg0", false),
+        Client::WgQuick | Client::SingleAddress => ("wg0", false),
     };
     let output = run(first, commands[0].replace("tailscale0", interface))?;
     assert_eq!(output.contains("IPv4-only"), is_ipv4_only, "{output}");
