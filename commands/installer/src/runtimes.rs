@@ -189,7 +189,12 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
 
 /// For each runtime that searches `bin`, the directories that it searches afterwards.
 pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
-    let mut search_paths: Vec<Vec<PathBuf>> = find_runtimes()?
+    let mut runtimes = configured_runtimes()?;
+    if runtimes.is_empty() && is_in_path("containerd") {
+        runtimes.push(FoundRuntime::default());
+    }
+    runtimes.extend(nomad()?);
+    let mut search_paths: Vec<Vec<PathBuf>> = runtimes
         .into_iter()
         .map(|runtime| runtime.dirs.search_path)
         .collect();
@@ -219,6 +224,31 @@ pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
 
 /// The runtimes on this machine with their configured directories. The list is never empty.
 fn find_runtimes() -> Result<Vec<FoundRuntime>> {
+    let mut all = configured_runtimes()?;
+    let nomad = nomad()?;
+    // podman has no configuration that is read here, so its directory is used only without another
+    // runtime.
+    if all.is_empty() {
+        let bin = podman_bin_dir();
+        let reason = match bin {
+            Some(_) => "podman",
+            None if nomad.is_some() => "default",
+            None => "default: no configured container runtime was found",
+        };
+        all.push(FoundRuntime {
+            reason,
+            dirs: CniDirectories {
+                search_path: Vec::from_iter(bin),
+                conf: None,
+            },
+        });
+    }
+    all.extend(nomad);
+    Ok(all)
+}
+
+/// The installations of containerd and CRI-O that have a configuration.
+fn configured_runtimes() -> Result<Vec<FoundRuntime>> {
     let mut all = Vec::new();
     for variant in CONTAINERD {
         if Path::new(variant.marker).exists() {
@@ -247,34 +277,20 @@ fn find_runtimes() -> Result<Vec<FoundRuntime>> {
             dirs,
         });
     }
-    let has_nomad = Path::new(NOMAD).is_dir() || is_in_path("nomad");
-    // podman has no configuration that is read here, so its directory is used only without another
-    // runtime.
-    if all.is_empty() {
-        let bin = podman_bin_dir();
-        let reason = match bin {
-            Some(_) => "podman",
-            None if has_nomad => "default",
-            None => "default: no configured container runtime was found",
-        };
-        all.push(FoundRuntime {
-            reason,
-            dirs: CniDirectories {
-                search_path: Vec::from_iter(bin),
-                conf: None,
-            },
-        });
-    }
-    // Nomad calls plugins itself, whichever runtime starts its tasks.
-    if has_nomad {
-        let mut dirs = conf::nomad(Path::new(NOMAD))?;
-        dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
-        all.push(FoundRuntime {
-            reason: "Nomad",
-            dirs,
-        });
-    }
     Ok(all)
+}
+
+/// Nomad, which calls plugins itself, whichever runtime starts its tasks.
+fn nomad() -> Result<Option<FoundRuntime>> {
+    if !Path::new(NOMAD).is_dir() && !is_in_path("nomad") {
+        return Ok(None);
+    }
+    let mut dirs = conf::nomad(Path::new(NOMAD))?;
+    dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
+    Ok(Some(FoundRuntime {
+        reason: "Nomad",
+        dirs,
+    }))
 }
 
 /// The first existing plugin directory of podman, if podman is installed and containerd is not.

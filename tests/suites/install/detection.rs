@@ -195,3 +195,18 @@ pub fn plugins_later_in_the_search_path_stay_in_use() -> Result {
     }
     Ok(())
 }
+
+/// containerd needs a `loopback` in its own directory, even if that hides Nomad's.
+pub fn loopback_is_hidden_only_for_containerd() -> Result {
+    let node = new_machine()?;
+    hide_program(&node, "containerd")?;
+    let nomad = "client { cni_path = \"/opt/cni/bin:/opt/later\" }";
+    write(&node, "/etc/nomad.d/client.hcl", nomad)?;
+    write(&node, "/opt/later/loopback", "#!/bin/sh\n")?;
+    run_ok(&node, "")?;
+    ensure!(!is_linked(&node, "loopback"));
+    write(&node, "/etc/containerd/config.toml", "")?;
+    run_ok(&node, "")?;
+    ensure!(is_linked(&node, "loopback"));
+    Ok(())
+}
