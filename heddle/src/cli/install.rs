@@ -13,8 +13,7 @@ use daemon_files::daemon_files;
 use installer::{Notice, Options};
 use node_api::escape;
 
-use super::Settings;
-use super::removal;
+use super::{Settings, removal, systemd};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -113,7 +112,7 @@ async fn remove_daemon_objects(settings: &Settings) -> Result<()> {
     let config = settings.load_optional()?;
     removal::expect_stopped_daemon(&config).await?;
     removal::check_cleanup(&config)?;
-    removal::stop_unused_driver(settings, &config).await;
+    systemd::stop_docker_driver(settings);
     if installer::has_docker() {
         let was_removed = docker_driver::remove(&config).await?;
         if was_removed {
