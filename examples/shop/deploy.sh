@@ -3,6 +3,7 @@
 # Starts IMAGE as this host's replica of `app`. The old replica serves until the new one is healthy.
 set -eu
 cd "$(dirname "$0")"
+PATH=$PATH:/usr/local/bin # On RHEL, sudo leaves out the directory of heddle.
 image=${1:?usage: deploy.sh IMAGE}
 
 # As in compose.yaml.

@@ -14,14 +14,11 @@ use lab::{Case, Fabric, Need, Result, cases, find};
 
 use crate::systemd::examples;
 use crate::systemd::host::{DEB, Host, RELEASE};
+use crate::systemd::runtimes::{DOCKER, IMAGE};
 
 /// The variable with the directory of the system, which `tests/fresh.sh examples` creates.
 const SYSTEM: &str = "HEDDLE_EXAMPLES";
 const RESOLVED: &str = "systemctl enable --now dbus.socket systemd-resolved";
-/// A machine's files are on an overlay, and it has no cgroup controllers.
-const DOCKER: &str = r#"
-echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
-systemctl enable --now docker"#;
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -57,7 +54,7 @@ impl Site {
         };
         let host = |name, switch, number| {
             let machine = machine(name, switch, number)?;
-            machine.sh(DOCKER)?;
+            machine.sh(&[IMAGE, DOCKER].join("\n"))?;
             copy(&machine, "examples", example)?;
             copy(&machine, "tests", "stand-ins")?;
             machine.sh(&format!("/root/stand-ins/import.sh /root/{example}"))?;
