@@ -15,19 +15,20 @@ const LABEL: &str = "--label heddle.dev/healthy-name";
 const CHECK: &str = "--volume /run/health:/health --health-cmd </health/up --health-interval 200ms --health-retries 1";
 
 pub fn follows_health_in_the_current_one() -> Result {
-    follows_health(Release::Current)
+    follows_health(Release::Current)?.name_is_right_after_restarts()
 }
 
+/// Without the restarts: after a live restore, Docker 20.10 keeps reporting the former health.
 pub fn debians_follows_health() -> Result {
-    follows_health(Release::Debians)
+    follows_health(Release::Debians).map(drop)
 }
 
-fn follows_health(release: Release) -> Result {
-    let mut site = Site::new(release, Resolver::Remote)?;
+fn follows_health(release: Release) -> Result<Site> {
+    let site = Site::new(release, Resolver::Remote)?;
     site.container_without_ipv6_is_drained()?;
     site.label_without_a_check_or_a_valid_name()?;
     site.name_follows_the_check()?;
-    site.name_is_right_after_restarts()
+    Ok(site)
 }
 
 impl Site {
