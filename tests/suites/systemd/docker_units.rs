@@ -3,16 +3,36 @@
 use std::fs;
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::probe::{echo_byte, open_echo};
 use lab::releases::{PREVIOUS, V0_3};
 use lab::systemd::Machine;
-use lab::{Fabric, Result, wait};
+use lab::{Fabric, Result, find, wait};
 
-use super::host::TIMEOUT;
+use super::host::{DEB, TIMEOUT};
 use super::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE, SYSTEM};
 use crate::compatibility::programs::Programs;
 
 const RUN: &str = "docker run --detach --network heddle";
+
+/// Packs the binaries in /root with the scripts and units of their release.
+const PACK: &str = r#"
+cd /root
+install -D heddle package/usr/bin/heddle
+install -D heddle-cni package/usr/lib/heddle/heddle-cni
+install -D -t package/DEBIAN packaging/postinst packaging/prerm packaging/postrm
+sed "s/@VERSION@/0/; s/@SIZE@/0/; s/@ARCHITECTURE@/$(dpkg --print-architecture)/" packaging/control >package/DEBIAN/control
+sed -i 's|/usr/local/bin/|/usr/bin/|' conf/*.service
+install -D -m 644 -t package/usr/lib/systemd/system conf/*.service
+dpkg-deb -Znone --build package former.deb"#;
+/// The addresses and routes of a container.
+const VIEW: &str = "sh -c 'ip -o address show scope global; ip route; ip -6 route'";
+
+#[derive(Clone, Copy)]
+enum Method {
+    Install,
+    Package,
+}
 
 pub fn current_one_and_heddle_stop_independently() -> Result {
     stop_independently(CURRENT_DOCKER)
@@ -23,13 +43,22 @@ pub fn debians_and_heddle_stop_independently() -> Result {
 }
 
 pub fn containers_survive_the_upgrade() -> Result {
-    upgrade_from(PREVIOUS)
+    upgrade_from(PREVIOUS, Method::Install)
 }
 
 pub fn v0_3_containers_survive_the_upgrade() -> Result {
-    upgrade_from(V0_3)
+    upgrade_from(V0_3, Method::Install)
 }
 
+pub fn containers_survive_the_upgrade_of_the_package() -> Result {
+    upgrade_from(PREVIOUS, Method::Package)
+}
+
+pub fn v0_3_containers_survive_the_upgrade_of_the_package() -> Result {
+    upgrade_from(V0_3, Method::Package)
+}
+
+/// A machine with Docker, and with the binaries in /root.
 fn docker_host(system: &'static str, programs: &Programs) -> Result<(Machine, Fabric)> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
@@ -37,11 +66,14 @@ fn docker_host(system: &'static str, programs: &Programs) -> Result<(Machine, Fa
     machine.sh(IMAGE)?;
     machine.sh(DOCKER)?;
     copy(programs, &machine)?;
-    machine.sh("/root/heddle init")?;
-    wait::until(TIMEOUT, "the network", || {
-        machine.sh("docker network inspect heddle")
-    })?;
     Ok((machine, fabric))
+}
+
+fn init(machine: &Machine, binary: &str) -> Result {
+    machine.sh(&format!("{binary} init"))?;
+    wait::until(TIMEOUT, "the network", || {
+        machine.sh("docker network inspect heddle").map(drop)
+    })
 }
 
 fn copy(programs: &Programs, machine: &Machine) -> Result {
@@ -54,6 +86,7 @@ fn copy(programs: &Programs, machine: &Machine) -> Result {
 
 fn stop_independently(system: &'static str) -> Result {
     let (machine, _fabric) = docker_host(system, &Programs::current()?)?;
+    init(&machine, "/root/heddle")?;
     // The container ignores SIGTERM for longer than the driver's interval.
     machine.sh(&format!(
         "{RUN} --name slow --stop-timeout 12 busybox busybox sleep 600"
@@ -75,33 +108,65 @@ fn stop_independently(system: &'static str) -> Result {
         .map(drop)
 }
 
-fn upgrade_from(release: &str) -> Result {
+fn upgrade_from(release: &str, method: Method) -> Result {
     let (machine, fabric) = docker_host(CURRENT_DOCKER, &Programs::of_release(release)?)?;
-    machine.sh(&format!(
-        "{RUN} --name echo -p 8080:80 busybox busybox nc -ll -p 80 -e busybox cat"
-    ))?;
-    let connect = || {
+    let binary = match method {
+        Method::Install => "/root/heddle",
+        Method::Package => {
+            install_package_of(release, &machine, &fabric)?;
+            "heddle"
+        }
+    };
+    init(&machine, binary)?;
+    // The client expects a first line, as `TcpEcho` sends it.
+    let echo = "busybox busybox nc -ll -p 80 -e busybox cat /etc/hostname -";
+    machine.sh(&format!("{RUN} --name echo -p 8080:80 {echo}"))?;
+    machine.sh(&format!("{RUN} --name portless {echo}"))?;
+    let connect = |port: u16| {
         wait::until(TIMEOUT, "the port", || {
-            open_echo(fabric.space(), "192.0.1.11:8080".parse()?)
+            open_echo(fabric.space(), ([192, 0, 1, 11], port).into())
         })
     };
-    let view = || machine.sh("docker exec echo sh -c 'ip -o address show scope global; ip route'");
-    let connection = connect()?;
+    let view = || {
+        machine.sh(&format!(
+            "docker exec echo {VIEW}; docker exec portless {VIEW}; docker port echo | sort"
+        ))
+    };
+    let connection = connect(8080)?;
     let before = view()?;
 
-    copy(&Programs::current()?, &machine)?;
-    machine
-        .sh("/root/heddle install --daemon; systemctl daemon-reload; systemctl restart heddle")?;
-    wait::until(TIMEOUT, "the new driver", || {
-        machine.sh("cmp /root/heddle /proc/$(systemctl show --value -p MainPID heddle-docker)/exe")
-    })?;
-    machine.sh(&format!(
-        "{RUN} --name later -p 8081:80 busybox busybox sleep 600"
-    ))?;
-    wait::until(TIMEOUT, "a later port", || {
-        machine.sh("heddle pods | grep 8081")
-    })?;
+    upgrade(&machine, method)?;
+    machine.sh(&format!("{RUN} --name later -p 8081:80 {echo}"))?;
+    connect(8081)?;
     echo_byte(&connection)?;
     assert_eq!(view()?, before);
-    connect().map(drop)
+    connect(8080).map(drop)
+}
+
+fn install_package_of(release: &str, machine: &Machine, fabric: &Fabric) -> Result {
+    let archive = format!(
+        "git -c safe.directory='*' -C '{}' archive {release} packaging 'conf/*.service' | base64",
+        find::workspace().display()
+    );
+    machine.write("/root/sources", sh(fabric.space(), &archive)?)?;
+    machine.sh("base64 -d /root/sources | tar -x -C /root")?;
+    machine.sh(PACK)?;
+    machine.sh("dpkg --install /root/former.deb").map(drop)
+}
+
+/// Upgrades as the manual describes, and waits until the driver runs the new binary.
+fn upgrade(machine: &Machine, method: Method) -> Result {
+    match method {
+        Method::Install => {
+            copy(&Programs::current()?, machine)?;
+            machine.sh("/root/heddle install --daemon")?;
+            machine.sh("systemctl daemon-reload; systemctl restart heddle")?;
+        }
+        Method::Package => DEB.install_on(machine)?,
+    }
+    wait::until(TIMEOUT, "the new driver", || {
+        let driver = "/proc/$(systemctl show --value -p MainPID heddle-docker)/exe";
+        machine.sh(&format!("cmp $(command -v heddle) {driver}"))
+    })
+    .map(drop)
 }

@@ -49,6 +49,26 @@ pub const RPM: Format = Format {
     remove: "rpm --erase heddle",
 };
 
+impl Format {
+    /// Copies the package to the machine, and installs it.
+    pub fn install_on(self, machine: &Machine) -> Result {
+        let architecture = machine.sh("dpkg --print-architecture")?;
+        let endings =
+            [architecture.trim(), env::consts::ARCH].map(|name| name.to_owned() + self.suffix);
+        let package = fs::read_dir(env::var(RELEASE)?)?
+            .flatten()
+            .map(|entry| entry.path())
+            .find(|path| {
+                endings
+                    .iter()
+                    .any(|ending| path.to_string_lossy().ends_with(ending))
+            })
+            .with_context(|| format!("{RELEASE} has no {} package", self.suffix))?;
+        machine.write(&format!("/root/heddle{}", self.suffix), fs::read(package)?)?;
+        machine.sh(self.install).map(drop)
+    }
+}
+
 /// A machine with the package.
 #[derive(Debug)]
 pub struct Host {
@@ -67,23 +87,7 @@ pub struct Pod {
 impl Host {
     /// Installs the package. Nothing is configured or started.
     pub fn new(machine: Machine, format: Format) -> Result<Host> {
-        let architecture = machine.sh("dpkg --print-architecture")?;
-        let endings =
-            [architecture.trim(), env::consts::ARCH].map(|name| name.to_owned() + format.suffix);
-        let package = fs::read_dir(env::var(RELEASE)?)?
-            .flatten()
-            .map(|entry| entry.path())
-            .find(|path| {
-                endings
-                    .iter()
-                    .any(|ending| path.to_string_lossy().ends_with(ending))
-            })
-            .with_context(|| format!("{RELEASE} has no {} package", format.suffix))?;
-        machine.write(
-            &format!("/root/heddle{}", format.suffix),
-            fs::read(package)?,
-        )?;
-        machine.sh(format.install)?;
+        format.install_on(&machine)?;
         Ok(Host { machine, format })
     }
 
