@@ -3,6 +3,7 @@
 
 mod differential;
 mod facts;
+mod gwbridge;
 mod inside;
 mod kill_switch;
 mod programs;
@@ -28,6 +29,7 @@ pub fn cases() -> Vec<Case> {
         inside::macvlan_is_served_as_beside_the_bridge: [Need::Link("macvlan")],
         inside::ipvlan_is_served_as_beside_the_bridge: [Need::Link("ipvlan")],
         inside::container_of_an_overlay_gets_its_gateway_back,
+        gwbridge::ports_answer_with_a_hand_made_one,
         kill_switch::deleted_default_routes_stay_deleted,
         upgrade::previous_containers_keep_their_connections: [Need::Release(PREVIOUS)],
         upgrade::v0_3_containers_keep_their_connections: [Need::Release(V0_3)],

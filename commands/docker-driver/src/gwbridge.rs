@@ -99,6 +99,16 @@ impl Gwbridge {
         Ok(())
     }
 
+    /// The addresses in `docker_gwbridge` that are translated to this address in the cluster.
+    pub fn leading_to(&self, target: IpAddr) -> Vec<IpAddr> {
+        let content = self.content.lock();
+        let translations = content.translations.iter();
+        translations
+            .filter(|(_, other)| **other == target)
+            .map(|(address, _)| *address)
+            .collect()
+    }
+
     /// Replaces the translations that lead to these endpoints, the interfaces of a container.
     /// `wanted` has pairs of an address in `docker_gwbridge` and its target in the cluster; an
     /// empty list removes the translations.

@@ -225,10 +225,16 @@ impl Sandbox<'_> {
         link: &Link,
         target: &Endpoint,
     ) -> Result<Vec<(IpAddr, IpAddr)>, Error> {
-        let addresses = self.inside.addresses(Some(link.index))?;
+        let present = self.inside.addresses(Some(link.index))?;
+        let mut addresses: Vec<IpAddr> = present.iter().map(|it| it.network.ip()).collect();
+        // A hidden interface has lost its IPv6 address, to which Docker's proxy still connects.
+        if !link.up
+            && let Some(own) = target.address(IpFamily::Ipv6)
+        {
+            addresses.extend(self.gwbridge.leading_to(own));
+        }
         let translations = addresses
-            .iter()
-            .map(|address| address.network.ip())
+            .into_iter()
             .filter(|address| !matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local()))
             .filter_map(|address| Some((address, target.address(IpFamily::of(address))?)));
         Ok(translations.collect())
