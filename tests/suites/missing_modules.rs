@@ -76,7 +76,7 @@ fn required_encryption_names_its_module() -> Result {
     expect_refusal(host, init, "this kernel has no WireGuard")
 }
 
-/// The issuer is stopped, so `join` names the module only if it checks before it asks.
+/// The issuer is gone, so `join` names the module only if it checks before it asks.
 fn init_and_join_stop_without_a_module() -> Result {
     fs::write("/proc/sys/kernel/modprobe", "\n")?;
     let load = "modprobe -a veth bridge vxlan nft_ct nft_chain_nat nft_masq nft_nat nft_fib_inet";
@@ -92,13 +92,18 @@ fn init_and_join_stop_without_a_module() -> Result {
     issuer.start()?;
     issuer.wait_ready(0)?;
     let join = host.join_command(&issuer)?;
-    issuer.stop(false)?;
-    sh(host.node.space(), "rmmod vxlan")?;
-    expect_refusal(
-        &host,
-        "init --no-install --node-name n2",
-        "modprobe -a vxlan",
-    )?;
+    let init = "init --no-install --node-name n2";
+    let unload = |module| {
+        // The kernel deletes the namespaces of earlier cases and probes in the background.
+        wait::until(Duration::from_secs(120), module, || {
+            sh(host.node.space(), &format!("rmmod {module}"))
+        })
+    };
+    drop(issuer);
+    unload("nft_nat")?;
+    expect_refusal(&host, init, "nft_nat")?;
+    unload("vxlan")?;
+    expect_refusal(&host, init, "modprobe -a vxlan")?;
     expect_refusal(&host, &join, "modprobe -a vxlan")
 }
 

@@ -43,19 +43,30 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// # Errors
 /// The first missing feature without which no container works.
 pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
-    let is_dispensable = |feature| {
-        feature == features::DNAT || (feature == features::MASQUERADE && !config.masquerade)
+    // Each feature is probed alone, so that a probe that fails does not hide the other results.
+    let is_missing = |used: &FeatureUse| {
+        features::missing(&[used.feature]).is_some_and(|missing| !missing.is_empty())
     };
-    let mut uses = uses(config);
-    uses.retain(|used| used.severity == Severity::Error && !is_dispensable(used.feature));
-    let required: Vec<_> = uses.iter().map(|used| used.feature).collect();
-    let missing = features::missing(&required).unwrap_or_default();
-    match uses.iter().find(|used| missing.contains(&used.feature)) {
+    match essential_uses(config).into_iter().find(is_missing) {
         Some(used) => {
             Err(Problem::new(used.feature.name, used.cause()).with_remedy(used.feature.remedy()))
         }
         None => Ok(()),
     }
+}
+
+/// The features without which no container works. Those for NAT count only if the daemon's table
+/// needs them: otherwise just host ports are lost.
+fn essential_uses(config: &Config) -> Vec<FeatureUse> {
+    let mut uses = uses(config);
+    uses.retain(|used| used.severity == Severity::Error);
+    if !config.masquerade {
+        uses.retain(|used| used.feature != features::MASQUERADE);
+    }
+    if config.direct_access.is_none() {
+        uses.retain(|used| used.feature != features::DNAT);
+    }
+    uses
 }
 
 /// The features that this configuration uses, in the order of the output.
@@ -83,7 +94,12 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         Severity::Error,
         "masquerading and host ports do not work",
     );
-    add(features::DNAT, Severity::Error, "host ports do not work");
+    // With `direct_access`, the daemon's table has a rule for source NAT from the same module.
+    let effect = match config.direct_access {
+        Some(_) => "the daemon cannot connect this node",
+        None => "host ports do not work",
+    };
+    add(features::DNAT, Severity::Error, effect);
     match config.source_check_required_by() {
         Some(key) => {
             let effect = format!("no pod can start, because \"{key}\" requires the source check");
