@@ -70,6 +70,8 @@ fn provision(count: usize, older: usize) -> Result<Vec<Machine>> {
             .member()?
             .add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
         machine.stop(false)?;
+        // The keeper of the DNS sockets still runs this file, so the next boot could not write it.
+        machine.member()?.node.remove_program(PROGRAM)?;
         machine.power_off()?;
     }
     for (index, machine) in machines.iter_mut().enumerate() {
