@@ -73,7 +73,7 @@ fn archive(shell: &Shell, architecture: &str, work: &Path, output: &Path) -> Res
         copy(&file, &root.join("dist").join(program), 0o755)?;
     }
     symlink("heddle", root.join("dist").join(KUBECTL_PLUGIN))?;
-    let files = "install.sh README.md CHANGELOG.md LICENSE conf docs".split(' ');
+    let files = "install.sh README.md CHANGELOG.md LICENSE conf docs examples".split(' ');
     shell.run(shell.command("cp").arg("-R").args(files).arg(&root))?;
     shell.pack(work, &name, output)
 }
