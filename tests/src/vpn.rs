@@ -1,6 +1,7 @@
 //! An imitated VPN. Each host has a tun device, and a hub routes between them. Its packets never
 //! cross the fabric, so all that a capture finds there has bypassed the VPN.
 
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 
 use crate::inspect::sh;
@@ -105,8 +106,9 @@ impl Vpn {
 
 /// Whether a packet is encapsulated, or is for a container in the default ranges of `heddle init`.
 pub fn is_for_container(packet: &Packet) -> bool {
-    let destination = packet.ips.map(|(_, to)| to.to_string()).unwrap_or_default();
-    packet.vxlan.is_some()
-        || destination.starts_with("10.32.")
-        || destination.starts_with("fd00:32:")
+    let is_in_cluster = |address| match address {
+        IpAddr::V4(address) => matches!(address.octets(), [10, 32..48, ..]),
+        IpAddr::V6(address) => matches!(address.segments(), [0xfd00, 0x32, ..]),
+    };
+    packet.vxlan.is_some() || packet.ips.is_some_and(|(_, to)| is_in_cluster(to))
 }

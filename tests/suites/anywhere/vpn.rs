@@ -83,8 +83,15 @@ pub fn single_address_is_confined_but_routes_of_others_work() -> Result {
     server.init("--underlay wg0")?;
     home.join(&server)?;
     home.wait_ready(1)?;
-    let web = server.add_pod("web")?;
     let client = home.add_pod("client")?;
+
+    // Before its first container, the server has no route to its own pod CIDR.
+    let status = server.wait_ready(1)?;
+    let cidr = status["pod_cidrs"][0].as_str().unwrap_or_default();
+    let unused = cidr.replace(".0/24", ".9").parse()?;
+    ensure!(ping_within(client.pod.space(), unused, PATIENCE).is_err());
+
+    let web = server.add_pod("web")?;
     let host = home.node.space();
     let reaches = |address| {
         wait::until(wait::TIMEOUT, "an answer", || {

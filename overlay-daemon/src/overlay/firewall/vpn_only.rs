@@ -1,8 +1,9 @@
 //! Keeps the traffic between nodes inside the VPN that the setting `underlay` names.
 //!
-//! Two kinds of packets would follow the default route unencrypted: those for a peer whose routes
-//! are gone, and VXLAN packets after the VPN has withdrawn its own routes. Unreachable routes would
-//! stop them too, but also the host's other traffic to these ranges.
+//! Three kinds of packets would follow the default route unencrypted: those for a peer whose routes
+//! are gone, those for this node's pods while the bridge does not exist, and VXLAN packets after the
+//! VPN has withdrawn its own routes. Unreachable routes would stop them too, but also the host's
+//! other traffic to these ranges.
 
 use netlink::nft::{Expr, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
@@ -37,17 +38,25 @@ impl Firewall {
             let to_member = self.vxlan().then(Expr::destination(range, Op::Equal));
             rules.add(VPN_ONLY, to_member.counted(), Expr::drop_packet());
         }
-        for &own in &self.pod_cidrs {
-            for &range in self
-                .cluster_cidrs
-                .iter()
-                .filter(|range| range.contains(own.ip()))
-            {
-                let to_other_node = Expr::source(own, Op::Equal)
-                    .then(Expr::destination(range, Op::Equal))
-                    .then(Expr::destination(own, Op::NotEqual));
-                rules.add(VPN_ONLY, to_other_node.counted(), Expr::drop_packet());
+        for packets in self.between_pods() {
+            rules.add(VPN_ONLY, packets.counted(), Expr::drop_packet());
+        }
+    }
+
+    /// Packets of this node's pods for the cluster, and those of other nodes for this one.
+    fn between_pods(&self) -> Vec<Expr> {
+        let mut packets = Vec::new();
+        for &range in &self.cluster_cidrs {
+            let to_cluster = || Expr::destination(range, Op::Equal);
+            // Peers can learn a new pod CIDR before this node does.
+            for device in [DEVICE, TUNNEL] {
+                packets.push(Expr::input_interface_prefix(device, Op::Equal).then(to_cluster()));
+            }
+            for &own in self.pod_cidrs.iter().filter(|own| range.contains(own.ip())) {
+                packets.push(Expr::source(own, Op::Equal).then(to_cluster()));
+                packets.push(Expr::destination(own, Op::Equal));
             }
         }
+        packets
     }
 }
