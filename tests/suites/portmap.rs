@@ -33,6 +33,7 @@ pub fn cases() -> Vec<Case> {
         services::translated_ones_come_first,
         services::those_of_iptables_come_first: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
         services::rule_of_a_runtime_comes_last,
+        services::podman_keeps_ipv6,
         services::address_of_kube_ipvs0_is_exempt,
         services::those_of_ipvs_come_first: lab::ipvs::NEEDS,
         vanished::next_owner_of_the_address_inherits_nothing,

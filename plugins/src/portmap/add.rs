@@ -103,6 +103,8 @@ fn fill(
         if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
             table::upgrade(transaction, &prerouting, &output, plan.order);
         }
+        let ipv4_chain = nft.chain(TABLE, table::IPV4_PREROUTING)?;
+        table::update_ipv4_chains(transaction, ipv4_chain.as_ref(), plan.order);
     } else {
         transaction.require_generation(generation);
         table::create(transaction, plan.order);

@@ -1,5 +1,7 @@
 //! The place of the host ports among the NAT rules of other programs.
 
+use std::path::Path;
+
 use base::IpFamily;
 use cni::Call;
 use foreign_rules::LegacyTable;
@@ -10,14 +12,19 @@ use crate::reference;
 /// The link that has the addresses of Services in kube-proxy's mode `ipvs`.
 pub const IPVS_LINK: &str = "kube-ipvs0";
 const SERVICES_CHAIN: &str = "KUBE-SERVICES";
+/// podman creates this directory before it attaches its first container with netavark.
+const NETAVARK_RUN_DIR: &str = "/run/containers/networks";
 
-/// One order applies to all mappings of the host. Neither has the standard priority, at which the
+/// One order applies to all mappings of the host. None has the standard priority, at which the
 /// newer chain would win.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Docker and podman have their own rules for a container's ports. Those lead to an unplugged
-    /// link, or to another interface than the one that carries the replies.
+    /// Docker has its own rules for a container's ports, which lead to an unplugged link.
     First,
+    /// podman publishes the same ports through a container's bridge network. A request must enter
+    /// by the interface that carries the reply, and the preferred default route is ours for IPv4
+    /// (metric 0 against 100), but podman's for IPv6 (1,024 against 100).
+    Ipv4First,
     /// As with the reference plugin, kube-proxy's Services take precedence.
     Last,
 }
@@ -36,13 +43,17 @@ impl Order {
         if host.link(IPVS_LINK)?.is_some() || has_kube_proxy_rules()? {
             return Ok(Self::Last);
         }
+        if Path::new(NETAVARK_RUN_DIR).exists() {
+            return Ok(Self::Ipv4First);
+        }
         Ok(Self::First)
     }
 
+    /// The hook of a chain for both address families.
     pub fn of(self, hook: Hook) -> Hook {
         match self {
             Self::First => hook.shifted(-1),
-            Self::Last => hook.shifted(1),
+            Self::Ipv4First | Self::Last => hook.shifted(1),
         }
     }
 }

@@ -29,6 +29,9 @@ use crate::subnet::LOOPBACK_V4;
 pub const PREROUTING: &str = "hostports_prerouting";
 /// Base chain for packets of the host itself.
 pub const OUTPUT: &str = "hostports_output";
+/// The two base chains that precede these with [`Order::Ipv4First`].
+pub const IPV4_PREROUTING: &str = "portmap-ipv4-prerouting";
+const IPV4_OUTPUT: &str = "portmap-ipv4-output";
 /// The number of rules that older releases have written to [`OUTPUT`], and at least to
 /// [`PREROUTING`].
 const EARLIER_RULES: usize = 1;
@@ -183,6 +186,44 @@ pub fn create(transaction: &mut Transaction, order: Order) {
             transaction.add_rule(name, rule, None);
         }
     }
+    if order == Order::Ipv4First {
+        add_ipv4_chains(transaction);
+    }
+}
+
+/// Adds the base chains that translate IPv4 packets before the rules of other programs do.
+fn add_ipv4_chains(transaction: &mut Transaction) {
+    for (name, hook, rules) in [
+        (IPV4_PREROUTING, Hook::DNAT_PREROUTING, prerouting_rules()),
+        (IPV4_OUTPUT, Hook::DNAT_OUTPUT, output_rules()),
+    ] {
+        transaction.add_base_chain(name, Order::First.of(hook));
+        // A concurrent ADD may have added the chain.
+        transaction.flush_chain(name);
+        let skip_ipv6 = Expr::of_family(IpFamily::Ipv6).then(Expr::accept());
+        transaction.add_rule(name, skip_ipv6, None);
+        for rule in rules {
+            transaction.add_rule(name, rule, None);
+        }
+    }
+}
+
+/// Adds or deletes the chains for IPv4 in an existing table, as `order` requires.
+pub fn update_ipv4_chains(
+    transaction: &mut Transaction,
+    existing: Option<&ChainInfo>,
+    order: Order,
+) {
+    let is_wanted = order == Order::Ipv4First;
+    if is_wanted && existing.is_none() {
+        add_ipv4_chains(transaction);
+    }
+    if !is_wanted && existing.is_some() {
+        // They are added first, because the deletion of a missing one would fail.
+        add_ipv4_chains(transaction);
+        transaction.delete_chain(IPV4_PREROUTING);
+        transaction.delete_chain(IPV4_OUTPUT);
+    }
 }
 
 fn add_ipvs_sets(transaction: &mut Transaction) {
@@ -248,7 +289,15 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     }
     sets.extend(IPVS_SERVICES);
     let part = TablePart {
-        chains: &[PREROUTING, OUTPUT, MASQUERADE, LOCALNET_GUARD, LOOKUPS],
+        chains: &[
+            IPV4_PREROUTING,
+            IPV4_OUTPUT,
+            PREROUTING,
+            OUTPUT,
+            MASQUERADE,
+            LOCALNET_GUARD,
+            LOOKUPS,
+        ],
         prefix: CHAIN_PREFIX,
         sets: &sets,
         inner_sets: &[],

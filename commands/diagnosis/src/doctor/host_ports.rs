@@ -19,6 +19,8 @@ const PLUGINS_TABLE: Table = Table {
 };
 /// The base chain of our host ports.
 const OWN_CHAIN: &str = "hostports_prerouting";
+/// With this chain, our IPv4 ports come first whatever the priority of [`OWN_CHAIN`].
+const OWN_IPV4_CHAIN: &str = "portmap-ipv4-prerouting";
 /// The chain of the reference plugin that jumps to one chain for each container.
 const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 
@@ -38,6 +40,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if own_chain.priority < Hook::DNAT_PREROUTING.priority() {
         return None;
     }
+    let ipv4_chain = context.nft.chain(PLUGINS_TABLE, OWN_IPV4_CHAIN).ok()?;
     let rules = match reference_rules(&mut context.nft) {
         Ok(rules) => rules,
         Err(error) => return Some(vec![NodeProblem::unknown("host ports", error)]),
@@ -45,6 +48,9 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = Vec::new();
     for pod in runtime::local().attachments(&context.config.network) {
         for address in inventory.addresses_of(&pod.attachment) {
+            if address.is_ipv4() && ipv4_chain.is_some() {
+                continue;
+            }
             for mapping in PortMapping::all_of(&pod) {
                 problems.extend(
                     rules
