@@ -1,7 +1,6 @@
 //! Finds a container by any form in which a command prints it: its name or alias, with or without
 //! network and domain, its id, its interface, or an address.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use itertools::Itertools;
@@ -26,7 +25,7 @@ pub struct Ambiguous {
 #[derive(Debug)]
 pub struct Directory {
     pods: Vec<Pod>,
-    docker_leases: BTreeMap<String, Vec<IpAddr>>,
+    docker_leases: Vec<Pod>,
     names: Vec<ListedName>,
     /// The DNS domain of the names, without a dot at either end.
     domain: String,
@@ -92,10 +91,15 @@ impl Directory {
     /// As [`Self::addresses`].
     pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
         // Up to 0.4.0, `names add` also named the leases that a Docker container does not use.
-        let addresses = match self.docker_leases.get(container) {
-            Some(leases) => leases.clone(),
-            None => self.addresses(container)?,
-        };
+        let mut addresses = self
+            .docker_leases
+            .iter()
+            .filter(|endpoint| is_called(endpoint, container))
+            .flat_map(|endpoint| endpoint.addresses.clone())
+            .collect_vec();
+        if addresses.is_empty() {
+            addresses = self.addresses(container)?;
+        }
         let name = self.relative_name(name);
         let records = self
             .names
@@ -192,6 +196,14 @@ mod tests {
             origin,
             state: NameState::Active,
         };
+        let endpoint = |id: &str, hosts: &[u8]| Pod {
+            name: Some("both".into()),
+            container: id.into(),
+            addresses: hosts.iter().copied().map(address).collect(),
+            interface: None,
+            netns: None,
+            ports: Vec::new(),
+        };
         Directory {
             pods: vec![Pod {
                 name: Some("Client".into()),
@@ -201,7 +213,10 @@ mod tests {
                 netns: None,
                 ports: Vec::new(),
             }],
-            docker_leases: [("both".into(), vec![address(4), address(5), address(6)])].into(),
+            docker_leases: vec![
+                endpoint("docker-shop", &[4, 5]),
+                endpoint("docker-blog", &[6]),
+            ],
             names: vec![
                 listed("web", NameOrigin::Container, 3),
                 listed("www", NameOrigin::Alias, 3),
@@ -249,6 +264,14 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn id_of_a_docker_endpoint_stands_for_all_its_leases() {
+        let directory = directory();
+        let records = directory.records("db", "docker-sh").unwrap();
+        assert_eq!(records.len(), 1);
+        assert_eq!(records[0].address, address(5));
     }
 
     #[test]

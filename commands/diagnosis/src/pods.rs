@@ -63,17 +63,19 @@ pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
     Ok(pods)
 }
 
-/// The leased addresses of each Docker container, by its name. Such a container is one [`Pod`] for
-/// each of its networks.
-pub(crate) fn docker_leases(network: &str) -> BTreeMap<String, Vec<IpAddr>> {
-    let mut leases: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (conf, result) in runtime::local().results(network) {
-        if conf.capability_args.contains_key(runtime::DOCKER_DETAILS)
-            && let Some(name) = runtime::pod_name(&conf)
-        {
-            let addresses = result.ips.iter().map(|ip| ip.address.ip());
-            leases.entry(name).or_default().extend(addresses);
-        }
-    }
-    leases
+/// The endpoints of Docker's containers, one for each network, with all their leased addresses.
+pub(crate) fn docker_leases(network: &str) -> Vec<Pod> {
+    runtime::local()
+        .results(network)
+        .into_iter()
+        .filter(|(conf, _)| conf.capability_args.contains_key(runtime::DOCKER_DETAILS))
+        .map(|(conf, result)| Pod {
+            name: runtime::pod_name(&conf),
+            addresses: result.ips.iter().map(|ip| ip.address.ip()).collect(),
+            interface: Some(host_link_name(&conf.attachment)),
+            ports: Vec::new(),
+            netns: conf.netns,
+            container: conf.attachment.container_id,
+        })
+        .collect()
 }
