@@ -196,6 +196,12 @@ impl Handle {
         rule::list_by_destination(&mut self.0)
     }
 
+    /// The routing rules that apply to the marked packets of one interface, in the order of their
+    /// evaluation.
+    pub fn mark_rules(&mut self) -> Result<Vec<rule::MarkRule>> {
+        rule::list_by_mark(&mut self.0)
+    }
+
     /// The permanent neighbours of a link. Equals `ip neighbour show dev NAME nud permanent`.
     pub fn neighbours(&mut self, dev: u32) -> Result<Vec<Neighbour>> {
         neighbour::list(&mut self.0, dev)

@@ -108,6 +108,17 @@ impl Monitor {
         Self::subscribe(&[&ROUTING_GROUPS[..], &SETTINGS_GROUPS].concat(), any_event)
     }
 
+    /// Subscribes to routes and routing rules in the network namespace of the calling thread.
+    pub fn routes_and_rules() -> Result<Self> {
+        let groups = [
+            RTNLGRP_IPV4_ROUTE,
+            RTNLGRP_IPV6_ROUTE,
+            RTNLGRP_IPV4_RULE,
+            RTNLGRP_IPV6_RULE,
+        ];
+        Self::subscribe(&groups, any_event)
+    }
+
     /// Subscribes to addresses in the network namespace of the calling thread.
     pub fn addresses() -> Result<Self> {
         Self::subscribe(&[RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR], any_event)

@@ -1,7 +1,8 @@
 //! Routing policy rules, which select a routing table: [`SourceRule`] by source address,
-//! [`DestinationRule`] by destination address.
+//! [`DestinationRule`] by destination address, [`MarkRule`] by packet mark.
 
 mod destination;
+mod mark;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
@@ -11,6 +12,8 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 pub use self::destination::DestinationRule;
 pub(crate) use self::destination::list as list_by_destination;
+pub use self::mark::MarkRule;
+pub(crate) use self::mark::list as list_by_mark;
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
@@ -29,7 +32,9 @@ const HEADER_LENGTH: usize = 12;
 const FR_ACT_TO_TBL: u8 = 1;
 const FRA_SRC: u16 = 2;
 const FRA_PRIORITY: u16 = 6;
+const FRA_FWMARK: u16 = 10;
 const FRA_TABLE: u16 = 15;
+const FRA_FWMASK: u16 = 16;
 const FRA_PROTOCOL: u16 = 21;
 
 /// A rule that selects a table by the source address, existing or new.

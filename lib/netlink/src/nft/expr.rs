@@ -17,6 +17,7 @@ pub(super) mod concatenation;
 mod datagrams;
 pub(super) mod dns;
 pub(super) mod frame;
+mod gateway;
 mod rate;
 mod rewrite;
 mod screen;

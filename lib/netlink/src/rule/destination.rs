@@ -8,8 +8,8 @@ use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::{
-    ABOUT, FR_ACT_TO_TBL, FRA_PRIORITY, FRA_PROTOCOL, FRA_TABLE, HEADER_LENGTH, RTM_DELRULE,
-    RTM_GETRULE, RTM_NEWRULE,
+    ABOUT, FR_ACT_TO_TBL, FRA_FWMARK, FRA_FWMASK, FRA_PRIORITY, FRA_PROTOCOL, FRA_TABLE,
+    HEADER_LENGTH, RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE,
 };
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
@@ -20,9 +20,7 @@ use crate::socket::Socket;
 // include/uapi/linux/fib_rules.h
 const FIB_RULE_INVERT: u32 = 2;
 const FRA_DST: u16 = 1;
-const FRA_FWMARK: u16 = 10;
 const FRA_SUPPRESS_PREFIXLEN: u16 = 14;
-const FRA_FWMASK: u16 = 16;
 /// The value of `FRA_SUPPRESS_PREFIXLEN` in a rule that suppresses nothing.
 const NO_SUPPRESSION: u32 = u32::MAX;
 /// The attributes that do not restrict the packets of a rule.

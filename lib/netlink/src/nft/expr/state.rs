@@ -8,15 +8,17 @@ use netlink_packet_netfilter::nftables::{
 
 use super::{
     AddressField, Expr, Key, NFT_REG_1, NFTA_CT_DREG, NFTA_CT_KEY, Op, Step, compare, compare_with,
-    encode_step, is_in_set, load_destination_port, load_meta, load_source_port, mask, set_bits,
+    encode_step, is_in_set, load_destination_port, load_meta, load_source_port, mask, mask_and_xor,
+    set_bits,
 };
 
 /// `NFT_CT_STATE`, `NFT_CT_STATUS` and `NFT_CT_MARK`, include/uapi/linux/netfilter/nf_tables.h.
 const STATE: u32 = 0;
 const STATUS: u32 = 2;
 const MARK: u32 = 3;
-/// `IPS_CONFIRMED` and `IPS_DST_NAT`.
+/// `IPS_CONFIRMED`, `IPS_SRC_NAT` and `IPS_DST_NAT`.
 const CONFIRMED: u32 = 0x08;
+const SNAT: u32 = 0x10;
 const DNAT: u32 = 0x20;
 
 impl Expr {
@@ -114,11 +116,25 @@ impl Expr {
         ])
     }
 
-    /// `meta mark set meta mark | BITS`.
-    pub fn set_mark_bits(bits: u32) -> Self {
+    /// `meta mark & BITS != 0`.
+    pub fn mark_has_any(bits: u32) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
-            set_bits(&bits.to_ne_bytes()),
+            mask(bits.to_ne_bytes().to_vec()),
+            compare_with(vec![0; 4], Op::NotEqual),
+        ])
+    }
+
+    /// `meta mark set meta mark | BITS`.
+    pub fn set_mark_bits(bits: u32) -> Self {
+        Self::replace_mark_bits(bits, bits)
+    }
+
+    /// `meta mark set meta mark & ~BITS | VALUE`.
+    pub fn replace_mark_bits(bits: u32, value: u32) -> Self {
+        Self(vec![
+            load_meta(MetaKey::Mark),
+            mask_and_xor((!bits).to_ne_bytes().into(), value.to_ne_bytes().into()),
             Expressions::Meta(vec![
                 Meta::Key(MetaKey::Mark),
                 Meta::SourceRegister(Register::Reg1),
@@ -174,6 +190,10 @@ impl Expr {
     /// `ct status ! confirmed`: the first packet of a tracked connection.
     pub fn ct_status_unconfirmed() -> Self {
         Self::ct_has_none(STATUS, CONFIRMED)
+    }
+
+    pub fn ct_status_snat() -> Self {
+        Self::ct_has_any(STATUS, SNAT)
     }
 
     pub fn ct_status_dnat() -> Self {

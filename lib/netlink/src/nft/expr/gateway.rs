@@ -1,0 +1,75 @@
+//! Expressions for packets that leave through a gateway: its next hop, and their source NAT.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use base::IpFamily;
+use netlink_packet_netfilter::nftables::Register;
+
+use super::rewrite::load_reply;
+use super::{
+    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, NFT_REG_1, NFTA_NAT_FAMILY,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, compare, encode_step,
+    load_constant, nfproto, octets,
+};
+
+impl Expr {
+    /// `rt ip nexthop ADDRESS`, or `rt ip6 nexthop`: matches routed packets by their gateway, or by
+    /// their destination if the route has no gateway.
+    pub fn next_hop(address: IpAddr) -> Self {
+        const NFTA_RT_DREG: u16 = 1;
+        const NFTA_RT_KEY: u16 = 2;
+        const NFT_RT_NEXTHOP4: u32 = 1;
+        const NFT_RT_NEXTHOP6: u32 = 2;
+        let family = IpFamily::of(address);
+        let key = family.choose(NFT_RT_NEXTHOP4, NFT_RT_NEXTHOP6);
+        Self::of_family(family).then(Self(vec![
+            encode_step("rt", &[(NFTA_RT_DREG, NFT_REG_1), (NFTA_RT_KEY, key)]),
+            compare(octets(address)),
+        ]))
+    }
+
+    /// `ct reply ip daddr ADDRESS`, or `ip6 daddr`: matches the connections that have this source
+    /// after NAT.
+    pub fn ct_translated_source(address: IpAddr) -> Self {
+        let family = IpFamily::of(address);
+        let key = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
+        Self::of_family(family).then(Self(vec![
+            load_reply(key, NFT_REG_1),
+            compare(octets(address)),
+        ]))
+    }
+
+    /// `snat ip to ip saddr`, or the same for IPv6: changes nothing, but keeps all later NAT chains
+    /// from translating the connection.
+    pub fn keep_source(family: IpFamily) -> Self {
+        let fields = [
+            (NFTA_NAT_TYPE, NFT_NAT_SNAT),
+            (NFTA_NAT_FAMILY, nfproto(family).into()),
+            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+        ];
+        Self::of_family(family).then(Self(vec![
+            AddressField::Source.load(family),
+            encode_step("nat", &fields),
+        ]))
+    }
+
+    /// `snat to ADDRESS:FIRST-LAST`, after an expression that has checked the protocol.
+    pub fn snat_to_ports(address: IpAddr, ports: &RangeInclusive<u16>) -> Self {
+        const NFTA_NAT_REG_PROTO_MAX: u16 = 6;
+        let family = IpFamily::of(address);
+        let fields = [
+            (NFTA_NAT_TYPE, NFT_NAT_SNAT),
+            (NFTA_NAT_FAMILY, nfproto(family).into()),
+            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+            (NFTA_NAT_REG_PROTO_MIN, Register::Reg2.into()),
+            (NFTA_NAT_REG_PROTO_MAX, Register::Reg3.into()),
+        ];
+        Self::of_family(family).then(Self(vec![
+            load_constant(Register::Reg1, octets(address)),
+            load_constant(Register::Reg2, ports.start().to_be_bytes().into()),
+            load_constant(Register::Reg3, ports.end().to_be_bytes().into()),
+            encode_step("nat", &fields),
+        ]))
+    }
+}
