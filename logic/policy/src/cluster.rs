@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::definition::{Definition, NamespaceSelector};
 use crate::elements::{Element, Presence};
 use crate::object::{LabeledNodes, Labels, NamedPort, Namespace, Node, Pod};
+use crate::selection::{SelectedAddress, ServiceSelector};
 
 /// The objects that selectors select from.
 #[derive(Debug, Default)]
@@ -99,6 +100,23 @@ impl Cluster {
     pub fn claimants(&self, address: IpAddr) -> impl Iterator<Item = &Arc<str>> {
         let claims = self.claims.get(&address).into_iter().flatten();
         claims.map(|pod| &pod.uid)
+    }
+
+    /// The sorted addresses whose owners a Service selects.
+    pub fn select(&self, selector: &ServiceSelector) -> Vec<SelectedAddress> {
+        let templates = self.templates.get(selector.namespace.as_str());
+        let mut selected: Vec<_> = templates
+            .into_iter()
+            .flatten()
+            .filter(|(template, _)| selector.matches(&template.labels))
+            .flat_map(|(_, addresses)| addresses)
+            .map(|&address| SelectedAddress {
+                address,
+                is_local: self.owner(address).is_some_and(|pod| pod.is_local),
+            })
+            .collect();
+        selected.sort_unstable();
+        selected
     }
 
     /// What has to be stored of a pod; `None` if it has no address of its own.

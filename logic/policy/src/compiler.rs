@@ -24,6 +24,7 @@ use crate::output::Output;
 use crate::policy::{Policy, Tier, cluster_policy_key, cluster_policy_name};
 use crate::problem::PolicyProblem;
 use crate::rules::RuleSet;
+use crate::selection::{SelectedAddress, ServiceSelector};
 use crate::sets::Sets;
 use crate::spec::NetworkPolicy;
 use crate::unlisted::UnlistedPods;
@@ -108,6 +109,11 @@ impl Compiler {
     /// The UIDs of the pods that have this address, the owner last.
     pub fn claimants(&self, address: IpAddr) -> impl Iterator<Item = &Arc<str>> {
         self.cluster.claimants(address)
+    }
+
+    /// The sorted addresses whose owners a Service selects.
+    pub fn select(&self, selector: &ServiceSelector) -> Vec<SelectedAddress> {
+        self.cluster.select(selector)
     }
 
     /// Declares that pods of other nodes are missing, or with `None` that all have been added,

@@ -42,7 +42,7 @@
 //! - `output`: the rule set and what has changed in it; `changes`: [`Changes`]
 //! - `unlisted`: [`UnlistedPods`]
 //! - `policy`, `cluster_rule`, `rule`: validation of policies; `definition`: what a set contains
-//! - `selector`, `network`: selectors of pods and of addresses
+//! - `selector`, `network`: selectors of pods and of addresses; `selection`: those of Services
 //! - `cluster_spec`, `spec`: [`ClusterNetworkPolicy`] and [`NetworkPolicy`], as the API server
 //!   sends them
 //! - `decide`: evaluates a [`RuleSet`] for a connection
@@ -77,6 +77,7 @@ mod ports;
 mod problem;
 mod rule;
 mod rules;
+mod selection;
 mod selector;
 mod sets;
 mod spec;
@@ -100,6 +101,7 @@ pub use object::{
 pub use ports::PortRange;
 pub use problem::{PolicyName, PolicyProblem, Reason};
 pub use rules::{Chain, ChainRule, Peer, Ports, RuleSet, Verdict};
+pub use selection::{SelectedAddress, ServiceSelector};
 pub use spec::{
     EgressRule, IngressRule, IpBlock, LabelRequirement, LabelSelector, NetworkPolicy, PolicyPeer,
     PolicyPort, PolicySpec, PortValue,
