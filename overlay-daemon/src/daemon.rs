@@ -37,6 +37,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::overlay::Overlay,
     &crate::cni::Cni,
     &crate::policy::Policy,
+    &crate::egress::EgressFeature,
     &crate::services::Services,
     &crate::bgp::BgpFeature,
     &crate::diagnostics::Diagnostics,

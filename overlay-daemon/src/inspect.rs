@@ -3,11 +3,15 @@
 
 use std::net::IpAddr;
 
+pub use egress::Treatment as EgressTreatment;
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
 use procfs::net::{TcpState, tcp, tcp6};
 
+pub use crate::egress::{
+    gateway_link as egress_gateway_link, installed_treatment as egress_treatment,
+};
 pub use crate::membership::gossip::keys_in_force;
 pub use crate::overlay::firewall::accepted_peers;
 pub use crate::overlay::firewall::limits::blocked_addresses;

@@ -25,6 +25,7 @@ mod core;
 mod daemon;
 mod diagnostics;
 mod dns;
+mod egress;
 mod enforcement;
 mod fast_path;
 mod flows;

@@ -27,6 +27,7 @@ mod event_loop;
 mod heartbeat;
 pub mod holders;
 mod interfaces;
+pub mod lans;
 mod leases;
 mod report;
 mod segment;
@@ -48,9 +49,9 @@ use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 /// The external addresses of Services share their subject with the Services themselves.
 const ABOUT: About = About::new("services");
 
-produces!(LoadBalancerFeature: holders::Holders, BalancerReport, wanted::Wanted);
+produces!(LoadBalancerFeature: holders::Holders, Option<lans::Lans>, BalancerReport, wanted::Wanted);
 
-/// The entry point. Its output is the [`holders::Holders`].
+/// The entry point. Its outputs are the [`holders::Holders`] and the [`lans::Lans`].
 #[derive(Debug)]
 pub struct LoadBalancerFeature;
 

@@ -45,6 +45,7 @@ mod remote_pods;
 mod report;
 mod routes;
 mod scope;
+pub mod selection;
 mod shared;
 mod static_pods;
 mod store;
@@ -92,6 +93,7 @@ use crate::peers::{Channel, Sockets};
 const ABOUT: About = About::new("policy");
 
 produces!(Policy: Option<Enforcer>, Option<PolicyState>, notices::PolicyNotices, SharedBook);
+produces!(Policy: selection::SelectedPods, selection::WaitingPod);
 
 /// The length of the notifier's queues in both directions. If one is full, peers learn the
 /// addresses from the API server.
@@ -116,6 +118,7 @@ impl Feature for Policy {
             inputs,
             state: state.watch(),
             new_pods,
+            has_egress: config.has_egress(),
         };
         state.output().send_replace(Some(enforcer.clone()));
         context.track::<Option<PolicyState>>();

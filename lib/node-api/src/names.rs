@@ -33,6 +33,12 @@ pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
 /// The prefix of the packets that the table of the policies logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
 
+/// The bits of the packet mark that have the slot of a pod's egress address. kube-proxy, portmap,
+/// Istio, Tailscale and wg-quick use lower ones.
+pub const EGRESS_MARK_MASK: u32 = 0xff00_0000;
+/// The routing table of an egress address has this number plus its slot.
+const EGRESS_TABLES: u32 = 17_600;
+
 // Bits in the first byte of a MAC address (IEEE 802, clause 8.2).
 const MAC_MULTICAST_BIT: u8 = 0x01;
 const MAC_LOCAL_BIT: u8 = 0x02;
@@ -40,6 +46,21 @@ const MAC_LOCAL_BIT: u8 = 0x02;
 /// Whether an interface is one of [`DEVICES`] or [`TUNNELS`].
 pub fn is_overlay_device(name: &str) -> bool {
     DEVICES.contains(&name) || TUNNELS.contains(&name)
+}
+
+/// The bits of [`EGRESS_MARK_MASK`] for the egress address in a slot.
+pub fn egress_mark(slot: u8) -> u32 {
+    u32::from(slot) << EGRESS_MARK_MASK.trailing_zeros()
+}
+
+/// The routing table for the egress address in a slot.
+pub fn egress_table(slot: u8) -> u32 {
+    EGRESS_TABLES + u32::from(slot)
+}
+
+/// Whether the routes of this table that have our [`PROTOCOL`] are those of an egress address.
+pub fn is_egress_table(table: u32) -> bool {
+    (egress_table(1)..=egress_table(u8::MAX)).contains(&table)
 }
 
 /// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the

@@ -84,6 +84,8 @@ catalog! {
     BGP_SERVICES = file("services.json", "8ead46c2");
     /// With a `layer2` pool: the addresses of load balancers that the nodes have to hold.
     ANNOUNCED = file("announced.json", "8ead46c2");
+    /// With `egress`: the journal of the annotations, selectors and addresses of the Services.
+    EGRESS_SERVICES = file("egress-services.jsonl", "0.5.0");
     /// With `names`: a copy of the names and the networks of the containers of all nodes.
     NAMES = file("names.json", "8ead46c2");
     /// With `names`: the changes by `heddle names add` and `heddle names remove`.

@@ -5,6 +5,7 @@
 //! descriptions in that schema.
 
 pub mod drops;
+mod egress;
 mod peer;
 mod sections;
 mod services;
@@ -16,6 +17,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+pub use self::egress::{EgressAddress, EgressService};
 pub use self::peer::{Peer, PeerPath, PeerState, Received, Relay, RelayCause, Tunnel};
 pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState};
 pub use self::services::{
@@ -73,6 +75,9 @@ pub struct Status {
     /// The Services, if `services` is on.
     #[serde(default)]
     pub services: Option<ServicesState>,
+    /// The Services with the annotation `heddle.dev/egress`; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub egress: Vec<EgressService>,
     /// The sessions with BGP peers.
     #[serde(default)]
     pub bgp: Vec<BgpSession>,

@@ -7,7 +7,7 @@ use netlink::route::MAIN_TABLE;
 use netlink::{DestinationRule, Handle, Route, RouteFilter};
 
 /// `RT_TABLE_LOCAL`: the host's own addresses.
-const LOCAL_TABLE: u32 = 255;
+pub const LOCAL_TABLE: u32 = 255;
 
 /// A rule that precedes the main table, and the route in its table that takes the packets.
 #[derive(Clone, Debug)]

@@ -19,7 +19,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::announcement::Announcer;
 use super::election::{Role, TICK};
 use super::holders::{Holder, Holders};
-use super::interfaces;
+use super::interfaces::{self, SegmentInterface};
+use super::lans::Lans;
 use super::leases::{self, AddressLeases, LIFETIME, SOLE_LIFETIME};
 use super::report::{self, BalancerReport};
 use super::segment::Segment;
@@ -99,6 +100,9 @@ impl BalancerLoop {
                 self.problems.dedup();
             }
             self.publish_report(announcer.as_ref().err());
+            if self.config.has_egress() {
+                self.publish_lans();
+            }
             count += 1;
         }
     }
@@ -206,7 +210,8 @@ impl BalancerLoop {
         let mut roles_by_segment = vec![BTreeMap::new(); self.segments.len()];
         self.elsewhere.clear();
         for (address, role) in self.roles(wanted.as_ref(), node_role) {
-            let Some(position) = self.segment_of(address) else {
+            let position = interfaces::position_for(self.interfaces(), &self.config, address);
+            let Some(position) = position else {
                 self.elsewhere.push(address);
                 continue;
             };
@@ -261,23 +266,8 @@ impl BalancerLoop {
         roles
     }
 
-    /// The position of the segment for an address: among those that its pool allows, the first one
-    /// with the longest prefix that contains it.
-    fn segment_of(&self, address: IpAddr) -> Option<usize> {
-        let pool = self.config.pool_of(address);
-        let mut best: Option<(usize, u8)> = None;
-        for (position, segment) in self.segments.iter().enumerate() {
-            let interface = &segment.interface;
-            if pool.is_some_and(|pool| !pool.selects_interface(&interface.name)) {
-                continue;
-            }
-            if let Some(prefix) = interface.prefix_of(address)
-                && best.is_none_or(|(_, longest)| prefix > longest)
-            {
-                best = Some((position, prefix));
-            }
-        }
-        best.map(|(position, _)| position)
+    fn interfaces(&self) -> impl Iterator<Item = &SegmentInterface> {
+        self.segments.iter().map(|segment| &segment.interface)
     }
 
     /// What the state of this node allows it to do with any address. Marks the Nodes and the health
@@ -346,6 +336,14 @@ impl BalancerLoop {
             holders.insert(*address, Holder::OtherSegment);
         }
         Holders(holders)
+    }
+
+    fn publish_lans(&self) {
+        let lans = Lans {
+            interfaces: self.interfaces().cloned().collect(),
+            held: self.held().into_iter().map(|lease| lease.ip).collect(),
+        };
+        publish(&self.state.output(), Some(lans));
     }
 
     /// Publishes the report and the holders, and records an event for the addresses that have

@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, LeasedAddress, Link, Mac, Route, RouteFilter};
+use node_api::config::Config;
 use node_api::names::{DEVICE, PROTOCOL};
 
 /// One address family of a working Ethernet link.
@@ -33,6 +34,28 @@ impl SegmentInterface {
             .map(IpNetwork::prefix)
             .max()
     }
+}
+
+/// The position of the interface for an address: among those that its pool allows, the first one
+/// with the longest prefix that contains it.
+pub(super) fn position_for<'a>(
+    interfaces: impl Iterator<Item = &'a SegmentInterface>,
+    config: &Config,
+    address: IpAddr,
+) -> Option<usize> {
+    let pool = config.pool_of(address);
+    let mut best: Option<(usize, u8)> = None;
+    for (position, interface) in interfaces.enumerate() {
+        if pool.is_some_and(|pool| !pool.selects_interface(&interface.name)) {
+            continue;
+        }
+        if let Some(prefix) = interface.prefix_of(address)
+            && best.is_none_or(|(_, longest)| prefix > longest)
+        {
+            best = Some((position, prefix));
+        }
+    }
+    best.map(|(position, _)| position)
 }
 
 /// The interfaces whose segment overlaps a pool, except for those of the pods. `leased` are the

@@ -112,6 +112,7 @@ pub struct Firewall {
     has_relays: bool,
     has_forward_rules: bool,
     has_services: bool,
+    has_egress: bool,
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
@@ -180,6 +181,7 @@ impl Firewall {
             has_relays: config.relayed_ports().is_some(),
             has_forward_rules: config.forward_rules,
             has_services: config.services,
+            has_egress: config.has_egress(),
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
             rules_id: String::new(),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink::{FdbEntry, Handle, Link, Mac, Nexthop, Route, RouteFilter};
-use node_api::names::{DEVICES, PROTOCOL};
+use node_api::names::{DEVICES, PROTOCOL, is_egress_table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
@@ -83,7 +83,10 @@ impl Observed {
             protocol: Some(PROTOCOL),
             ..RouteFilter::default()
         };
-        let routes = handle.routes(ours)?.into_iter();
+        let routes = handle
+            .routes(ours)?
+            .into_iter()
+            .filter(|route| !route.table.is_some_and(is_egress_table));
         self.routes = group_by_key(routes.map(|route| (route.dst, route)));
         Ok(true)
     }

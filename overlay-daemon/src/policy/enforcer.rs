@@ -20,6 +20,8 @@ pub(super) struct Enforcer {
     pub state: watch::Receiver<Option<PolicyState>>,
     /// Admitted pods, for the notifier.
     pub new_pods: mpsc::Sender<NewPod>,
+    /// Whether an admitted pod also has to wait for its egress address.
+    pub has_egress: bool,
 }
 
 impl Enforcer {
@@ -98,6 +100,7 @@ mod tests {
             inputs,
             state: watch::channel(Some(PolicyState::default())).1,
             new_pods: mpsc::channel(1).0,
+            has_egress: false,
         };
         let thread = async {
             let Some(PolicyInput::Admit { admitted, .. }) = received.recv().await else {

@@ -23,6 +23,7 @@ use node_api::config::Config;
 use node_api::status::PolicyState;
 use node_host::pod_network::PodNetwork;
 use node_host::state_file::{self, IfDamaged};
+use policy::ServiceSelector;
 use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval};
@@ -36,6 +37,7 @@ use super::input::{PolicyInput, WatchEvent};
 use super::inventory::Inventory;
 use super::notices::PolicyNotices;
 use super::progress::{ListOrigin, PolicyProgress};
+use super::selection::SelectedPods;
 use super::store::{ObjectStore, WatchedKind};
 use super::writer::{TableWriter, WriteOutcome};
 use crate::core::{State, cache, publish};
@@ -75,6 +77,10 @@ pub(super) struct EventLoop<T, H> {
     explanation_requests: Vec<ExplanationRequest>,
     /// Whether the flows need the pods of all nodes, whatever the policies need.
     needs_all_pods: bool,
+    /// Whether the holder of an egress address needs them.
+    has_egress: bool,
+    /// The selectors of the [`SelectedPods`]; `None` unless a feature follows any.
+    selectors: Option<Vec<ServiceSelector>>,
     state: watch::Sender<Option<PolicyState>>,
     notices: watch::Sender<PolicyNotices>,
     needed_scope: watch::Sender<Option<PodScope>>,
@@ -103,6 +109,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             description_requests: Vec::new(),
             explanation_requests: Vec::new(),
             needs_all_pods: config.flow_history,
+            has_egress: config.has_egress(),
+            selectors: None,
             state: state.output(),
             notices: state.output(),
             needed_scope: watch::Sender::default(),
@@ -184,6 +192,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             PolicyInput::RemotePods { node, pods } => {
                 self.inventory.set_remote_addresses(&node, pods)
             }
+            PolicyInput::Selectors(selectors) => self.selectors = Some(selectors),
             PolicyInput::UdpConnections(connections) => {
                 self.host
                     .end_refused_udp(&connections, self.inventory.rules());
@@ -306,6 +315,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let changes = self.inventory.compile(scope, self.writer.pod_cidrs());
         if self.is_unused() {
             self.domain_problem = self.host.hold_answers(BTreeSet::new());
+            self.publish_selected_pods();
             return self.writer.delete();
         }
         let rules = self.inventory.rules();
@@ -334,8 +344,21 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             self.in_force = self.progress.versions();
             self.scope_in_force = scope;
         }
+        // After the write, so that the table drops the packets of a pod before it ceases to be
+        // selected, and before the plugins go on to wait for the reader.
+        self.publish_selected_pods();
         self.admissions.confirm();
         Ok(())
+    }
+
+    fn publish_selected_pods(&self) {
+        let Some(selectors) = &self.selectors else {
+            return;
+        };
+        let with_pods =
+            |selector: &ServiceSelector| (selector.clone(), self.inventory.select(selector));
+        let pods = SelectedPods(Some(selectors.iter().map(with_pods).collect()));
+        publish(&self.daemon.output(), pods);
     }
 
     /// Publishes the state for the operator, and the scope that the pod watch needs.
@@ -365,7 +388,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         if self.progress.has(WatchedKind::Policies)
             && self.progress.has(WatchedKind::ClusterPolicies)
         {
-            let scope = if self.needs_all_pods {
+            let scope = if self.needs_all_pods || self.has_egress {
                 PodScope::Cluster
             } else {
                 self.inventory.needed_scope()

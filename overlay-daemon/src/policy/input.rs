@@ -36,6 +36,8 @@ pub(super) enum PolicyInput {
         node: String,
         pods: Vec<NewPod>,
     },
+    /// The selectors whose pods another feature follows.
+    Selectors(Vec<policy::ServiceSelector>),
     /// A conntrack dump, after a change that may have revoked connections.
     UdpConnections(Vec<Connection>),
     /// Another program has changed the table.

@@ -16,7 +16,10 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
 use policy::description::PodScope;
-use policy::{Changes, Compiler, Pod, PolicyProblem, RuleSet, UnlistedPods, unknown_labels};
+use policy::{
+    Changes, Compiler, Pod, PolicyProblem, RuleSet, SelectedAddress, ServiceSelector, UnlistedPods,
+    unknown_labels,
+};
 use tokio::time::Instant;
 
 use self::owners::Doubts;
@@ -318,6 +321,10 @@ impl Inventory {
 
     pub fn rules(&self) -> &RuleSet {
         self.compiler.rules()
+    }
+
+    pub fn select(&self, selector: &ServiceSelector) -> Vec<SelectedAddress> {
+        self.compiler.select(selector)
     }
 
     pub fn needed_scope(&self) -> PodScope {

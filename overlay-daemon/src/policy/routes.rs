@@ -17,6 +17,7 @@ use super::enforcer::Enforcer;
 use super::input::PolicyInput;
 use super::new_pod::AdmissionRequest;
 use super::objects::{ApiPod, Watched};
+use super::selection;
 use super::store::WatchedObject;
 use crate::core::State;
 use crate::enforcement::SharedBook;
@@ -35,7 +36,7 @@ pub(super) fn router() -> Router<State> {
         .route("/policy/pods", get(pods))
 }
 
-/// Responds when the policies for the pod are in force.
+/// Responds when the policies for the pod are in force, and its egress address.
 async fn admit(
     extract::State(state): extract::State<State>,
     Json(request): Json<AdmissionRequest>,
@@ -43,11 +44,15 @@ async fn admit(
     let off =
         "NetworkPolicy: the policies for the pod are not in force: \"network_policy\" is false";
     let addresses = request.pod.addresses.clone();
-    enforcer(&state)
-        .ok_or_else(|| unavailable(off.to_owned()))?
+    let enforcer = enforcer(&state).ok_or_else(|| unavailable(off.to_owned()))?;
+    enforcer
         .admit(request)
         .await
         .map_err(|problem| unavailable(problem.to_string()))?;
+    if enforcer.has_egress && !selection::wait_until_applied(&state).await {
+        let cause = "the egress addresses are not in force: `heddle status` shows why";
+        return Err(unavailable(cause.to_owned()));
+    }
     // k3s' scripts leave the conflist, with which the pods of the next cluster wait for the first
     // daemon.
     let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();

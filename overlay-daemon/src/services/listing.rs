@@ -119,6 +119,8 @@ fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> Lis
         source_ranges: service.source_ranges.as_deref().map(Vec::from),
         health_check_port: service.health_check_port,
         external_addresses: external.map(|address| announcers.of(*address)).collect(),
+        // The command adds them from the status, as it does beside kube-proxy.
+        egress_addresses: Vec::new(),
         ports,
         is_truncated,
         problems: problems.collect(),

@@ -2,7 +2,7 @@
 //! from this table.
 
 use super::validate::invalid;
-use super::{Config, Encryption, FastPath, MembershipKind, PublicAddress, Routing};
+use super::{Announce, Config, Encryption, FastPath, MembershipKind, PublicAddress, Routing};
 use crate::Problem;
 
 /// Two settings that a configuration must not combine.
@@ -147,6 +147,54 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         excludes: NOT_KUBERNETES,
         cause: |_| NO_API_SERVER.into(),
         remedy: "remove the table",
+    },
+    Exclusion {
+        key: "load_balancer.egress",
+        setting: EGRESS,
+        excludes: ENCRYPTION,
+        cause: |_| {
+            r#"it is true, but "encryption" is not "off", and packets reach the holder of an egress address unencrypted"#.into()
+        },
+        remedy: r#"set it to false, or set "encryption" to "off""#,
+    },
+    Exclusion {
+        key: "load_balancer.egress",
+        setting: EGRESS,
+        excludes: Setting {
+            text: r#"`routing = "vxlan"`"#,
+            holds: |config| config.routing == Routing::Vxlan,
+        },
+        cause: |_| {
+            r#"it is true, but "routing" is "vxlan", and packets reach the holder of an egress address only by a direct route"#.into()
+        },
+        remedy: r#"set it to false, or set "routing" to "auto""#,
+    },
+    Exclusion {
+        key: "load_balancer.egress",
+        setting: EGRESS,
+        excludes: Setting {
+            text: "`network_policy = false`",
+            holds: |config| !config.network_policy,
+        },
+        cause: |_| {
+            r#"it is true, but "network_policy" is false, so new pods would not wait for their egress address"#.into()
+        },
+        remedy: r#"set it to false, or set "network_policy" to true"#,
+    },
+    Exclusion {
+        key: "load_balancer.egress",
+        setting: EGRESS,
+        excludes: Setting {
+            text: r#"no pool with `announce = "layer2"`"#,
+            holds: |config| {
+                let mut pools = config.load_balancer.iter().flat_map(|table| &table.pools);
+                !pools.any(|pool| pool.announce == Announce::Layer2)
+            },
+        },
+        cause: |_| {
+            r#"it is true, but no pool has announce = "layer2", and nodes find the holder of an egress address by ARP or NDP"#.into()
+        },
+        remedy: "set it to false, or add such a pool",
     },
     Exclusion {
         key: "bgp.services",
@@ -333,6 +381,10 @@ const NETWORK_POLICY: Setting = Setting {
 const INGRESS_POLICY: Setting = Setting {
     text: "`ingress_policy`",
     holds: |config| config.ingress_policy.is_some(),
+};
+const EGRESS: Setting = Setting {
+    text: "`egress = true` in `[load_balancer]`",
+    holds: Config::has_egress,
 };
 const MULTICAST: Setting = Setting {
     text: "`multicast = true`",

@@ -45,6 +45,10 @@ pub struct LoadBalancer {
     /// answer ARP and NDP.
     #[serde(default)]
     pub announce_if_excluded: bool,
+    /// Whether the pods of a Service with the annotation `heddle.dev/egress: "true"` connect to the
+    /// outside from its address.
+    #[serde(default)]
+    pub egress: bool,
     /// The pools, in the order in which they are used.
     pub pools: Vec<Pool>,
 }
@@ -237,6 +241,13 @@ impl Pool {
 impl Config {
     pub fn pool_of(&self, address: IpAddr) -> Option<&Pool> {
         self.load_balancer.as_ref()?.pool_of(address)
+    }
+
+    /// Whether Services can give their pods an egress address.
+    pub fn has_egress(&self) -> bool {
+        self.load_balancer
+            .as_ref()
+            .is_some_and(|table| table.egress)
     }
 
     /// The CIDRs that make up the pools with this kind of announcement.

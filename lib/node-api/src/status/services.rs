@@ -9,6 +9,8 @@ use feature_types::services::TrafficPolicy;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+use super::EgressAddress;
+
 /// The Services that this node implements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -73,6 +75,9 @@ pub struct ListedService {
     pub health_check_port: Option<u16>,
     /// The addresses of its load balancer, and its `externalIPs`.
     pub external_addresses: Vec<ExternalAddress>,
+    /// The addresses from which its pods connect to the outside; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub egress_addresses: Vec<EgressAddress>,
     /// The Service's ports.
     pub ports: Vec<ListedPort>,
     /// Whether it is so large that further ports or endpoints are not listed.

@@ -146,7 +146,8 @@ fn has_return_route(report: &OverlayReport, handle: &mut Handle, src: IpAddr) ->
     }
     let ours = RouteFilter {
         protocol: Some(PROTOCOL),
-        ..RouteFilter::default()
+        table: Some(netlink::route::MAIN_TABLE),
+        dev: None,
     };
     let covers = |route: &Route| route.dst.contains(src);
     logged(handle.routes(ours)).is_none_or(|routes| routes.iter().any(covers))

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::nft::{Expr, Hook, Op};
-use node_api::names::{DEVICE, TUNNEL};
+use node_api::names::{DEVICE, EGRESS_MARK_MASK, TUNNEL};
 use node_api::{Guard, node_addresses};
 
 use super::rules::FirewallRules;
@@ -21,7 +21,7 @@ use super::{Firewall, NEW_CONNECTIONS, to_peers};
 const GUARD: Guard = Guard::OverlayPorts;
 /// Below every range of ephemeral ports, from which VXLAN devices take their source ports, and
 /// above the well-known ports that filters against reflection attacks drop.
-pub(super) const POD_SOURCE_PORTS: RangeInclusive<u16> = 600..=1023;
+pub const POD_SOURCE_PORTS: RangeInclusive<u16> = 600..=1023;
 
 /// All packets from the bridge, before destination NAT.
 pub(super) const FROM_PODS: &str = "from-pods";
@@ -182,6 +182,11 @@ impl Firewall {
 
         for peer in to_peers() {
             rules.drop(LEAVING_PORTS, peer, GUARD);
+        }
+        if self.has_egress {
+            // The holder of the pod's egress address selects the source port.
+            let selected = Expr::mark_has_any(EGRESS_MARK_MASK);
+            rules.add(LEAVING_PORTS, selected, Expr::return_from_chain());
         }
         let masquerade = || Expr::masquerade_to(&POD_SOURCE_PORTS);
         for translated in self.translated() {

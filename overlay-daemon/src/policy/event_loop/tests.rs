@@ -78,6 +78,7 @@ impl Daemon {
         let (inputs, receiver) = mpsc::unbounded_channel();
         context.spawn_endless(event_loop.run(receiver, interval(MAINTENANCE_INTERVAL)));
         let enforcer = Enforcer {
+            has_egress: false,
             inputs,
             state: context.state.watch(),
             new_pods: mpsc::channel(1).0,

@@ -1,0 +1,29 @@
+//! The egress addresses in the status document.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::ListedProblem;
+
+/// A Service that gives its address to the connections of its pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct EgressService {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// The addresses from which its pods connect to the outside, at most one of each family.
+    pub egress_addresses: Vec<EgressAddress>,
+    /// Why pods do not use them.
+    pub problems: Vec<ListedProblem>,
+}
+
+/// An egress address, and the node through which its connections leave.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct EgressAddress {
+    /// The address.
+    pub address: IpAddr,
+    /// Who answers ARP or NDP requests for it, such as a node's name or `nobody`.
+    pub holder: Option<String>,
+}

@@ -1,0 +1,234 @@
+//! The treatments and gateways of one node. They depend on the current objects only.
+//!
+//! A selected pod of this node always has a treatment: if its Service has no usable address, its
+//! connections are refused. A pod of another node has one only on its holder.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use base::IpFamily;
+use policy::{SelectedAddress, ServiceSelector};
+
+use crate::problem::EgressProblem;
+use crate::service::Service;
+use crate::treatment::Treatment;
+
+/// The slots of each family are 1 to this number.
+pub const MAX_SLOT: u8 = 254;
+
+/// The addresses of the pods that each selector selects.
+pub type Selections = BTreeMap<ServiceSelector, Vec<SelectedAddress>>;
+
+/// Where an address of a Service is, as seen from this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// This node holds it.
+    Held,
+    /// It is in the LAN of the link with this index.
+    OnLink(u32),
+    /// It is in a LAN to which this node is not connected.
+    OtherLan,
+    /// It is in no pool that is announced by ARP and NDP.
+    NoPool,
+    /// Its pool is not for the namespace of the Service.
+    ForeignPool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gateway {
+    pub slot: u8,
+    /// The index of the link to its LAN.
+    pub link: u32,
+}
+
+/// What the owner of a Service needs to know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// `NAMESPACE/NAME`.
+    pub key: String,
+    pub uid: String,
+    /// The egress addresses, at most one of each family.
+    pub addresses: Vec<IpAddr>,
+    pub problems: BTreeSet<EgressProblem>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// By the address of the pod.
+    pub treatments: BTreeMap<IpAddr, Treatment>,
+    /// The gateways of this node's pods, by egress address.
+    pub gateways: BTreeMap<IpAddr, Gateway>,
+    /// One for each Service, sorted by key.
+    pub reports: Vec<Report>,
+}
+
+/// A plan under construction.
+struct Planner<'a> {
+    node: &'a str,
+    plan: Plan,
+    /// For the address of each pod, the key of the Service that applies to it.
+    owners: BTreeMap<IpAddr, &'a str>,
+}
+
+impl Plan {
+    /// The plan of the node `node`. `place` is given a namespace and an address of one of its
+    /// Services. `None` if `selections` lacks the selector of a Service.
+    pub fn new(
+        node: &str,
+        services: &[Service],
+        selections: &Selections,
+        place: impl Fn(&str, IpAddr) -> Placement,
+    ) -> Option<Self> {
+        // Of several Services for a pod, the oldest LoadBalancer applies. Charts often give all
+        // Services of a workload the same annotations.
+        let mut services: Vec<_> = services.iter().collect();
+        services
+            .sort_by_key(|&service| (!service.is_load_balancer, &service.created, &service.key));
+        let mut planner = Planner {
+            node,
+            plan: Self::default(),
+            owners: BTreeMap::new(),
+        };
+        for service in services {
+            let mut report = Report {
+                key: service.key.clone(),
+                uid: service.uid.clone(),
+                addresses: Vec::new(),
+                problems: BTreeSet::new(),
+            };
+            match &service.selector {
+                Ok(selector) => {
+                    let place = |address| place(&selector.namespace, address);
+                    let addresses = usable_addresses(service, place, &mut report.problems);
+                    report.addresses = addresses.values().map(|(address, _)| *address).collect();
+                    for pod in selections.get(selector)? {
+                        let problem = planner.add_pod(service, &addresses, *pod);
+                        report.problems.extend(problem);
+                    }
+                }
+                Err(problem) => report.problems = [problem.clone()].into(),
+            }
+            planner.plan.reports.push(report);
+        }
+        let mut plan = planner.plan;
+        plan.reports.sort_by(|one, other| one.key.cmp(&other.key));
+        Some(plan)
+    }
+}
+
+/// The egress address of each family.
+type UsableAddresses = BTreeMap<IpFamily, (IpAddr, Placement)>;
+
+/// The addresses of a Service that the pools give to it. The reasons for missing ones are added to
+/// `problems`.
+fn usable_addresses(
+    service: &Service,
+    place: impl Fn(IpAddr) -> Placement,
+    problems: &mut BTreeSet<EgressProblem>,
+) -> UsableAddresses {
+    if !service.is_load_balancer {
+        problems.insert(EgressProblem::NoLoadBalancer);
+    } else if service.addresses.is_empty() {
+        problems.insert(EgressProblem::NoAddress);
+    }
+    let mut usable = UsableAddresses::new();
+    for &address in &service.addresses {
+        match place(address) {
+            Placement::NoPool => {
+                problems.insert(EgressProblem::NoPool(address));
+            }
+            Placement::ForeignPool => {
+                problems.insert(EgressProblem::ForeignPool(address));
+            }
+            placement => {
+                let family = IpFamily::of(address);
+                usable.entry(family).or_insert((address, placement));
+            }
+        }
+    }
+    usable
+}
+
+impl<'a> Planner<'a> {
+    /// Gives a pod its treatment, unless an earlier Service selects it. Returns a problem that the
+    /// pod reveals.
+    fn add_pod(
+        &mut self,
+        service: &'a Service,
+        addresses: &UsableAddresses,
+        pod: SelectedAddress,
+    ) -> Option<EgressProblem> {
+        if let Some(owner) = self.owners.get(&pod.address) {
+            return Some(EgressProblem::Overlap((*owner).to_owned()));
+        }
+        self.owners.insert(pod.address, &service.key);
+        let family = IpFamily::of(pod.address);
+        let mut problem = None;
+        let treatment = match addresses.get(&family) {
+            Some(&(address, Placement::Held)) => Treatment::Translate(address),
+            Some(_) if !pod.is_local => return None,
+            Some(&(address, placement)) => match self.forward(address, placement) {
+                Ok(treatment) => treatment,
+                Err(obstacle) => {
+                    problem = Some(obstacle);
+                    Treatment::Refuse
+                }
+            },
+            None => {
+                // In the other cases, `usable_addresses` has given the reason.
+                let mut families = service.addresses.iter().copied().map(IpFamily::of);
+                if !service.addresses.is_empty() && families.all(|other| other != family) {
+                    problem = Some(EgressProblem::MissingFamily(family));
+                }
+                Treatment::Refuse
+            }
+        };
+        if pod.is_local || treatment != Treatment::Refuse {
+            self.plan.treatments.insert(pod.address, treatment);
+        }
+        problem
+    }
+
+    /// The treatment for an address that this node does not hold. Adds its gateway.
+    fn forward(
+        &mut self,
+        address: IpAddr,
+        placement: Placement,
+    ) -> Result<Treatment, EgressProblem> {
+        let node = || self.node.to_owned();
+        let Placement::OnLink(link) = placement else {
+            return Err(EgressProblem::OtherLan {
+                node: node(),
+                address,
+            });
+        };
+        let slot = match self.plan.gateways.get(&address) {
+            Some(gateway) => gateway.slot,
+            None => self
+                .free_slot(address)
+                .ok_or_else(|| EgressProblem::NoSlot { node: node() })?,
+        };
+        self.plan.gateways.insert(address, Gateway { slot, link });
+        Ok(Treatment::Forward { address, slot })
+    }
+
+    /// The first free slot from the one that the last byte of the address suggests. So a gateway
+    /// normally keeps its slot when others come and go, and after a restart.
+    fn free_slot(&self, address: IpAddr) -> Option<u8> {
+        let used: BTreeSet<u8> = self
+            .plan
+            .gateways
+            .iter()
+            .filter(|(other, _)| other.is_ipv4() == address.is_ipv4())
+            .map(|(_, gateway)| gateway.slot)
+            .collect();
+        let last_byte = match address {
+            IpAddr::V4(v4) => v4.octets()[3],
+            IpAddr::V6(v6) => v6.octets()[15],
+        };
+        let first = last_byte.clamp(1, MAX_SLOT);
+        (first..=MAX_SLOT)
+            .chain(1..first)
+            .find(|slot| !used.contains(slot))
+    }
+}

@@ -1,0 +1,74 @@
+//! Why the pods of an annotated Service do not connect from its address.
+
+use std::net::IpAddr;
+
+use base::IpFamily;
+
+use crate::plan::MAX_SLOT;
+use crate::service::ANNOTATION;
+
+const BLOCKED: &str = "cannot connect to the outside";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum EgressProblem {
+    #[error("the annotation {ANNOTATION} has no effect, because its value is {0:?}")]
+    InvalidValue(String),
+    #[error("the annotation {ANNOTATION} has no effect, because the Service has no selector")]
+    NoSelector,
+    #[error("its pods {BLOCKED}, because only a LoadBalancer Service has an egress address")]
+    NoLoadBalancer,
+    #[error("its pods {BLOCKED}, because the Service has no egress address yet")]
+    NoAddress,
+    #[error("its pods {BLOCKED} by {0}, because the Service has no egress address of that family")]
+    MissingFamily(IpFamily),
+    #[error("its pods {BLOCKED}, because the egress address {0} is in no layer2 pool")]
+    NoPool(IpAddr),
+    #[error(
+        "its pods {BLOCKED}, because the pool of the egress address {0} is for other namespaces"
+    )]
+    ForeignPool(IpAddr),
+    #[error("the pods that {0} selects too use the egress address of that Service")]
+    Overlap(String),
+    #[error(
+        "its pods on {node} {BLOCKED}, because that node is not in the LAN of the egress address {address}"
+    )]
+    OtherLan { node: String, address: IpAddr },
+    #[error(
+        "its pods on {node} {BLOCKED}, because that node uses {MAX_SLOT} other egress addresses"
+    )]
+    NoSlot { node: String },
+}
+
+impl EgressProblem {
+    /// The `reason` of the Kubernetes Event.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::InvalidValue(_) | Self::NoSelector | Self::Overlap(_) => "EgressIgnored",
+            _ => "EgressBlocked",
+        }
+    }
+
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::InvalidValue(_) => r#"write "true", or remove the annotation"#,
+            Self::NoSelector => "add a selector, or remove the annotation",
+            Self::NoLoadBalancer => "set its type to LoadBalancer, or remove the annotation",
+            Self::NoAddress => "if this lasts, its other Events say why",
+            Self::MissingFamily(_) => {
+                "if they need that family, set ipFamilyPolicy to RequireDualStack"
+            }
+            Self::NoPool(_) => {
+                r#"request a pool with announce = "layer2" by the annotation metallb.io/address-pool"#
+            }
+            Self::ForeignPool(_) => "request a pool that serves this namespace",
+            Self::Overlap(_) => "select each pod by one annotated Service only",
+            Self::OtherLan { .. } => "schedule them on nodes in that LAN, by a nodeSelector",
+            Self::NoSlot { .. } => "spread them over more nodes",
+        }
+    }
+
+    /// Whether only the node that has found the problem knows of it.
+    pub fn is_of_one_node(&self) -> bool {
+        matches!(self, Self::OtherLan { .. } | Self::NoSlot { .. })
+    }
+}

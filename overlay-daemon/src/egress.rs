@@ -1,0 +1,120 @@
+//! Fixed egress addresses: the pods that an annotated LoadBalancer Service selects connect to the
+//! outside from its address.
+//!
+//! ```text
+//! API server ──▶ watch ──▶ selectors ──▶ policy/ ──▶ selected pods, waiting plugins
+//!                  └──────────────▶ event_loop ◀──────────┘
+//!         load_balancer/: Lans ───────┘  ├──▶ table: marks, checks and translates (`rules`)
+//!                                        ├──▶ routes: lead marked packets to the holder
+//!                                        ├──▶ connections: ends those with another source
+//!                                        └──▶ report: Events, status
+//! ```
+//!
+//! The egress address is itself the gateway of the other nodes. So ARP or NDP finds its holder, and
+//! the announcements of `load_balancer/` move the traffic. The crate `egress` defines the terms.
+//!
+//! The table alone keeps a pod from using another source: it drops each packet that is not about to
+//! get the egress address, or to go to its holder. A missing or overridden route only causes loss.
+
+mod connections;
+mod event_loop;
+mod inside;
+mod report;
+mod routes;
+mod rules;
+mod table;
+mod watch;
+
+use std::collections::BTreeMap;
+
+use netlink::nft::Table;
+use node_api::config::Config;
+use node_api::status::{About, Status};
+use node_api::{Problem, state_files};
+use tracing::warn;
+
+use self::event_loop::EgressLoop;
+use self::inside::Inside;
+use self::report::EgressReport;
+pub use self::routes::gateway_link;
+pub use self::table::installed_treatment;
+use crate::core::conditions::Conditions;
+use crate::core::events::{self, EventDetails};
+use crate::core::{Cleanup, Context, Error, Feature, State, produces};
+use crate::kube;
+use crate::nft::delete_table;
+
+/// The subject of this feature's warnings.
+const ABOUT: About = About::new("egress");
+/// The subject of its problems.
+const SUBJECT: &str = "egress addresses";
+
+produces!(EgressFeature: EgressReport, watch::AnnotatedServices);
+
+/// The entry point.
+#[derive(Debug)]
+pub struct EgressFeature;
+
+impl Feature for EgressFeature {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let config = context.config.clone();
+        let state = context.state.clone();
+        if !config.has_egress() {
+            // The journal would be outdated when the feature is switched on again.
+            kube::forget(&config, &[state_files::EGRESS_SERVICES]);
+            if let Err(error) = remove(&config) {
+                warn!(%error, "cannot remove the rules and routes of egress addresses");
+            }
+            return Ok(());
+        }
+        let event_loop = EgressLoop::new(&config, &state).map_err(Problem::from)?;
+        context.track::<EgressReport>();
+        context.spawn(async move {
+            let client = kube::client(&state, &config).await?;
+            tokio::select! {
+                never = watch::run(&client, &config, &state) => match never {},
+                never = report::send_events(&client, &state) => match never {},
+            }
+        });
+        Ok(context.spawn_thread("egress", event_loop.run())?)
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[table::TABLE]
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        report::conditions(state, conditions);
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        status.egress = report::services(state);
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        events::of_warnings(old, new, &ABOUT, SUBJECT)
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup.record(
+            "routes of egress addresses, and nftables table inet heddle_egress",
+            remove(config),
+        );
+    }
+}
+
+/// Deletes the table, the routing rules and the routes, and ends the connections that have depended
+/// on them. Returns whether there were any of these objects.
+fn remove(config: &Config) -> netlink::Result<bool> {
+    let mut nft = netlink::nft::Handle::new()?;
+    let pods = table::installed_pods(&mut nft)?;
+    let inside = Inside {
+        nodes: table::installed_nodes(&mut nft)?,
+        ..Inside::new(config)
+    };
+    let had_table = delete_table(table::TABLE)?;
+    let had_routes = routes::write(&mut netlink::Handle::new()?, config, &BTreeMap::new())?;
+    let released = pods.into_iter().map(|pod| (pod, None)).collect();
+    connections::end_outdated(&released, &inside)?;
+    Ok(had_table || had_routes)
+}

@@ -1,0 +1,34 @@
+//! The destinations for which pods do not use their egress address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use node_api::config::Config;
+
+/// No router forwards packets to these addresses, so the holder would reach another host than the
+/// pod's own node does.
+const IPV4_LINK_LOCAL: &str = "169.254.0.0/16";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Inside {
+    /// The pods, `masquerade_exclude`, and link-local and multicast addresses.
+    pub networks: Vec<IpNetwork>,
+    /// The addresses of all nodes.
+    pub nodes: BTreeSet<IpAddr>,
+}
+
+impl Inside {
+    /// The destinations without the nodes.
+    pub fn new(config: &Config) -> Self {
+        let excluded = config.excluded_destinations();
+        Self {
+            networks: excluded.chain(IPV4_LINK_LOCAL.parse()).collect(),
+            nodes: BTreeSet::new(),
+        }
+    }
+
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.nodes.contains(&address) || services::within(&self.networks, address)
+    }
+}

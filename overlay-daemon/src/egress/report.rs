@@ -1,0 +1,107 @@
+//! What operators and the owners of Services learn: conditions, the status, and Kubernetes Events.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use egress::Report;
+use k8s_client::Client;
+use node_api::status::{EgressAddress, EgressService, ListedProblem, Warning};
+use node_api::{Problem, Severity};
+use tokio::sync::watch;
+
+use super::ABOUT;
+use crate::core::conditions::{Conditions, Impact};
+use crate::core::{State, publish};
+use crate::kube::notices::{self, Notice};
+use crate::load_balancer::holders::Holders;
+use crate::membership::NodeFacts;
+
+/// The output of the event loop. Its default is the state of the disabled feature.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct EgressReport {
+    pub services: Vec<Report>,
+    /// Why no pod can start.
+    pub problem: Option<Problem>,
+    /// Why a gateway has no route.
+    pub route_error: Option<String>,
+    /// Why the changes of Services do not arrive.
+    pub watch_error: Option<String>,
+}
+
+pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
+    let report = state.watch::<EgressReport>();
+    let report = report.borrow();
+    conditions.fail(Impact::NoNewPods, report.problem.clone());
+    let mut warn = |text: String, remedy: &str| {
+        conditions.warn([Warning::new(ABOUT, Severity::Warning, text, remedy)]);
+    };
+    if let Some(error) = &report.route_error {
+        warn(
+            format!("pods of this node do not reach the holder of their egress address: {error}"),
+            "the kernel needs policy routing, and only the holder may have the address: kube-proxy in IPVS mode gives it to all nodes",
+        );
+    }
+    if let Some(error) = &report.watch_error {
+        warn(
+            format!("changes of egress addresses do not arrive: {error}"),
+            "check that the API server is reachable and that the daemon may list and watch services",
+        );
+    }
+}
+
+/// The annotated Services for the status document.
+pub(super) fn services(state: &State) -> Vec<EgressService> {
+    let holders = state.watch::<Holders>().borrow().clone();
+    let listed = |report: &Report| {
+        let addresses = report.addresses.iter().map(|address| EgressAddress {
+            address: *address,
+            holder: holders.0.get(address).map(ToString::to_string),
+        });
+        let problems = report.problems.iter().map(|problem| ListedProblem {
+            text: problem.to_string(),
+            remedy: problem.remedy().to_owned(),
+        });
+        EgressService {
+            name: report.key.clone(),
+            egress_addresses: addresses.collect(),
+            problems: problems.collect(),
+        }
+    };
+    let report = state.watch::<EgressReport>();
+    let report = report.borrow();
+    report.services.iter().map(listed).collect()
+}
+
+/// Creates a Kubernetes Event for each problem of a Service.
+pub(super) async fn send_events(client: &Client, state: &State) -> Infallible {
+    let notices = watch::Sender::default();
+    tokio::spawn(notices::run(client.clone(), notices.subscribe()));
+    let mut report = state.watch::<EgressReport>();
+    let mut nodes = state.watch::<NodeFacts>();
+    loop {
+        tokio::select! {
+            Ok(()) = report.changed() => {}
+            Ok(()) = nodes.changed() => {}
+        }
+        publish(&notices, notices_of(&report.borrow(), &nodes.borrow()));
+    }
+}
+
+/// The Events that this node has to create. Those that all nodes would create are left to the few
+/// reporters.
+fn notices_of(report: &EgressReport, nodes: &NodeFacts) -> BTreeSet<Notice> {
+    let mut notices = BTreeSet::new();
+    for service in &report.services {
+        for problem in &service.problems {
+            if nodes.is_reporter || problem.is_of_one_node() {
+                notices.insert(Notice {
+                    object: service.key.as_str().into(),
+                    uid: service.uid.as_str().into(),
+                    reason: problem.reason(),
+                    message: format!("{problem}: {}", problem.remedy()),
+                });
+            }
+        }
+    }
+    notices
+}

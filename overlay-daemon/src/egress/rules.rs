@@ -1,0 +1,217 @@
+//! The rules of the table `inet heddle_egress`.
+//!
+//! A packet passes three [stages](Stage). Each looks up the source in a map, which leads to the
+//! chain of that stage for the pod's treatment. A chain's name determines its rules, so it never
+//! changes. Packets between pods fail the screen of each base chain.
+
+use egress::{MAX_SLOT, Treatment};
+use ipnetwork::IpNetwork;
+use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction, Type};
+use node_api::config::Config;
+use node_api::names::{EGRESS_MARK_MASK, egress_mark};
+
+use super::inside::Inside;
+use crate::overlay::firewall::overlay_ports::POD_SOURCE_PORTS;
+
+/// The set of the links to the LANs of the pools.
+pub(super) const LANS: &str = "lans";
+/// Accepts the packets that do not open or continue a connection to the outside.
+const INSIDE: &str = "inside";
+/// The packets from a LAN whose source has no treatment.
+const UNKNOWN_POD: &str = "unknown-pod";
+/// The slot in the mark of selected packets that need no gateway. The guard `overlay_ports` leaves
+/// the translation of all marked packets to this table.
+const NO_GATEWAY: u8 = MAX_SLOT + 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Marks each packet for the routing rule of its gateway.
+    Steer,
+    /// Drops each packet that would leave with a wrong source.
+    Check,
+    /// Chooses the source of a new connection.
+    Translate,
+}
+
+impl Stage {
+    pub const ALL: [Self; 3] = [Self::Steer, Self::Check, Self::Translate];
+
+    /// The name of the chain that looks up the source.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Steer => "steer",
+            Self::Check => "check",
+            Self::Translate => "translate",
+        }
+    }
+
+    /// The name of the map from the addresses of pods to chains.
+    pub fn map(self, family: IpFamily) -> String {
+        format!("{}{}", self.name(), family.choose(4, 6))
+    }
+
+    pub fn chain(self, treatment: Treatment) -> String {
+        format!("{}-{treatment}", self.name())
+    }
+
+    fn base_chain(self) -> (&'static str, Hook) {
+        match self {
+            // After destination NAT, so that the destination is the endpoint of a Service.
+            Self::Steer => ("prerouting", Hook::MANGLE_PREROUTING.shifted(60)),
+            // After the NetworkPolicies, which then report what they refuse.
+            Self::Check => ("forward", Hook::FORWARD.shifted(10)),
+            // After the guards and the log of flows, and before each program that masquerades: the
+            // first translation wins.
+            Self::Translate => ("postrouting", Hook::FIRST_SNAT_POSTROUTING.shifted(9)),
+        }
+    }
+}
+
+/// The name of the set with the addresses of all nodes.
+pub(super) fn node_set(family: IpFamily) -> &'static str {
+    family.choose("nodes4", "nodes6")
+}
+
+/// What the rules depend on.
+#[derive(Debug)]
+pub(super) struct Layout {
+    cluster_cidrs: Vec<IpNetwork>,
+    inside_networks: Vec<IpNetwork>,
+    /// The UDP ports of the guard `overlay_ports`.
+    guarded_ports: Vec<u16>,
+}
+
+impl Layout {
+    pub fn new(config: &Config) -> Self {
+        let guarded_ports = config.guarded_ports().into_iter();
+        Self {
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            inside_networks: Inside::new(config).networks,
+            guarded_ports: guarded_ports.map(|(_, port)| port).collect(),
+        }
+    }
+
+    /// Adds the empty sets and maps, and the chains that do not depend on treatments.
+    pub fn add_frame(&self, transaction: &mut Transaction) {
+        transaction.add_set(LANS, Type::InterfaceName);
+        for family in IpFamily::ALL {
+            transaction.add_set(node_set(family), Type::address(family));
+        }
+        add_chain(transaction, INSIDE, self.inside_rules());
+        add_chain(transaction, UNKNOWN_POD, self.unknown_pod_rules());
+        for stage in Stage::ALL {
+            let mut rules = Vec::new();
+            for family in IpFamily::ALL {
+                transaction.add_verdict_map(&stage.map(family), Type::address(family));
+                rules.push(Expr::source_vmap(family, &stage.map(family)));
+            }
+            if stage == Stage::Check {
+                rules.push(Expr::input_interface_in_set(LANS).then(Expr::goto(UNKNOWN_POD)));
+            }
+            add_chain(transaction, stage.name(), rules);
+            let (base_chain, hook) = stage.base_chain();
+            transaction.add_base_chain(base_chain, hook);
+            for cidr in &self.cluster_cidrs {
+                let rule = Expr::may_leave(*cidr).then(Expr::goto(stage.name()));
+                transaction.add_rule(base_chain, rule, None);
+            }
+        }
+    }
+
+    /// Adds the chain of each stage for a treatment.
+    pub fn add_treatment(&self, transaction: &mut Transaction, treatment: Treatment) {
+        for stage in Stage::ALL {
+            let mut rules = vec![Expr::jump(INSIDE)];
+            rules.extend(match stage {
+                Stage::Steer => steering_rules(treatment),
+                Stage::Check => checking_rules(treatment),
+                Stage::Translate => self.translating_rules(treatment),
+            });
+            add_chain(transaction, &stage.chain(treatment), rules);
+        }
+    }
+
+    fn inside_rules(&self) -> Vec<Expr> {
+        let mut packets = vec![Expr::ct_direction_reply()];
+        for network in &self.inside_networks {
+            packets.push(Expr::destination(*network, Op::Equal));
+        }
+        for family in IpFamily::ALL {
+            packets.push(Expr::destination_in_set(family, node_set(family)));
+        }
+        let accepted = |packets: Expr| packets.then(Expr::accept());
+        packets.into_iter().map(accepted).collect()
+    }
+
+    /// Drops what other nodes send to this one as their gateway, while it does not know the pod, or
+    /// does not hold the address. The client repeats the packet.
+    fn unknown_pod_rules(&self) -> Vec<Expr> {
+        let mut rules = vec![
+            Expr::jump(INSIDE),
+            Expr::ct_status_dnat().then(Expr::accept()),
+        ];
+        for cidr in &self.cluster_cidrs {
+            rules.push(Expr::source(*cidr, Op::Equal).then(counted_drop()));
+        }
+        rules
+    }
+
+    /// With IPVS, the packets to a Service do not pass [`Stage::Check`], so these rules repeat its
+    /// decision.
+    fn translating_rules(&self, treatment: Treatment) -> Vec<Expr> {
+        match treatment {
+            Treatment::Translate(address) => {
+                // Nodes recognise the datagrams of pods by these source ports.
+                let guarded = |port: &u16| {
+                    Expr::udp_destination_port(*port)
+                        .then(Expr::snat_to_ports(address, &POD_SOURCE_PORTS))
+                };
+                let mut rules: Vec<_> = self.guarded_ports.iter().map(guarded).collect();
+                rules.push(Expr::snat_to(address));
+                rules
+            }
+            Treatment::Forward { address, .. } => vec![
+                Expr::next_hop(address).then(Expr::keep_source(IpFamily::of(address))),
+                counted_drop(),
+            ],
+            Treatment::Refuse => vec![counted_drop()],
+        }
+    }
+}
+
+fn steering_rules(treatment: Treatment) -> Vec<Expr> {
+    let slot = match treatment {
+        Treatment::Forward { slot, .. } => slot,
+        Treatment::Translate(_) | Treatment::Refuse => NO_GATEWAY,
+    };
+    vec![Expr::replace_mark_bits(EGRESS_MARK_MASK, egress_mark(slot))]
+}
+
+/// NAT decides once for each connection, and skips invalid packets. So these rules examine each
+/// packet: its connection may be older than the treatment.
+fn checking_rules(treatment: Treatment) -> Vec<Expr> {
+    match treatment {
+        Treatment::Translate(address) => vec![
+            Expr::ct_status_unconfirmed().then(Expr::accept()),
+            Expr::ct_translated_source(address).then(Expr::accept()),
+            counted_drop(),
+        ],
+        Treatment::Forward { address, .. } => vec![
+            Expr::ct_status_snat().then(counted_drop()),
+            Expr::next_hop(address).then(Expr::accept()),
+            counted_drop(),
+        ],
+        Treatment::Refuse => vec![Expr::default().counted().then(Expr::reject_prohibited())],
+    }
+}
+
+fn counted_drop() -> Expr {
+    Expr::default().counted().then(Expr::drop_packet())
+}
+
+fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
+    transaction.add_regular_chain(name);
+    for rule in rules {
+        transaction.add_rule(name, rule, None);
+    }
+}

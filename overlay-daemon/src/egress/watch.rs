@@ -1,0 +1,56 @@
+//! Follows the Services that have the annotation.
+//!
+//! The watch and its journal are not those of the shared store, which keeps neither annotations nor
+//! selectors. A daemon that resumed from that journal would miss an annotated Service.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use egress::{ApiService, Service};
+use k8s_client::Client;
+use node_api::config::Config;
+use node_api::{Problem, state_files};
+
+use crate::core::{State, publish};
+use crate::kube;
+use crate::kube::progress::{Origin, WatchProgress};
+use crate::policy::selection;
+
+/// The output of [`run`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct AnnotatedServices {
+    /// `None` until the API server has listed them, or the journal stands in for it.
+    pub services: Option<Vec<Service>>,
+    /// Why changes do not arrive.
+    pub problem: Option<Problem>,
+}
+
+/// Publishes the [`AnnotatedServices`], and asks `policy/` for their pods.
+pub(super) async fn run(client: &Client, config: &Config, state: &State) -> Infallible {
+    let mut subscription =
+        kube::subscribe::<ApiService>(client, config, state_files::EGRESS_SERVICES);
+    let mut progress = WatchProgress::default();
+    let mut services = BTreeMap::new();
+    loop {
+        if let Some((key, object)) = progress.apply(subscription.next().await) {
+            let new = object.and_then(ApiService::into_model);
+            if services.get(&key) == new.as_ref() {
+                continue;
+            }
+            match new {
+                Some(service) => services.insert(key, service),
+                None => services.remove(&key),
+            };
+        }
+        let is_known = progress.origin >= Origin::Disk;
+        if is_known {
+            let selectors = services.values().flat_map(|service| &service.selector);
+            selection::follow(state, selectors.cloned().collect());
+        }
+        let annotated = AnnotatedServices {
+            services: is_known.then(|| services.values().cloned().collect()),
+            problem: progress.problem.clone(),
+        };
+        publish(&state.output(), annotated);
+    }
+}

@@ -1,0 +1,29 @@
+//! An output of the feature: the segments of this node, and what it holds there. It is published
+//! only with egress addresses.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use node_api::config::Config;
+
+use super::interfaces::{self, SegmentInterface};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lans {
+    pub(super) interfaces: Vec<SegmentInterface>,
+    /// The addresses for which this node answers ARP or NDP.
+    pub held: BTreeSet<IpAddr>,
+}
+
+impl Lans {
+    pub fn link_names(&self) -> BTreeSet<String> {
+        let interfaces = self.interfaces.iter();
+        interfaces.map(|interface| interface.name.clone()).collect()
+    }
+
+    /// The index of the link to the segment of an address; `None` if this node is not in it.
+    pub fn link_of(&self, config: &Config, address: IpAddr) -> Option<u32> {
+        let position = interfaces::position_for(self.interfaces.iter(), config, address)?;
+        Some(self.interfaces[position].index)
+    }
+}
