@@ -2,14 +2,16 @@
 //!
 //! [`trace()`] finds both ends (`lookup`) and creates a `Tracer`, which keeps the hops. The other
 //! modules add the steps to it. For a packet from a pod, these are `pod` (out of the pod),
-//! `bridge`, `service` (our table and kube-proxy's rules), `guards`, `node` (routing), `underlay`
-//! (VXLAN and uplink) and `peer` (the destination's node). Each step appends hops, and returns
-//! `Step::Break` if the packet is lost, so that `?` ends the trace. `result` has the output.
+//! `bridge`, `service` (our table and kube-proxy's rules), `guards`, `node` (routing), `egress`
+//! (egress addresses), `underlay` (VXLAN and uplink) and `peer` (the destination's node). Each step
+//! appends hops, and returns `Step::Break` if the packet is lost, so that `?` ends the trace.
+//! `result` has the output.
 //!
 //! The caller can then refine the [`Trace`] with [`apply_networks`], [`apply_policies`] and
 //! [`live()`].
 
 mod bridge;
+mod egress;
 mod ends;
 mod guards;
 mod live;

@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, table, wrapped_line};
-use diagnosis::services;
+use diagnosis::{client, services};
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
 use node_api::status::{
-    EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedService,
+    EgressAddress, EgressService, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend,
+    ListedPort, ListedProblem, ListedService, Status,
 };
 
 use super::suggestions::LIST_VERBS;
@@ -16,11 +17,17 @@ use super::suggestions::LIST_VERBS;
 /// The table lists at most this number of frontends of a port, and counts the others.
 const LISTED_FRONTENDS: usize = 6;
 
-/// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table.
+/// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table. Beside
+/// kube-proxy, it prints only the egress addresses.
 pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Result {
-    let mut services = services::list(config, scope.clone())
-        .await
-        .map_err(Failure::unavailable)?;
+    let egress = egress_services(config, scope.as_deref()).await?;
+    let mut services = match services::list(config, scope.clone()).await {
+        Err(services::Error::Disabled) if !egress.is_empty() => {
+            format.print(&egress[..], egress_text)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        listed => listed.map_err(Failure::unavailable)?,
+    };
     // A namespace with such a name takes precedence.
     if services.is_empty()
         && scope
@@ -31,6 +38,7 @@ pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Resu
             .await
             .map_err(Failure::unavailable)?;
     }
+    add_egress(&mut services, egress);
     match scope.filter(|scope| scope.contains('/')) {
         Some(name) if services.is_empty() => {
             return Err(Failure::new(format!(
@@ -43,6 +51,45 @@ pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Resu
         None => format.print(&services[..], text)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The Services in `scope` that have the annotation for an egress address.
+async fn egress_services(config: &Config, scope: Option<&str>) -> Result<Vec<EgressService>> {
+    if !config.has_egress() {
+        return Ok(Vec::new());
+    }
+    let status: Status = client::get(&config.run_dir, "/status")
+        .await
+        .map_err(Failure::unavailable)?;
+    let mut services = status.egress;
+    if let Some(scope) = scope.filter(|scope| !LIST_VERBS.contains(scope)) {
+        let namespace = format!("{scope}/");
+        services.retain(|service| service.name == scope || service.name.starts_with(&namespace));
+    }
+    Ok(services)
+}
+
+/// Adds the egress addresses and their problems to the Services, which are sorted by name.
+fn add_egress(services: &mut [ListedService], egress: Vec<EgressService>) {
+    for annotated in egress {
+        if let Ok(index) = services.binary_search_by(|service| service.name.cmp(&annotated.name)) {
+            services[index].egress_addresses = annotated.egress_addresses;
+            services[index].problems.extend(annotated.problems);
+        }
+    }
+}
+
+/// A line for each egress address, and for each problem.
+fn egress_text(services: &[EgressService], columns: usize) -> String {
+    let mut text = String::new();
+    for service in services {
+        let name = escape(&service.name);
+        let addresses = service.egress_addresses.iter().map(egress_note);
+        for note in addresses.chain(service.problems.iter().map(problem_note)) {
+            text += &wrapped_line(columns, &format!("{name}: "), &note);
+        }
+    }
+    text
 }
 
 /// A row for each port, then the announced addresses and the problems.
@@ -64,7 +111,8 @@ pub fn text(services: &[ListedService], columns: usize) -> String {
             ]
         }));
         let announced = service.external_addresses.iter().filter_map(announcement);
-        for note in announced.chain(problems(service)) {
+        let egress = service.egress_addresses.iter().map(egress_note);
+        for note in announced.chain(egress).chain(problems(service)) {
             notes += &wrapped_line(columns, &format!("{name}: "), &note);
         }
     }
@@ -96,6 +144,9 @@ pub fn details(service: &ListedService, columns: usize) -> String {
     for external in &service.external_addresses {
         let silent = || format!("{} is not announced by this node", external.address);
         line("address", &announcement(external).unwrap_or_else(silent));
+    }
+    for egress in &service.egress_addresses {
+        line("egress", &egress_note(egress));
     }
     for port in &service.ports {
         line("port", port_title(port).trim_end());
@@ -175,12 +226,21 @@ fn announcement(external: &ExternalAddress) -> Option<String> {
     ))
 }
 
+fn egress_note(egress: &EgressAddress) -> String {
+    let mut note = format!("{} is the egress address of its pods", egress.address);
+    if let Some(holder) = &egress.holder {
+        note += &format!(", held by {holder}");
+    }
+    note
+}
+
+fn problem_note(problem: &ListedProblem) -> String {
+    format!("{}: {}", problem.text, problem.remedy)
+}
+
 /// The problems of a Service with their remedies, and a note if its listing is incomplete.
 fn problems(service: &ListedService) -> Vec<String> {
-    let mut problems = Vec::new();
-    for problem in &service.problems {
-        problems.push(format!("{}: {}", problem.text, problem.remedy));
-    }
+    let mut problems: Vec<_> = service.problems.iter().map(problem_note).collect();
     if service.is_truncated {
         problems.push("it has more ports or endpoints than are listed".to_owned());
     }

@@ -9,6 +9,7 @@ use node_api::names::PROTOCOL;
 use node_host::forwarding::disabled_by;
 use node_host::routing_rules;
 
+use super::egress::EgressRoute;
 use super::reject_route;
 use super::result::{Hop, HopProblem};
 use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
@@ -18,7 +19,7 @@ use crate::packet_filter;
 
 /// Where the node's route leads.
 pub enum NextStep {
-    /// The destination is the node itself.
+    /// The destination is the node itself, or the holder of an egress address has the packet.
     Arrived,
     /// The route leads to the pods of this node.
     LocalPod,
@@ -43,6 +44,9 @@ impl Tracer<'_> {
         let is_forwarded = resolved.src != Some(src);
         if is_forwarded {
             self.pass_forwarding(dst)?;
+            if let EgressRoute::ToHolder = self.pass_egress_address(dst)? {
+                return Step::Continue(NextStep::Arrived);
+            }
         }
         self.require_main_table(dst)?;
 

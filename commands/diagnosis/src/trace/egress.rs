@@ -1,0 +1,72 @@
+//! The packets of a pod with an egress address: their source, and their way to its holder.
+
+use std::net::IpAddr;
+
+use netlink::nft;
+use overlay_daemon::inspect::{self, EgressTreatment};
+
+use super::result::Hop;
+use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
+
+/// Which route a packet takes out of the node.
+pub enum EgressRoute {
+    Ordinary,
+    /// The route to the holder of its egress address, which has been traced.
+    ToHolder,
+}
+
+impl Tracer<'_> {
+    /// Appends the hops for the egress address of the source, if it has one for `dst`.
+    pub fn pass_egress_address(&mut self, dst: IpAddr) -> Step<EgressRoute> {
+        if !self.config.has_egress() {
+            return Step::Continue(EgressRoute::Ordinary);
+        }
+        let mut nft = self.require("node", "nftables", nft::Handle::new())?;
+        let treatment = inspect::egress_treatment(&mut nft, self.config, [self.src, dst]);
+        match self.require("node", "nftables", treatment)? {
+            None => Step::Continue(EgressRoute::Ordinary),
+            Some(EgressTreatment::Translate(address)) => {
+                self.pass(self.egress_hop(address, "becomes the source: this node holds it"))?;
+                Step::Continue(EgressRoute::Ordinary)
+            }
+            Some(EgressTreatment::Forward { address, slot }) => {
+                self.pass_to_holder(address, slot)?;
+                Step::Continue(EgressRoute::ToHolder)
+            }
+            Some(EgressTreatment::Refuse) => {
+                let hop = Hop::new("node", "egress address", "").of_heddle();
+                self.end_at(hop.lost(
+                    "a Service selects the pod for an egress address, but has none that this node can use",
+                    "heddle services shows why",
+                ))
+            }
+        }
+    }
+
+    fn pass_to_holder(&mut self, address: IpAddr, slot: u8) -> Step {
+        let index = inspect::egress_gateway_link(&mut self.route, address, slot);
+        let index = self.require("node", "routing rules", index)?;
+        let Some(link) = index.and_then(|index| self.link(index)).cloned() else {
+            let reason = format!("the routing rule or the route to {address} is missing");
+            let hop = self.egress_hop(address, "");
+            return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
+        };
+        self.pass(self.egress_hop(address, &route_target(Some(address), &link.name)))?;
+        let services = self.status.iter().flat_map(|status| &status.egress);
+        let holder = services
+            .flat_map(|service| &service.egress_addresses)
+            .find(|egress| egress.address == address)
+            .and_then(|egress| egress.holder.clone());
+        let effect = match holder {
+            Some(holder) => format!("to the holder of {address}, which is {holder}"),
+            None => format!("to the holder of {address}"),
+        };
+        self.pass_interface("underlay", &link, &effect)?;
+        let effect = "becomes the source on its holder: the rest of the path is unknown";
+        self.pass(Hop::new("underlay", address.to_string(), effect))
+    }
+
+    fn egress_hop(&self, address: IpAddr, effect: &str) -> Hop {
+        Hop::new("node", format!("egress address {address}"), effect).of_heddle()
+    }
+}
