@@ -32,6 +32,7 @@ pub fn cases() -> Vec<Case> {
         services_render_the_component: [Need::Program("kubectl")],
         load_balancer_renders_the_component: [Need::Program("kubectl"), Need::Heddle],
         values_of_an_earlier_chart_are_accepted,
+        egress_changes_only_the_configuration: [Need::Heddle],
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
         values_for_services_reach_the_daemon_and_the_controller: [Need::Heddle],
@@ -156,6 +157,29 @@ fn load_balancer_renders_the_component() -> Result {
 fn values_of_an_earlier_chart_are_accepted() -> Result {
     let objects = rendered("--set services=null,apiServers=null,loadBalancer=null")?;
     expect_equal(&objects, &rendered("")?)
+}
+
+fn egress_changes_only_the_configuration() -> Result {
+    let values = |egress: &str| {
+        format!(
+            "loadBalancer: {{enabled: true, pools: [{{name: lan, addresses: [192.0.2.200/30]}}], egress: {egress}}}"
+        )
+    };
+    let mut off = rendered_with(&values("false"))?;
+    expect_equal(&off, &rendered_with(&values("null"))?)?;
+    let mut on = rendered_with(&values("true"))?;
+    let shown = checked_configuration(&on)?;
+    ensure!(shown.contains("egress = true"), "{shown}");
+    // The pods have a hash of the configuration.
+    for objects in [&mut off, &mut on] {
+        objects.retain(|object| {
+            !["ConfigMap", "DaemonSet", "Deployment"].contains(&object["kind"].as_str().unwrap())
+        });
+    }
+    expect_equal(&on, &off)?;
+    let refusal = helm("template heddle CHART --set loadBalancer.egress=true")?.stderr;
+    ensure!(refusal.contains("loadBalancer.enabled is not"), "{refusal}");
+    Ok(())
 }
 
 fn metrics_render_the_component() -> Result {

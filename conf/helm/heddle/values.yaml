@@ -54,6 +54,8 @@ loadBalancer:
   class: ""
   # Let nodes with the label node.kubernetes.io/exclude-from-external-load-balancers answer ARP and NDP, too.
   announceIfExcluded: false
+  # Let the pods of a Service with the annotation heddle.dev/egress: "true" connect to the outside from its address.
+  egress: false
   # The number of controllers, of which one is active.
   replicas: 1
   # Placement and resources of the controller. An empty value keeps that of conf/kubernetes/components/load-balancer/deployment.yaml.

@@ -34,6 +34,7 @@
 {{- $table := dict "pools" ($balancer.pools | default list) }}
 {{- with $balancer.class }}{{ $_ := set $table "class" . }}{{ end }}
 {{- with $balancer.announceIfExcluded }}{{ $_ := set $table "announce_if_excluded" . }}{{ end }}
+{{- with $balancer.egress }}{{ $_ := set $table "egress" . }}{{ end }}
 {{- $text = printf "%sload_balancer = %s\n" $text (include "heddle.toml" $table) }}
 {{- end }}
 {{- range $key, $value := .Values.config }}

@@ -1,5 +1,6 @@
 {{- /* The component's objects with the values. */}}
 {{- $balancer := .Values.loadBalancer | default dict }}
+{{- if and $balancer.egress (not $balancer.enabled) }}{{ fail "loadBalancer.egress is true, but loadBalancer.enabled is not: enable it, and add a pool" }}{{ end }}
 {{- if $balancer.enabled }}
 {{- if not $balancer.pools }}{{ fail "loadBalancer.pools is empty: add a pool, such as {name: lan, addresses: [192.0.2.200-192.0.2.219]}" }}{{ end }}
 {{- if hasKey (.Values.config | default dict) "load_balancer" }}{{ fail "config.load_balancer repeats the value loadBalancer: remove it" }}{{ end }}
