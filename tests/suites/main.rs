@@ -13,6 +13,7 @@ mod dns;
 mod docker;
 mod doctor;
 mod domain_names;
+mod egress;
 mod electors;
 mod encryption;
 mod etcd;
@@ -69,6 +70,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("docker", docker::cases()),
         ("doctor", doctor::cases()),
         ("domain_names", domain_names::cases()),
+        ("egress", egress::cases()),
         ("electors", electors::cases()),
         ("encryption", encryption::cases()),
         ("etcd", etcd::cases()),

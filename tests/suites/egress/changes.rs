@@ -1,0 +1,119 @@
+//! Changes of the objects, and of the holder.
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::Result;
+use lab::inspect::sh;
+use lab::overlay::{NODES, Placed};
+use lab::probe::LossMeter;
+use serde_json::json;
+
+use super::testbed::{MAIL, PORT, SERVER, SHOP, Testbed, node_addresses, service};
+use crate::services::testbed::at;
+
+/// A UDP flow of each family from each pod. It keeps its ports, and so its conntrack entry.
+pub fn start_flows(pods: &[Placed]) -> Result<Vec<LossMeter>> {
+    let mut flows = Vec::new();
+    for pod in pods {
+        for server in SERVER {
+            let interval = Duration::from_millis(20);
+            flows.push(LossMeter::start_at(
+                interval,
+                pod.pod.space(),
+                at(server, PORT),
+            )?);
+        }
+    }
+    wait_for_echoes(&mut flows)?;
+    Ok(flows)
+}
+
+pub fn wait_for_echoes(flows: &mut [LossMeter]) -> Result {
+    flows.iter_mut().try_for_each(LossMeter::wait_for_echo)
+}
+
+pub fn pods_follow_addresses_labels_and_selectors() -> Result {
+    let bed = Testbed::new("fast_path = false")?;
+    let pods = bed.add_pods("mail")?;
+    let mut flows = start_flows(&pods)?;
+
+    bed.objects.set("services", service("mail", &[]));
+    bed.wait_until_refused(&pods)?;
+    bed.expect_only(&MAIL, || {
+        bed.wait_until_refused(&[bed.add_pod(0, "new", "mail")?])?;
+        bed.add_service("mail", MAIL)?;
+        bed.wait_for_source(&pods, MAIL)?;
+        wait_for_echoes(&mut flows)
+    })?;
+
+    bed.add_service("shop", SHOP)?;
+    bed.expect_only(&[MAIL, SHOP].concat(), || {
+        pods.iter().try_for_each(|pod| bed.set_label(pod, "shop"))?;
+        bed.wait_for_source(&pods, SHOP)?;
+        wait_for_echoes(&mut flows)
+    })?;
+    bed.expect_only(&SHOP, || wait_for_echoes(&mut flows))?;
+
+    let mut changed = service("shop", &SHOP);
+    changed["spec"]["selector"] = json!({"app": "shop", "tier": "front"});
+    bed.objects.set("services", changed);
+    for node in 0..2 {
+        bed.wait_for_source(&pods[node..=node], node_addresses(node))?;
+    }
+    wait_for_echoes(&mut flows)?;
+    let of_nodes = [node_addresses(0), node_addresses(1)].concat();
+    bed.expect_only(&of_nodes, || wait_for_echoes(&mut flows))?;
+
+    bed.objects.set("services", service("shop", &SHOP));
+    bed.wait_for_source(&pods, SHOP)?;
+    bed.objects.delete("services", "default/shop");
+    bed.objects.delete("services", "default/mail");
+    for node in 0..2 {
+        bed.wait_for_source(&pods[node..=node], node_addresses(node))?;
+        bed.until("the removal of the rules", || {
+            let rules = sh(
+                bed.node(node),
+                "ip rule; ip -6 rule; ip route show table all",
+            )?;
+            ensure!(
+                !rules.contains("lookup 17") && !rules.contains("table 17"),
+                "{rules}"
+            );
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
+    let bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    let set_cordon = |node: usize, is_cordoned: bool| {
+        let (name, endpoints, number) = NODES[node];
+        let (name, mut node) = lab::kubernetes::new_node(name, &endpoints.join(","), number);
+        node["spec"]["unschedulable"] = is_cordoned.into();
+        bed.server.update_nodes(vec![(name, node)]);
+    };
+    bed.expect_only(&MAIL, || {
+        let mut flows = start_flows(&pods)?;
+        let first = bed.holder(MAIL[0])?;
+        let second = 1 - first;
+        set_cordon(first, true);
+        bed.until("the handover", || {
+            ensure!(bed.holder(MAIL[0])? == second);
+            Ok(())
+        })?;
+        bed.wait_for_source(&pods, MAIL)?;
+        wait_for_echoes(&mut flows)?;
+
+        set_cordon(first, false);
+        let port = NODES[second].0;
+        sh(bed.router(), &format!("ip link set {port} nomaster"))?;
+        bed.wait_for_source(&pods[first..=first], MAIL)?;
+        sh(bed.router(), &format!("ip link set {port} master sw1"))?;
+        bed.holder(MAIL[0])?;
+        bed.wait_for_source(&pods, MAIL)?;
+        wait_for_echoes(&mut flows)
+    })
+}
