@@ -13,7 +13,7 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 13] = [
+const LIMITS: [(&str, f64); 15] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
@@ -26,6 +26,8 @@ const LIMITS: [(&str, f64); 13] = [
     ("packet.direct.v4.slow.connect", 1.07),
     ("encryption.v4.plain.connect", 1.13),
     ("encryption.v4.plain.trip", 1.11),
+    ("egress.pod.connect", 1.03),
+    ("egress.host.connect", 1.03),
     ("docker_crowd.start", 1.5),
 ];
 /// The beginnings of the ids of the workloads. No workload may cost more than with any of its

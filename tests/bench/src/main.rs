@@ -82,7 +82,7 @@ enum Section {
 }
 
 /// The sections, in the order of the results.
-const SECTIONS: [(&str, Section); 35] = [
+const SECTIONS: [(&str, Section); 36] = [
     ("start", WithPlugins(start::run)),
     ("pod", WithPlugins(pod::run)),
     ("leases", WithPlugins(leases::run)),
@@ -124,6 +124,7 @@ const SECTIONS: [(&str, Section); 35] = [
     ("services", Native(services::run)),
     ("service_limits", Native(services::limits::run)),
     ("failover", Native(services::failover::run)),
+    ("egress", Native(packet::egress::run)),
     ("names", Native(names::run)),
     ("domains", Native(policy::domains::run)),
     ("networks", Native(packet::networks::run)),

@@ -2,6 +2,7 @@
 //! work for their packets. The results therefore contain the cost of the complete path, also on
 //! machines with few CPUs.
 pub mod busy_pod;
+pub mod egress;
 pub mod encrypted;
 mod flannel;
 pub mod networks;

@@ -211,7 +211,7 @@ fn expose(cluster: &SharedCluster, selector: &Value) -> Result<SocketAddr> {
 }
 
 /// Fails unless exactly one node has the address.
-fn holder(cluster: &SharedCluster, address: IpAddr) -> Result<String> {
+pub fn holder(cluster: &SharedCluster, address: IpAddr) -> Result<String> {
     let mut holders = Vec::new();
     for worker in &cluster.kubernetes.workers {
         if addresses(worker.node().space(), "eth0")?.contains(&format!("{address}/32")) {

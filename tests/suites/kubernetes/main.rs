@@ -23,6 +23,7 @@ mod credentials;
 mod diagnosis;
 mod dns;
 mod domain_names;
+mod egress;
 mod fixture;
 mod flannel;
 mod helm;
@@ -206,6 +207,11 @@ fn groups() -> Vec<Group> {
                 load_balancers::pool_is_announced_to_bird_and_the_removal_leaves_nothing: [Need::Program("bird")],
                 load_balancers::controller_outlives_its_configured_server,
             ],
+        },
+        Group {
+            name: "egress",
+            start: Some(|| SharedCluster::start(Setup::Egress)),
+            cases: cases![NEEDS.into_iter().chain(HELM); egress::server_sees_only_the_fixed_address],
         },
         Group {
             name: "controller",

@@ -30,6 +30,8 @@ pub enum Setup {
     /// The same with a pool for load balancers. All nodes are in the segment of the pool, so that
     /// each can announce an address with the policy `Local`.
     LoadBalancers,
+    /// From the chart, with such a pool and egress addresses, beside kube-proxy.
+    Egress,
 }
 
 /// The cluster, and the time that the installation of Heddle took.
@@ -87,13 +89,12 @@ impl SharedCluster {
 
     /// Starts a cluster whose nodes have Heddle's images, but no pod network.
     pub fn without_heddle(setup: Setup) -> Result<SharedCluster> {
+        let one_lan = NODES.map(|(name, _, host)| (name, 1, host));
         let kubernetes = match setup {
             Setup::Default | Setup::FlowHistory => Cluster::start(&NODES)?,
             Setup::Services => Cluster::start_prepared(&NODES, Worker::disable_kube_proxy)?,
-            Setup::LoadBalancers => {
-                let nodes = NODES.map(|(name, _, host)| (name, 1, host));
-                Cluster::start_prepared(&nodes, Worker::disable_kube_proxy)?
-            }
+            Setup::LoadBalancers => Cluster::start_prepared(&one_lan, Worker::disable_kube_proxy)?,
+            Setup::Egress => Cluster::start(&one_lan)?,
         };
         import_heddle_images(&kubernetes.workers)?;
         Self::of(kubernetes, setup)
@@ -117,15 +118,16 @@ impl SharedCluster {
     }
 
     fn install(&mut self) -> Result {
+        let pool = json!({"name": "lab", "addresses": ["192.0.1.200-192.0.1.239", "fd00:1::200-fd00:1::239"]});
         match self.setup {
             Setup::Default | Setup::FlowHistory => self.install_heddle(),
             Setup::Services => self.install_without_kube_proxy(json!({})),
-            Setup::LoadBalancers => {
-                let pool = json!({"name": "lab", "addresses": ["192.0.1.200-192.0.1.239", "fd00:1::200-fd00:1::239"]});
-                self.install_without_kube_proxy(json!({
-                    "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
-                }))
-            }
+            Setup::LoadBalancers => self.install_without_kube_proxy(json!({
+                "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
+            })),
+            Setup::Egress => self.install_chart(&json!({
+                "loadBalancer": {"enabled": true, "pools": [pool], "egress": true},
+            })),
         }
     }
 
@@ -133,6 +135,10 @@ impl SharedCluster {
     fn install_without_kube_proxy(&mut self, mut values: Value) -> Result {
         values["services"] = json!({"enabled": true});
         values["apiServers"] = json!([format!("https://{API_SERVER_IP}:6443")]);
+        self.install_chart(&values)
+    }
+
+    fn install_chart(&mut self, values: &Value) -> Result {
         self.install_by(|kubectl| {
             let mut helm = kubectl.helm();
             helm.args(["install", "heddle", "--values", "-"])
