@@ -81,6 +81,7 @@ nav:
       - guides/replace-kube-proxy.md
       - concepts/services.md
       - guides/load-balancer.md
+      - guides/egress-address.md
       - guides/migrate-from-flannel.md
       - guides/migrate-from-other-networks.md
       - concepts/kubernetes.md
