@@ -173,7 +173,10 @@ fn egress_changes_only_the_configuration() -> Result {
     // The pods have a hash of the configuration.
     for objects in [&mut off, &mut on] {
         objects.retain(|object| {
-            !["ConfigMap", "DaemonSet", "Deployment"].contains(&object["kind"].as_str().unwrap())
+            !matches!(
+                object["kind"].as_str(),
+                Some("ConfigMap" | "DaemonSet" | "Deployment")
+            )
         });
     }
     expect_equal(&on, &off)?;

@@ -1,7 +1,7 @@
 //! What the operator and the owner of a Service are told.
 use std::fs;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::overlay::{Member, NODES};
 use lab::{Fabric, Result};
 use serde_json::Value;
@@ -66,7 +66,10 @@ pub fn events_and_commands_name_the_address_and_the_obstacles() -> Result {
             (service("pending", &[]), "has no egress address yet"),
             (cluster_ip, "only a LoadBalancer Service"),
         ] {
-            let name = object["metadata"]["name"].as_str().unwrap().to_owned();
+            let name = object["metadata"]["name"]
+                .as_str()
+                .context("no name")?
+                .to_owned();
             bed.objects.set("services", object);
             bed.wait_for_event(&name, "EgressBlocked", text)?;
             for node in 0..2 {

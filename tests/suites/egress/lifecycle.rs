@@ -1,7 +1,7 @@
 //! Restarts, drift, and the removal.
 use std::fs;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::inspect::{monitor, ruleset, sh};
 use lab::kubernetes::ApiResponse;
 use lab::overlay::Member;
@@ -66,7 +66,7 @@ pub fn restart_writes_nothing_and_a_reboot_needs_no_api_server() -> Result {
         bed.objects.release("services");
         served?;
         ensure!(has_waited, "the pod has started");
-        late.join().unwrap()
+        late.join().ok().context("the ADD panicked")?
     })?;
     bed.wait_for_source(&[late], MAIL)?;
 

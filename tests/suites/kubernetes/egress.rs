@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::Kubectl;
 use lab::probe::{Capture, Packet, TcpEcho, echo_byte, exchange, open_echo};
@@ -69,7 +69,11 @@ pub fn server_sees_only_the_fixed_address() -> Result {
                 streams.iter().try_for_each(echo_byte)?;
                 std::thread::sleep(std::time::Duration::from_millis(100));
             }
-            rollout.join().unwrap().map(drop)
+            rollout
+                .join()
+                .ok()
+                .context("the rollout panicked")?
+                .map(drop)
         })?;
         streams.iter().try_for_each(echo_byte)?;
 

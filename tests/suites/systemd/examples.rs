@@ -93,6 +93,7 @@ impl Site {
 }
 
 /// Copies a folder of the repository to the machine's `/root`, with its permissions.
+#[allow(clippy::disallowed_methods, reason = "tar only reads the repository")]
 fn copy(machine: &Machine, parent: &str, folder: &str) -> Result {
     let mut tar = Command::new("tar");
     tar.current_dir(find::workspace().join(parent));

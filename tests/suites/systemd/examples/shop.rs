@@ -28,7 +28,7 @@ services:
 pub fn deployment_loses_no_request() -> Result {
     follow_guide(|site| {
         for answers in deploy_under_load(site, "1")? {
-            println!("with the label, {answers}");
+            eprintln!("with the label, {answers}");
             ensure!(answers.lost() == 0, "{answers}");
         }
         broken_versions_are_not_deployed(site)?;
@@ -37,7 +37,7 @@ pub fn deployment_loses_no_request() -> Result {
                 .write("/root/shop/compose.override.yaml", ALIAS)?;
         }
         for answers in deploy_under_load(site, "2")? {
-            println!("with an alias, {answers}");
+            eprintln!("with an alias, {answers}");
             ensure!(answers.lost() > 0, "{answers}");
         }
         Ok(())
@@ -60,7 +60,7 @@ pub fn application_survives_the_loss_of_a_host() -> Result {
         expect_replicas(site, HOST1, &["host1", "host2"])?;
         expect_database(site)?;
         let answers = client.stop()?;
-        println!("during a reboot of host2, {answers}");
+        eprintln!("during a reboot of host2, {answers}");
         ensure!(!answers.lines.iter().any(|line| line == "private"));
 
         unplug_host2(site)?;
@@ -181,7 +181,7 @@ fn unplug_host2(site: &Site) -> Result {
     })?;
     expect_replicas(site, HOST1, &["host1"])?;
     let [proxied, direct] = [proxied.stop()?, direct.stop()?];
-    println!("with host2 unplugged, {proxied}; {direct}");
+    eprintln!("with host2 unplugged, {proxied}; {direct}");
     ensure!(proxied.lost() <= 1, "{proxied}");
     sh(site.fabric.space(), "ip link set host2 up")?;
     expect_replicas(site, HOST1, &["host1", "host2"])
