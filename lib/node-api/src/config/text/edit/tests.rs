@@ -23,22 +23,26 @@ fn file(text: &str) -> ConfigText {
 fn settings() -> impl Strategy<Value = (&'static str, String, Value)> {
     let ranges = prop::collection::vec(any::<u8>().prop_map(|n| format!("10.{n}.0.0/16")), 0..3);
     prop_oneof![
-        (select(vec!["vni", "conntrack.min"]), 1..9999).prop_map(|(key, n)| (
+        (select(vec!["vni", "conntrack.min"]), 1..9999_i64).prop_map(|(key, n)| (
             key,
             n.to_string(),
-            n.into()
+            Value::from(n)
         )),
-        any::<bool>().prop_map(|on| ("multicast", on.to_string(), on.into())),
-        select(vec!["auto", "native"]).prop_map(|word| ("routing", word.into(), word.into())),
+        any::<bool>().prop_map(|on| ("multicast", on.to_string(), Value::from(on))),
+        select(vec!["auto", "native"]).prop_map(|word| (
+            "routing",
+            word.to_owned(),
+            Value::from(word)
+        )),
         "[0-9]{1,4}|true|[a-z\\[{][ -\"$-~é]{0,20}".prop_map(|text| (
             "etcd_user",
             text.clone(),
-            text.into()
+            Value::from(text)
         )),
         ranges
             .clone()
-            .prop_map(|list| ("masquerade_exclude", list.join(", "), list.into())),
-        ranges.prop_map(|list| ("direct_access", format!("{list:?}"), list.into())),
+            .prop_map(|list| ("masquerade_exclude", list.join(", "), Value::from(list))),
+        ranges.prop_map(|list| ("direct_access", format!("{list:?}"), Value::from(list))),
     ]
 }
 
