@@ -18,6 +18,7 @@ pub fn cases() -> Vec<Case> {
         changes::pods_follow_addresses_labels_and_selectors,
         changes::address_survives_a_cordon_and_the_loss_of_its_holder,
         lifecycle::restart_writes_nothing_and_a_reboot_needs_no_api_server,
+        lifecycle::new_pod_waits_for_outdated_services,
         lifecycle::drift_is_repaired_and_everything_is_removed,
         explanations::events_and_commands_name_the_address_and_the_obstacles,
         explanations::unsupported_settings_are_refused,

@@ -17,7 +17,7 @@ use node_api::Problem;
 use node_api::config::{Announce, Config};
 use tokio::sync::watch::Receiver;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::connections::{self, ChangedPods};
@@ -36,6 +36,9 @@ use crate::system::readiness::Readiness;
 
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a new pod waits for Services that may be outdated. Each watch has its own back-off of
+/// up to ten seconds, so after an outage the pod can be known before its Service.
+const CATCH_UP: Duration = Duration::from_secs(15);
 /// Further plugins wait for room in the queue.
 const MAX_QUEUED_PODS: usize = 256;
 
@@ -48,8 +51,8 @@ pub(super) struct EgressLoop {
     nodes: Receiver<NodeFacts>,
     membership: Receiver<Membership>,
     queue: mpsc::Receiver<WaitingPod>,
-    /// The plugins that get their reply after the next complete round.
-    waiting: Vec<WaitingPod>,
+    /// The plugins that get their reply after a complete round, and since when they wait.
+    waiting: Vec<(WaitingPod, Instant)>,
     table: EgressTable,
     table_drift: Arc<Notify>,
     /// Whether the kernel's table may have treatments, which only a complete plan may replace.
@@ -109,6 +112,7 @@ impl EgressLoop {
 
     async fn wait_for_change(&mut self, kernel_events: Option<&Readiness>) {
         let has_failed = self.report.problem.is_some() || self.report.route_error.is_some();
+        let must_repeat = has_failed || !self.waiting.is_empty();
         // The state has the senders of the outputs, so there are no errors.
         tokio::select! {
             Ok(()) = self.services.changed() => {}
@@ -116,12 +120,12 @@ impl EgressLoop {
             Ok(()) = self.lans.changed() => {}
             Ok(()) = self.nodes.changed() => {}
             Ok(()) = self.membership.changed() => {}
-            Some(pod) = self.queue.recv() => self.waiting.push(pod),
+            Some(pod) = self.queue.recv() => self.waiting.push((pod, Instant::now())),
             () = self.table_drift.notified() => {}
             () = route_drift(&mut self.monitor, kernel_events, self.gateways.as_ref()) => {
                 self.gateways = None;
             }
-            () = sleep(RETRY_DELAY), if has_failed => {}
+            () = sleep(RETRY_DELAY), if must_repeat => {}
         }
     }
 
@@ -129,9 +133,11 @@ impl EgressLoop {
         // `policy/` publishes a pod before its plugin enters the queue. So the inputs, which are
         // read afterwards, contain the pods of all these plugins.
         while let Ok(pod) = self.queue.try_recv() {
-            self.waiting.push(pod);
+            self.waiting.push((pod, Instant::now()));
         }
-        self.waiting.retain(|pod| !pod.0.is_closed());
+        self.waiting.retain(|(pod, _)| !pod.0.is_closed());
+        // Read before the plan, whose Services are then at least as new.
+        let are_current = self.services.borrow().are_current;
         let watch_problem = self.services.borrow().problem.clone();
         self.report.watch_error = watch_problem.map(|problem| problem.cause);
         let Some(lans) = self.lans.borrow().clone() else {
@@ -168,7 +174,9 @@ impl EgressLoop {
             // The receiver ends only with this thread.
             let _ = changes.send((changed.into_iter().map(with_treatment).collect(), inside));
         }
-        for WaitingPod(reply) in self.waiting.drain(..) {
+        let may_start =
+            |(_, since): &mut (WaitingPod, Instant)| are_current || since.elapsed() >= CATCH_UP;
+        for (WaitingPod(reply), _) in self.waiting.extract_if(.., may_start) {
             // A plugin that has stopped waiting needs no reply.
             let _ = reply.send(());
         }

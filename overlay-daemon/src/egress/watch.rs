@@ -3,7 +3,7 @@
 //! The watch and its journal are not those of the shared store, which keeps neither annotations nor
 //! selectors. A daemon that resumed from that journal would miss an annotated Service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use egress::{ApiService, Service};
@@ -23,6 +23,8 @@ pub(super) struct AnnotatedServices {
     pub services: Option<Vec<Service>>,
     /// Why changes do not arrive.
     pub problem: Option<Problem>,
+    /// Whether the API server has listed them, and their changes arrive.
+    pub are_current: bool,
 }
 
 /// Publishes the [`AnnotatedServices`], and asks `policy/` for their pods.
@@ -45,11 +47,13 @@ pub(super) async fn run(client: &Client, config: &Config, state: &State) -> Infa
         let is_known = progress.origin >= Origin::Disk;
         if is_known {
             let selectors = services.values().flat_map(|service| &service.selector);
-            selection::follow(state, selectors.cloned().collect());
+            let distinct: BTreeSet<_> = selectors.collect();
+            selection::follow(state, distinct.into_iter().cloned().collect());
         }
         let annotated = AnnotatedServices {
             services: is_known.then(|| services.values().cloned().collect()),
             problem: progress.problem.clone(),
+            are_current: progress.origin == Origin::ApiServer && progress.problem.is_none(),
         };
         publish(&state.output(), annotated);
     }

@@ -9,7 +9,7 @@ use lab::probe::{echo_byte, open_echo};
 use lab::{Result, Space};
 
 use super::changes::{start_flows, wait_for_echoes};
-use super::testbed::{EGRESS, MAIL, PORT, Recorder, SERVER, Testbed, node_addresses};
+use super::testbed::{EGRESS, MAIL, PORT, Recorder, SERVER, Testbed, node_addresses, service};
 use crate::services::testbed::at;
 
 const JOURNAL: &str = "/var/lib/heddle/egress-services.jsonl";
@@ -85,6 +85,37 @@ pub fn restart_writes_nothing_and_a_reboot_needs_no_api_server() -> Result {
         bed.cluster.members[node].start()?;
     }
     bed.wait_for_source(&pods, MAIL)
+}
+
+/// After an outage of the API server, the watch of the pods can return before that of the Services.
+pub fn new_pod_waits_for_outdated_services() -> Result {
+    let bed = Testbed::new("")?;
+    bed.objects.forbid("services");
+    bed.cluster.members[0].wait_for("the failure of the watch", |status| {
+        let warnings = status["warnings"].to_string();
+        warnings.contains("changes of egress addresses do not arrive")
+    })?;
+    bed.objects.set("services", service("mail", &[]));
+    let requests = || {
+        let requests = bed.objects.requests().into_iter();
+        requests.filter(|it| it.plural == "services").count()
+    };
+    bed.expect_only(&[], || {
+        let pod = std::thread::scope(|scope| {
+            let pod = scope.spawn(|| bed.add_pod(0, "mail0", "mail"));
+            let before = requests();
+            let repeated = bed.until("further attempts of the watches", || {
+                ensure!(requests() >= before + 12, "too few requests");
+                Ok(())
+            });
+            let has_waited = !pod.is_finished();
+            bed.objects.release("services");
+            repeated?;
+            ensure!(has_waited, "the pod has started");
+            pod.join().ok().context("the ADD panicked")?
+        })?;
+        bed.wait_until_refused(&[pod])
+    })
 }
 
 pub fn drift_is_repaired_and_everything_is_removed() -> Result {
