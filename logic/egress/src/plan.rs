@@ -89,6 +89,7 @@ impl Plan {
             plan: Self::default(),
             owners: BTreeMap::new(),
         };
+        let mut selectors = BTreeSet::new();
         for service in services {
             let mut report = Report {
                 key: service.key.clone(),
@@ -101,7 +102,10 @@ impl Plan {
                     let place = |address| place(&selector.namespace, address);
                     let addresses = usable_addresses(service, place, &mut report.problems);
                     report.addresses = addresses.values().map(|(address, _)| *address).collect();
-                    for pod in selections.get(selector)? {
+                    // All pods of a repeated selector are taken, and one reveals the overlap.
+                    let is_new = selectors.insert(selector);
+                    let limit = if is_new { usize::MAX } else { 1 };
+                    for pod in selections.get(selector)?.iter().take(limit) {
                         let problem = planner.add_pod(service, &addresses, *pod);
                         report.problems.extend(problem);
                     }
