@@ -18,11 +18,11 @@ use super::suggestions::LIST_VERBS;
 const LISTED_FRONTENDS: usize = 6;
 
 /// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table. Beside
-/// kube-proxy, it prints only the egress addresses.
+/// kube-proxy, the text has only the egress addresses, and there is no document.
 pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Result {
     let egress = egress_services(config, scope.as_deref()).await?;
     let mut services = match services::list(config, scope.clone()).await {
-        Err(services::Error::Disabled) if !egress.is_empty() => {
+        Err(services::Error::Disabled) if format.is_text() && !egress.is_empty() => {
             format.print(&egress[..], egress_text)?;
             return Ok(ExitCode::SUCCESS);
         }

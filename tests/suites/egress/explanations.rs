@@ -26,6 +26,9 @@ pub fn events_and_commands_name_the_address_and_the_obstacles() -> Result {
             MAIL[0]
         );
         ensure!(listing.contains(&line), "{listing}");
+        // The schema of this document describes Services that the node implements.
+        let mut document = bed.cluster.members[node].heddle("services --json");
+        assert_eq!(document.output()?.stdout, "");
         let trace = output(
             node,
             &format!("trace {} {}:{PORT}", pod.addresses[0], SERVER[0]),
