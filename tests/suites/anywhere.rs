@@ -9,9 +9,11 @@ mod public_addresses;
 mod vpn;
 
 use lab::overlay::NEEDS;
-use lab::{Case, cases, nat};
+use lab::{Case, Need, cases, nat};
 
 pub use self::public_addresses::{expect_connectivity, sites_are_connected};
+
+const ETHTOOL: [Need; 1] = [Need::Program("ethtool")];
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -27,10 +29,10 @@ pub fn cases() -> Vec<Case> {
         families::missing_family_is_named_or_served_by_the_issuer,
         home_lab::driver_and_dns_option_are_named: lab::docker::NEEDS,
         home_lab::early_barrier_is_named,
-        public_addresses::sites_are_connected_without_encryption,
-        public_addresses::name_follows_the_router_of_the_first_host,
+        public_addresses::sites_are_connected_without_encryption: ETHTOOL,
+        public_addresses::name_follows_the_router_of_the_first_host: ETHTOOL,
         public_addresses::nat_is_named_as_the_cause,
-        public_addresses::nodes_of_kubernetes_use_external_ips,
+        public_addresses::nodes_of_kubernetes_use_external_ips: ETHTOOL,
         vpn::traffic_stays_inside_and_a_boot_needs_no_vpn: lab::vpn::NEEDS,
         vpn::single_address_is_confined_but_routes_of_others_work: lab::vpn::NEEDS,
         vpn::containers_keep_the_internet_during_an_outage: lab::vpn::NEEDS,

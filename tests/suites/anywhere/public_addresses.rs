@@ -25,6 +25,7 @@ pub fn sites_are_connected(options: &str) -> Result {
     let (mut first, cloud) = internet.home("first", 10, Nat::OneToOne)?;
     let mut second = Member::unconfigured(&cloud.fabric, "second", FIRST_HOST + 1)?;
     let (mut office, site) = internet.home("office", 20, Nat::Forwarded)?;
+    complete_checksums(&[&first, &second, &office])?;
     first.init(&format!("--public-address 192.0.2.10 {options}"))?;
     ensure!(
         office
@@ -69,6 +70,7 @@ pub fn name_follows_the_router_of_the_first_host() -> Result {
     let internet = Internet::new()?;
     let (mut home, site) = internet.home("home", 10, Nat::Forwarded)?;
     let mut server = internet.server("server", 11)?;
+    complete_checksums(&[&home, &server])?;
     expect_refusal(
         &home,
         "init --no-install --public-address home.example",
@@ -153,6 +155,7 @@ pub fn nodes_of_kubernetes_use_external_ips() -> Result {
         nodes.insert(name.clone(), object);
         members.push(Member::new(&cloud.fabric, &name, 1, host, config)?);
     }
+    complete_checksums(&Vec::from_iter(&members))?;
     FakeApiServer::start_with(
         internet.fabric.space(),
         server,
@@ -168,6 +171,16 @@ pub fn nodes_of_kubernetes_use_external_ips() -> Result {
     expect_connectivity(&Vec::from_iter(&members))?;
     expect_endpoint(&members[0], "n10", "192.0.2.10")?;
     expect_endpoint(&members[1], "n11", "192.168.1.11")
+}
+
+/// Makes the nodes send complete checksums, as on a wire. A veth passes an offloaded checksum on, and
+/// NAT then corrupts the outer one of a VXLAN packet. Whether the receiver notices depends on the
+/// kernel.
+fn complete_checksums(members: &[&Member]) -> Result {
+    for member in members {
+        sh(member.node.space(), "ethtool -K eth0 tx off")?;
+    }
+    Ok(())
 }
 
 /// A new pod on each node exchanges large packets with that of the next node, in each family and
