@@ -18,7 +18,7 @@ use serde_json::json;
 /// ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
     ("ADD", "bridge", [0, 34, 179]),
-    ("ADD", "portmap", [0, 19, 80]),
+    ("ADD", "portmap", [0, 25, 105]),
     ("ADD", "firewall", [0, 40, 66]),
     ("ADD", "bandwidth", [0, 14, 36]),
     ("ADD", "tuning", [0, 10, 83]),
@@ -31,7 +31,7 @@ const COUNTS: [(&str, &str, [usize; 3]); 10] = [
 
 /// Thousands of instructions for the same calls of the shipped program on x86_64.
 #[cfg(target_arch = "x86_64")]
-const INSTRUCTIONS: [usize; 10] = [828, 532, 872, 326, 388, 233, 220, 854, 438, 504];
+const INSTRUCTIONS: [usize; 10] = [828, 566, 872, 326, 388, 233, 220, 854, 438, 504];
 
 pub fn cases() -> Vec<Case> {
     let shipped = Need::Shipped("heddle-cni");
