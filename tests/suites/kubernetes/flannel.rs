@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::kubernetes::{CLUSTER_CIDRS, flannel};
 use lab::probe::{Loss, LossMeter, TcpEcho, UdpEcho, exchange, ping};
-use lab::{Need, Result, find, guide, wait};
+use lab::{Need, Node, Result, find, guide, wait};
 use serde_json::{Value, json};
 
 use crate::shared_cluster::{NODES, Pod, Setup, SharedCluster, TIMEOUT, pod_spec, single_pod};
@@ -95,13 +95,29 @@ fn migrate(cluster: &SharedCluster) -> Result {
     create_pod(cluster, "by-heddle")?;
 
     let start = Instant::now();
-    measure("Heddle to flannel", &pods, || {
-        run_section(cluster, &pods, "Return to flannel")
-    })?;
+    let go_back = || run_section(cluster, &pods, "Return to flannel");
+    if accepts_overlapping_ipv6_routes()? {
+        measure("Heddle to flannel", &pods, go_back)?;
+    } else {
+        println!("this kernel interrupts the traffic during the return, as the guide says");
+        go_back()?;
+    }
     println!("returned in {:.0} s", start.elapsed().as_secs_f64());
     expect_same_pods(cluster, &pods)?;
     delete_pod(cluster, "by-heddle")?;
     replace_pods(cluster, "flannel", &pods)
+}
+
+/// Whether the kernel accepts an `onlink` gateway to which a route on another link leads. flannel
+/// adds such routes beside Heddle's.
+fn accepts_overlapping_ipv6_routes() -> Result<bool> {
+    let node = Node::new("probe")?;
+    sh(
+        node.space(),
+        "ip link add ours up type veth peer theirs; ip link set theirs up; ip route add fd00:1::/64 dev ours",
+    )?;
+    let route = "ip route add fd00:1::/64 via fd00:1:: dev theirs onlink metric 9";
+    Ok(sh(node.space(), route).is_ok())
 }
 
 /// Waits until the new pod has undone the switch of the node.
@@ -274,7 +290,7 @@ fn run_script(cluster: &SharedCluster, pods: &[Pod], script: &str) -> Result {
         .script(&format!("cd {DIRECTORY}\n{script}"));
     command.deadline(2 * TIMEOUT).ok()?;
     println!("{:.1} s: {}", start.elapsed().as_secs_f64(), script.trim());
-    expect_connected(pods)
+    wait::until(TIMEOUT, "connected pods", || expect_connected(pods))
         .and_then(|()| cluster.expect_healthy_daemons())
         .with_context(|| script.to_owned())
 }
