@@ -34,6 +34,8 @@ follow() {
         /^```/ { block = $0 == "```sh"; next }
         section && block && $0 !~ except' "${3:-README.md}" >/tmp/commands
     test -s /tmp/commands
+    # The reader chooses a secret, and this node as the only elector.
+    sed -i 's/echo SECRET/echo 0123456789abcdefghijklmnopqrstuv/; s/ electors [0-9.,]* / electors 192.0.2.1 /' /tmp/commands
     sh -eux /tmp/commands
 }
 
@@ -46,7 +48,7 @@ documented() {
 # The commands that configure a node have been executed.
 stop_daemon() {
     sudo heddle status | grep 'state: ready'
-    documented 'sudo systemctl disable --now heddle'
+    documented 'sudo systemctl stop heddle heddle-docker'
 }
 
 # The changed configuration belongs to the operator.
@@ -71,8 +73,8 @@ check_directory() {
 check_package() {
     $2
     kubectl-heddle --help | grep -q "^Usage: kubectl heddle"
-    key=$(grep ^keys /etc/heddle/heddle.toml)
     follow 'Configure nodes by hand' 'sudo ./install.sh' docs/operate/hosts.md
+    key=$(grep ^keys /etc/heddle/heddle.toml)
     $2 # The same version again, as an upgrade.
     grep -qF "$key" /etc/heddle/heddle.toml
     stop_daemon
@@ -107,20 +109,16 @@ echo "127.0.0.1 $(uname -n)" >>/etc/hosts # For sudo.
 ip netns add web
 ip netns delete web
 
-# What this system does not have: an editor, whose user sets this node as the only elector, and systemd.
-cat >/usr/local/bin/editor <<'EOF'
-#!/bin/sh
-sed -i 's/^electors = .*/electors = ["192.0.2.1"]/' "$1"
-EOF
+# This system has no systemd.
 cat >/usr/local/bin/systemctl <<'EOF'
 #!/bin/sh
 unit=$(ls /etc/systemd/system/heddle.service /usr/lib/systemd/system/heddle.service 2>/dev/null | head -n 1)
 case $1 in
 enable) setsid $(sed -n 's/^ExecStart=//p' "$unit") >/tmp/log 2>&1 & echo $! >/tmp/daemon ;;
-disable) kill "$(cat /tmp/daemon)"; while grep -q . "/proc/$(cat /tmp/daemon)/cmdline"; do sleep 0.1; done ;;
+stop) kill "$(cat /tmp/daemon)"; while grep -q . "/proc/$(cat /tmp/daemon)/cmdline"; do sleep 0.1; done ;;
 esac
 EOF
-chmod +x /usr/local/bin/editor /usr/local/bin/systemctl
+chmod +x /usr/local/bin/systemctl
 
 release=$PWD/dist/release
 tar -C /tmp -xf "$release"/heddle-*-"$(uname -m)".tar.gz
