@@ -7,7 +7,9 @@ use anyhow::ensure;
 use crate::{Result, find};
 
 /// The last release.
-pub const PREVIOUS: &str = "b69c4c3d";
+pub const PREVIOUS: &str = "3c9d5199";
+/// 0.4.0, the last release without `heddle config set` and without reservations of names.
+pub const V0_4: &str = "b69c4c3d";
 /// 0.3.0, the last release that lets Docker create `docker_gwbridge`.
 pub const V0_3: &str = "0b3aa207";
 /// 0.2.0, the last release whose plugins save no records.

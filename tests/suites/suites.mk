@@ -53,7 +53,7 @@ test-docs: compiler # The examples in the documentation of the crates.
 	cargo test --locked --workspace --doc --quiet
 
 previous-release: programs-of-$(PREVIOUS)
-older-release: programs-of-0b3aa207 programs-of-4c1992c0 programs-of-8ead46c2
+older-release: programs-of-b69c4c3d programs-of-0b3aa207 programs-of-4c1992c0 programs-of-8ead46c2
 oldest-release: programs-of-322f57a
 
 programs-of-%: compiler

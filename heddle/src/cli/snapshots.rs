@@ -73,7 +73,7 @@ fn peer(host: u8) -> Peer {
 fn healthy_status() -> Status {
     Status {
         node: "n1".into(),
-        version: "0.5.0".into(),
+        version: "0.6.0".into(),
         ready: true,
         pod_cidrs: peer(1).pod_cidrs,
         underlay: Some("eth0".into()),
