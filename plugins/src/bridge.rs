@@ -25,7 +25,7 @@ use self::device::BridgeDevice;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
-use crate::shared::lock::{self, Lock};
+use crate::shared::lock::Lock;
 use crate::shared::records::{self, RulePlugin};
 use crate::shared::reuse::connections::{self, RemoveVanished};
 use crate::shared::rules::LazyHandle;
@@ -248,9 +248,7 @@ fn guard_port<'a>(
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
         });
-        let options = lock::with_spinning_sysctl(|| {
-            port::options(conf, bridge.multicast_snooping, &result.routes)
-        });
+        let options = port::options(conf, bridge.multicast_snooping, &result.routes);
         source_check::add(nft.open()?, call, sources, options, enforcement)?;
     }
     Ok(())

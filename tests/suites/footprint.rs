@@ -19,7 +19,7 @@ use serde_json::json;
 /// What each plugin of a chain needs for one pod: processes, netlink messages, and system calls
 /// ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
-    ("ADD", "bridge", [0, 34, 183]),
+    ("ADD", "bridge", [0, 34, 179]),
     ("ADD", "portmap", [0, 19, 80]),
     ("ADD", "firewall", [0, 40, 66]),
     ("ADD", "bandwidth", [0, 14, 36]),
@@ -60,10 +60,6 @@ pub fn cases() -> Vec<Case> {
             concurrent::add_waits_for_locks_without_polling,
         )
         .needs(traced),
-        Case::new(
-            "add_waits_for_the_sysctls_without_the_lock_of_the_host",
-            concurrent::add_waits_for_the_sysctls_without_the_lock_of_the_host,
-        ),
         Case::new(
             "add_polls_for_a_lock_if_no_thread_can_start",
             concurrent::add_polls_for_a_lock_if_no_thread_can_start,

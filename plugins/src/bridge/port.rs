@@ -12,7 +12,6 @@ use super::conf::BridgeConf;
 use super::device::BridgeDevice;
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::links;
-use crate::shared::lock;
 use crate::shared::source_check::PortOptions;
 use crate::shared::subnet;
 use crate::shared::undo::Undo;
@@ -65,7 +64,7 @@ pub fn create<'a>(
 pub fn disable_ipv6(port: &str) -> Result<()> {
     let key = format!("net/ipv6/conf/{port}/disable_ipv6");
     // A kernel without IPv6 lacks the sysctl.
-    ignore_missing(lock::with_spinning_sysctl(|| sysctl::set(&key, "1")))
+    ignore_missing(sysctl::set(&key, "1"))
 }
 
 pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {

@@ -23,7 +23,6 @@ use crate::shared::error::io_error;
 /// bounded.
 const DIRECTORY: &str = "/run/heddle-cni";
 const HOST_FILE: &str = "host.lock";
-const RTNL_FILE: &str = "rtnl.lock";
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// Maximum number of processes that wait for the kernel to free deleted links. Each waits about
@@ -33,8 +32,6 @@ const DELETION_SLOTS: u32 = 128;
 /// The first pods of a node take the exclusive lock one after the other, and after a reboot there
 /// are hundreds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// [`RTNL_FILE`] only saves time, so a stopped holder must not delay other calls for long.
-const RTNL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Released when dropped.
 #[derive(Debug)]
@@ -48,7 +45,7 @@ impl Lock {
     /// # Errors
     /// Code 11 if the lock is not available within a minute, code 5 if its file cannot be opened.
     pub fn host_shared() -> Result<Self> {
-        Self::acquire(HOST_FILE, LockMode::Shared, LOCK_TIMEOUT)
+        Self::acquire(HOST_FILE, LockMode::Shared)
     }
 
     /// Prevents other calls from locking this file of the directory.
@@ -56,7 +53,7 @@ impl Lock {
     /// # Errors
     /// As for [`Lock::host_shared`].
     pub fn exclusive(file: &str) -> Result<Self> {
-        Self::acquire(file, LockMode::Exclusive, LOCK_TIMEOUT)
+        Self::acquire(file, LockMode::Exclusive)
     }
 
     /// The file, which stays locked until it is closed.
@@ -87,36 +84,22 @@ impl Lock {
     }
 
     /// Opens a file of the directory, and waits for its lock.
-    fn acquire(file: &str, mode: LockMode, timeout: Duration) -> Result<Self> {
+    fn acquire(file: &str, mode: LockMode) -> Result<Self> {
         let path = Path::new(DIRECTORY).join(file);
         let file = open(&path).map_err(|error| io_error("open", &path, &error))?;
-        match files::lock(file, mode, timeout, || None) {
+        match files::lock(file, mode, LOCK_TIMEOUT, || None) {
             Ok(Some(file)) => Ok(Self { file }),
             Ok(None) => Err(Error::new(
                 Code::TryAgainLater,
                 format!(
                     "another plugin call has held the lock {} for {} seconds: try again",
                     path.display(),
-                    timeout.as_secs()
+                    LOCK_TIMEOUT.as_secs()
                 ),
             )),
             Err(error) => Err(io_error("lock", &path, &error)),
         }
     }
-}
-
-/// Runs `access` while no other call does. This is for sysctls such as `disable_ipv6` and
-/// `addr_gen_mode`, whose system calls restart until the RTNL lock is free (`restart_syscall` in
-/// net/ipv6/addrconf.c). Hundreds of such loops would take the processor from its holder.
-///
-/// The caller must not hold the lock of the host, which would make other calls wait too.
-pub fn with_spinning_sysctl<T>(access: impl FnOnce() -> T) -> T {
-    let lock = Lock::acquire(RTNL_FILE, LockMode::Exclusive, RTNL_TIMEOUT);
-    if lock.is_err() {
-        // With a new file, later calls do not wait for a stopped one.
-        let _ = remove_file(RTNL_FILE);
-    }
-    access()
 }
 
 /// Takes one of a limited number of locks, which is released when the file and its duplicates in

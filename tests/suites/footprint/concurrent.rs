@@ -55,7 +55,6 @@ pub fn concurrent_adds_share_one_walk() -> Result {
 pub fn add_waits_for_locks_without_polling() -> Result {
     for path in [
         "/run/heddle-cni/host.lock",
-        "/run/heddle-cni/rtnl.lock",
         "/var/lib/cni/networks/lab/lock",
     ] {
         let node = Node::new("node")?;
@@ -69,22 +68,6 @@ pub fn add_waits_for_locks_without_polling() -> Result {
         ensure!(sleeps == 0, "{sleeps} sleeps for {path}");
     }
     Ok(())
-}
-
-/// The holder of `rtnl.lock` may be stopped.
-pub fn add_waits_for_the_sysctls_without_the_lock_of_the_host() -> Result {
-    let node = Node::new("node")?;
-    let plugins = Plugins::heddle(&node)?;
-    let pod = node.pod("pod")?;
-    let call = plugins.call("ADD", &conf::bridge(json!({}))).pod(&pod);
-    let file = lock(&node, "/run/heddle-cni/rtnl.lock")?;
-    let inode = file.metadata()?.ino();
-    send_while_locked(&[call], &[file], || {
-        expect_waiter(inode)?;
-        let host_lock = node.run(|| File::open("/run/heddle-cni/host.lock"))?;
-        Ok(host_lock.try_lock()?)
-    })
-    .map(drop)
 }
 
 /// A runtime's limit on processes also counts threads.
