@@ -30,10 +30,7 @@ impl Plugin for HostDevice {
     /// Identifies the device by its alias and alternative name, because the configuration may have
     /// changed since ADD.
     fn del(&self, call: &Call) -> Result<()> {
-        let mut failures = Failures::default();
-        failures.record(transfer::return_to_host(call));
-        failures.record(ipam::del(call));
-        failures.into_result()
+        ipam::del_with(call, || transfer::return_to_host(call))
     }
 
     fn check(&self, call: &Call) -> Result<()> {

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use cni::{AddResult, Call, Command, Error, Plugin, Result, delegate};
 
+use crate::shared::error::Failures;
 use crate::shared::undo::Undo;
 
 /// Types of plugins that are not IPAM plugins. As `ipam`, they would delegate to each other without
@@ -105,6 +106,12 @@ impl Ipam {
         matches!(self, Self::Bundled(Bundled::HostLocal))
     }
 
+    /// Whether the plugin must find the interface in the pod and connected, at ADD and at DEL, as
+    /// `dhcp` does. `host-local` and `static` never use it, whoever provides the executable.
+    pub fn needs_interface(&self) -> bool {
+        matches!(self, Self::Executable(name) if Bundled::named(name).is_none())
+    }
+
     /// Allocates the attachment's addresses and assigns them to the entry `interface` of the
     /// result. The addresses are released if the ADD fails later.
     ///
@@ -142,6 +149,13 @@ impl Ipam {
         }
         Ok(result)
     }
+
+    fn release(&self, call: &Call) -> Result<()> {
+        match self {
+            Self::Bundled(bundled) => bundled.plugin().del(call),
+            Self::Executable(name) => delegate::run(call, name, Command::Del),
+        }
+    }
 }
 
 /// Whether the network has an IPAM plugin.
@@ -171,26 +185,39 @@ pub fn check(call: &Call) -> Result<()> {
     }
 }
 
+/// DEL of an attachment: releases its addresses, and calls `detach`, which removes its interface.
+/// Each step runs even if the other fails.
+///
+/// The interface goes first, so that no other pod gets an address that is still in use. A plugin
+/// that [needs the interface](Ipam::needs_interface) has to come before it.
+pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mut failures = Failures::default();
+    match for_cleanup(call) {
+        Ok(Some(ipam)) if ipam.needs_interface() => {
+            failures.record(ipam.release(call));
+            failures.record(detach());
+        }
+        Ok(Some(ipam)) => {
+            failures.record(detach());
+            failures.record(ipam.release(call));
+        }
+        Ok(None) => failures.record(detach()),
+        Err(error) => {
+            failures.record(detach());
+            failures.record(Err(error));
+        }
+    }
+    failures.into_result()
+}
+
 /// DEL of the IPAM plugin, which releases the addresses.
 pub fn del(call: &Call) -> Result<()> {
-    if is_interface_plugin(&plugin_type(call)?) {
-        // ADD rejects this configuration, so there is nothing to release.
-        return Ok(());
-    }
-    match Ipam::from_conf(call)? {
-        None => Ok(()),
-        Some(Ipam::Bundled(bundled)) => bundled.plugin().del(call),
-        Some(Ipam::Executable(name)) => delegate::run(call, &name, Command::Del),
-    }
+    for_cleanup(call)?.map_or(Ok(()), |ipam| ipam.release(call))
 }
 
 /// GC of the IPAM plugin, which releases the addresses of removed attachments.
 pub fn gc(call: &Call) -> Result<()> {
-    if is_interface_plugin(&plugin_type(call)?) {
-        // ADD rejects this configuration, so there is nothing to release.
-        return Ok(());
-    }
-    match Ipam::from_conf(call)? {
+    match for_cleanup(call)? {
         None => Ok(()),
         Some(Ipam::Bundled(bundled)) => bundled.plugin().gc(call),
         Some(Ipam::Executable(name)) => delegate::run(call, &name, Command::Gc),
@@ -203,6 +230,15 @@ pub fn status(call: &Call) -> Result<()> {
         Some(Ipam::Bundled(bundled)) => bundled.plugin().status(call),
         Some(Ipam::Executable(name)) => delegate::run(call, &name, Command::Status),
     }
+}
+
+/// The plugin that DEL and GC call.
+fn for_cleanup(call: &Call) -> Result<Option<Ipam>> {
+    if is_interface_plugin(&plugin_type(call)?) {
+        // ADD rejects this configuration, so there is nothing to release.
+        return Ok(None);
+    }
+    Ipam::from_conf(call)
 }
 
 fn missing() -> Error {

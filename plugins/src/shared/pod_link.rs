@@ -6,7 +6,7 @@ use netlink::link::{self, NewLink};
 use netlink::netns::Netns;
 use netlink::{Handle, Request, sysctl};
 
-use crate::shared::error::{Failures, kernel, unsupported_kind};
+use crate::shared::error::{kernel, unsupported_kind};
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
 use crate::shared::undo::Undo;
@@ -198,10 +198,7 @@ impl<'a> PodLinkBuilder<'a> {
 /// # Errors
 /// Everything that could not be removed. Missing objects are not an error.
 pub fn del(call: &Call, kind: &str) -> Result<()> {
-    let mut failures = Failures::default();
-    failures.record(delete(call, kind));
-    failures.record(ipam::del(call));
-    failures.into_result()
+    ipam::del_with(call, || delete(call, kind))
 }
 
 /// Deletes the pod's link if it has the attachment's mark, also if the network was renamed since
