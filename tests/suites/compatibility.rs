@@ -29,6 +29,7 @@ use lab::{Case, Need, cases, docker, nat, releases};
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
 const BIRD: [Need; 1] = [Need::Program("bird")];
 const PREVIOUS: Need = Need::Release(releases::PREVIOUS);
+const V0_4: Need = Need::Release(releases::V0_4);
 const V0_3: Need = Need::Release(releases::V0_3);
 const V0_2: Need = Need::Release(releases::V0_2);
 const OLDER: Need = Need::Release(releases::OLDER);
@@ -46,6 +47,7 @@ pub fn cases() -> Vec<Case> {
         interface::services_node_offers_everything: BIRD,
         interface::networks_node_offers_everything,
         interface::domains_node_offers_everything,
+        interface::egress_node_offers_everything,
         configurations::recorded_files_are_valid,
         configurations::defaults_of_new_keys_collide_with_nothing,
         state::gossip_state_opens,
@@ -67,6 +69,7 @@ pub fn cases() -> Vec<Case> {
         feature_state::discovered_cluster_cidrs_open,
         journals::cluster_policies_nodes_and_domain_resolvers_open,
         journals::service_cidrs_open,
+        journals::egress_services_open,
         docker_networks::catalog_and_endpoints_open: docker::NEEDS,
         older_pods::check_and_doctor_accept_them,
         older_pods::broken_pods_still_fail: [Need::Program("nft")],
@@ -79,11 +82,14 @@ pub fn cases() -> Vec<Case> {
         guards::packets_to_tunnels_are_dropped_as_before: [PREVIOUS, Need::Link("wireguard")],
         source_check::random_frames_are_dropped_as_before: [PREVIOUS, Need::Program("nft")],
         source_check::releases_work_on_the_table_of_each_other: [PREVIOUS, Need::Program("nft")],
+        source_check::v0_4_works_on_the_same_table: [V0_4, Need::Program("nft")],
         joined_cluster::upgrade_under_traffic_keeps_every_feature: [PREVIOUS],
         joined_cluster::upgrade_from_v0_2_keeps_every_feature: [V0_2],
         upgrade::cluster_is_upgraded_and_returns_without_loss: [PREVIOUS],
         upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER, Need::Program("ethtool")],
         upgrade::plugins_check_and_delete_each_others_pods: [PREVIOUS, Need::Program("nft")],
+        upgrade::v0_4_cluster_is_upgraded_and_returns_without_loss: [V0_4],
+        upgrade::v0_4_plugins_check_and_delete_each_others_pods: [V0_4, Need::Program("nft")],
         upgrade::v0_3_cluster_is_upgraded_and_returns_without_loss: [V0_3],
         upgrade::v0_3_plugins_check_and_delete_each_others_pods: [V0_3, Need::Program("nft")],
         upgrade::v0_2_cluster_is_upgraded_and_returns_without_loss: [V0_2],

@@ -52,6 +52,10 @@ pub fn domains_node_offers_everything() -> Result {
     node_offers_everything("domains")
 }
 
+pub fn egress_node_offers_everything() -> Result {
+    node_offers_everything("egress")
+}
+
 fn node_offers_everything(setup: &'static str) -> Result {
     let mut testbed = Testbed::new(setup, &Programs::current()?)?;
     let _pod = testbed.start()?;

@@ -5,14 +5,16 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, ensure};
+use lab::inspect::sh;
 use lab::probe::dns::Client;
 use lab::probe::{TcpEcho, http_request};
 use lab::{Pod, Result, wait};
+use serde_json::Value;
 
 use super::release::Release;
 use super::state::{start_from_files, start_with_recorded_pod};
 use super::testbed::TIMEOUT;
-use super::usage::{DOMAIN, DOMAIN_ADDRESS, RESOLVER, serve_domain};
+use super::usage::{DOMAIN, DOMAIN_ADDRESS, LAYER2_ADDRESS, RESOLVER, serve_domain};
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::testbed::connect;
 
@@ -52,6 +54,29 @@ pub fn service_cidrs_open() -> Result {
             })?;
         }
         Ok(())
+    })
+}
+
+/// Only the journal has the Service's annotation and selector.
+pub fn egress_services_open() -> Result {
+    Release::each_with("egress", |release| {
+        let (testbed, _pod) = start_with_recorded_pod("egress", release)?;
+        let is_restored = |status: &Value| {
+            let service = &status["egress"][0];
+            service["name"] == "default/web"
+                && service["egress_addresses"][0]["address"] == LAYER2_ADDRESS
+        };
+        testbed.first.wait_for("the Service", is_restored)?;
+        let [pod_address, _]: [String; 2] =
+            serde_json::from_value(release.json("egress/addresses.json")?)?;
+        wait::until(TIMEOUT, "the selected pod", || {
+            let table = sh(
+                testbed.first.node.space(),
+                "nft list table inet heddle_egress",
+            )?;
+            ensure!(table.contains(&pod_address), "{table}");
+            Ok(())
+        })
     })
 }
 

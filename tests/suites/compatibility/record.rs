@@ -106,6 +106,12 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
             ("pods.jsonl", &address),
             ("resolvers.json", RESOLVER),
         ],
+        "egress" => vec![
+            ("kubernetes.json", peer_cidr),
+            ("pods.jsonl", &address),
+            ("announced.json", LAYER2_ADDRESS),
+            ("egress-services.jsonl", LAYER2_ADDRESS),
+        ],
         "names" | "networks" => vec![("gossip.json", peer_cidr), ("names.json", peer_cidr)],
         "services" => vec![
             ("proxy-owners.json", "web"),

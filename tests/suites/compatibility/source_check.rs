@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::probe::{Tap, ping};
-use lab::releases::PREVIOUS;
+use lab::releases::{PREVIOUS, V0_4};
 use lab::{Node, Plugins, Pod, Random, Result, conf, result_address};
 use netlink::Mac;
 use netlink::nft::{Handle, Table};
@@ -82,7 +82,16 @@ pub fn random_frames_are_dropped_as_before() -> Result {
 }
 
 pub fn releases_work_on_the_table_of_each_other() -> Result {
-    let old = Programs::of_release(PREVIOUS)?;
+    share_the_table_with(PREVIOUS)
+}
+
+/// The table that 0.4.0 creates lacks the early rule for IPv6.
+pub fn v0_4_works_on_the_same_table() -> Result {
+    share_the_table_with(V0_4)
+}
+
+fn share_the_table_with(release: &str) -> Result {
+    let old = Programs::of_release(release)?;
     let new = Programs::current()?;
     let node = Node::new("node")?;
     let plugins = Plugins::heddle(&node)?;

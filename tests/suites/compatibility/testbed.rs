@@ -20,7 +20,7 @@ use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
 
 /// For all states that the cases wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub const SETUPS: [&str; 8] = [
+pub const SETUPS: [&str; 9] = [
     "gossip",
     "kubernetes",
     "policy",
@@ -29,6 +29,7 @@ pub const SETUPS: [&str; 8] = [
     "services",
     "networks",
     "domains",
+    "egress",
 ];
 /// The setups that store flows.
 pub const WITH_FLOW_HISTORY: [&str; 4] = ["names", "services", "networks", "domains"];
@@ -64,9 +65,12 @@ impl Testbed {
             "kubernetes" => format!("{kubernetes}\ningress_policy = \"same-bridge\""),
             "policy" => format!("{kubernetes}\nnetwork_policy = true"),
             "domains" => format!("{kubernetes}\nnetwork_policy = true\nflow_history = true"),
+            "egress" => format!("{kubernetes}\n{}", usage::egress_config()),
             _ => "membership = \"etcd\"\netcd_endpoints = [\"http://192.0.1.31:2379\"]".to_owned(),
         };
-        let config = format!("{keys}\ndirect_routing = \"never\"\nhttp = \"{HTTP}\"");
+        // Egress addresses require direct routes.
+        let direct_routing = if setup == "egress" { "auto" } else { "never" };
+        let config = format!("{keys}\ndirect_routing = \"{direct_routing}\"\nhttp = \"{HTTP}\"");
         let fabric = Fabric::new()?;
         fabric.switch(1)?;
         let member = |name, host| -> Result<Member> {
@@ -143,6 +147,7 @@ impl Testbed {
             "names" => usage::use_names(&self.first, &self.second, &placed)?,
             "networks" => usage::use_networks(&self.first, &self.second, &placed)?,
             "domains" => usage::use_domains(&self.first, self.fabric.space(), &placed)?,
+            "egress" => usage::use_egress(&self.first, &self.objects)?,
             "services" => {
                 self.start_router()?;
                 usage::use_services(&self.first, &self.objects, &placed)?;

@@ -7,7 +7,7 @@ use lab::inspect::{ruleset, sh};
 use lab::nat::Nat;
 use lab::overlay::{Cluster, Internet, Member, Placed, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
-use lab::releases::{OLDER, OLDEST, PREVIOUS, V0_2, V0_3};
+use lab::releases::{OLDER, OLDEST, PREVIOUS, V0_2, V0_3, V0_4};
 use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
@@ -28,6 +28,10 @@ pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
         "",
         expect_flows_of_all_nodes,
     )
+}
+
+pub fn v0_4_cluster_is_upgraded_and_returns_without_loss() -> Result {
+    upgrade_and_return(&Programs::of_release(V0_4)?, "", expect_flows_of_all_nodes)
 }
 
 pub fn v0_3_cluster_is_upgraded_and_returns_without_loss() -> Result {
@@ -119,6 +123,10 @@ pub fn oldest_cluster_is_upgraded_and_returns_without_loss() -> Result {
 
 pub fn plugins_check_and_delete_each_others_pods() -> Result {
     exchange_plugins(&Programs::of_release(PREVIOUS)?)
+}
+
+pub fn v0_4_plugins_check_and_delete_each_others_pods() -> Result {
+    exchange_plugins(&Programs::of_release(V0_4)?)
 }
 
 pub fn v0_3_plugins_check_and_delete_each_others_pods() -> Result {

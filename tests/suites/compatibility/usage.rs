@@ -35,6 +35,27 @@ pub fn services_config() -> String {
     )
 }
 
+/// The keys of the setup `egress`.
+pub fn egress_config() -> String {
+    format!(
+        "network_policy = true\n\
+         load_balancer = {{ egress = true, pools = [{{ name = \"lan\", addresses = [\"{LAYER2_ADDRESS}/32\"] }}] }}"
+    )
+}
+
+/// Creates a Service whose address is the egress address of the pod `web`.
+pub fn use_egress(member: &Member, objects: &FakeObjects) -> Result {
+    let spec =
+        json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"], "selector": {"app": "web"}});
+    let mut balancer = service("web", 2026, spec);
+    balancer["metadata"]["annotations"] = json!({"heddle.dev/egress": "true"});
+    balancer["status"] = json!({"loadBalancer": {"ingress": [{"ip": LAYER2_ADDRESS}]}});
+    objects.set("services", balancer);
+    let has_holder =
+        |status: &Value| status["egress"][0]["egress_addresses"][0]["holder"].is_string();
+    member.wait_for("a holder", has_holder).map(drop)
+}
+
 /// Creates names of each origin, an allowed flow, a second list of electors and a second gossip
 /// key.
 pub fn use_names(first: &Member, second: &Member, web: &Placed) -> Result {

@@ -5,7 +5,7 @@ use std::thread;
 
 use anyhow::{Context, ensure};
 use lab::overlay::{Machine, PROGRAM};
-use lab::releases::PREVIOUS;
+use lab::releases::V0_4;
 use lab::{Fabric, Result};
 use serde_json::Value;
 
@@ -28,14 +28,14 @@ pub fn namesakes_of_two_releases_get_their_own_ranges() -> Result {
 }
 
 /// Hosts with one hostname join a first one, repeat the command, and reboot with a container.
-/// `older` of them have the previous release.
+/// `older` of them have 0.4.0.
 fn provision(count: usize, older: usize) -> Result<Vec<Machine>> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let boot = |machine: &mut Machine, index: usize| -> Result {
         machine.boot()?;
         if (1..=older).contains(&index) {
-            Programs::of_release(PREVIOUS)?.install(machine.member()?)?;
+            Programs::of_release(V0_4)?.install(machine.member()?)?;
         }
         Ok(())
     };
@@ -174,7 +174,7 @@ pub fn older_daemon_hands_over_before_it_leaves() -> Result {
     n3.member()?.heddle("leave").ok()?;
     wait_for_electors(n1.member()?, 1)?;
     n1.stop(false)?;
-    Programs::of_release(PREVIOUS)?.install(n1.member()?)?;
+    Programs::of_release(V0_4)?.install(n1.member()?)?;
     n1.member_mut()?.start()?;
     n1.member()?.wait_ready(1)?;
     Programs::current()?.install(n1.member()?)?;

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Internet, PROGRAM};
-use lab::releases::PREVIOUS;
+use lab::releases::V0_4;
 
 use super::{expect_traffic, hosts};
 use crate::compatibility::programs::Programs;
@@ -124,7 +124,7 @@ pub fn stopped_node_is_protected_under_any_path() -> Result {
 pub fn older_daemon_blocks_only_its_own_file() -> Result {
     let [mut host] = hosts("")?;
     host.stop(false)?;
-    Programs::of_release(PREVIOUS)?.install(host.member()?)?;
+    Programs::of_release(V0_4)?.install(host.member()?)?;
     host.member_mut()?.start()?;
     let member = host.member()?;
     member.wait_ready(0)?;

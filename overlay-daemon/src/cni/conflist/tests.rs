@@ -4,10 +4,10 @@ use node_host::host_addresses;
 
 use super::*;
 
-/// The recordings of release 0.4.0.
+/// The recordings of release 0.5.0.
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../tests/fixtures/releases/b69c4c3d"
+    "/../tests/fixtures/releases/3c9d5199"
 );
 
 fn networks(cidrs: &[&str]) -> Vec<IpNetwork> {
@@ -32,9 +32,7 @@ fn conflists_of_a_release_keep_their_bytes() {
         let pod_cidrs = conflist.cidrs_of(&old);
         assert_eq!(pod_cidrs.len(), 2, "{recording}");
         let recorded = fs::read_to_string(conflist.path()).unwrap();
-        // 0.5.0 has added this key.
-        let added = "      \"searchNamespace\": true,\n";
-        let text = conflist.text(&pod_cidrs, 1450, &old).replace(added, "");
+        let text = conflist.text(&pod_cidrs, 1450, &old);
         assert_eq!(text, recorded, "{recording}");
     }
 }
