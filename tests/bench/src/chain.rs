@@ -10,14 +10,16 @@ use serde_json::{Value, json};
 
 use crate::comparison::Comparison;
 use crate::parallel::{rate, run_concurrently};
-use crate::progress;
 use crate::row::{Findings, Line, Plot, Row};
 use crate::side::{Side, SideNode};
 use crate::times::MEDIAN;
+use crate::{progress, release};
 
 const ROUNDS: usize = 30;
 /// The number of measurements with concurrent pods.
 const BATCHES: usize = 2;
+/// The same beside the previous release, where a few percent matter and no side is slow.
+const RELEASE_BATCHES: usize = 31;
 const PODS: usize = 60;
 const CONCURRENT: usize = 16;
 /// The number of host ports of other pods.
@@ -164,7 +166,12 @@ fn many(side_nodes: &[SideNode]) -> Result<Vec<Row>> {
             wait_for_deletions()
         });
     }
-    comparison.run(BATCHES)?;
+    let batches = if release::is_only_peer() {
+        RELEASE_BATCHES
+    } else {
+        BATCHES
+    };
+    comparison.run(batches)?;
     let mut rows = Vec::new();
     for verb in ["ADD", "DEL"] {
         let id = format!("chain.{}.{CONCURRENT}", verb.to_lowercase());

@@ -43,6 +43,16 @@ const ABSOLUTE_LIMITS: [(&str, f64); 1] = [("egress.failover", 3000.0)];
 /// The highest ratio to the previous release, for all rows of `packet` and for [`SINGLE_ADDS`].
 const REGRESSION_LIMIT: f64 = 1.02;
 const SINGLE_ADDS: [&str; 4] = ["pod.add.v4", "pod.add.dual", "pod.add.masq", "chain.add"];
+/// The same for [`OTHER_CALLS`], which vary more.
+const CALL_REGRESSION_LIMIT: f64 = 1.03;
+const OTHER_CALLS: [&str; 6] = [
+    "pod.del.v4",
+    "pod.del.dual",
+    "pod.del.masq",
+    "chain.del",
+    "chain.add.16",
+    "chain.del.16",
+];
 
 /// Prints the goals that these rows measure, if there are any.
 pub fn print(rows: &[Row]) {
@@ -89,6 +99,9 @@ fn comparison(row: &Row) -> Option<(&str, f64)> {
 fn highest_ratio(row: &Row) -> Option<f64> {
     let id = row.id.as_str();
     if row.peer_name.as_deref() == Some(RELEASE) {
+        if OTHER_CALLS.contains(&id) {
+            return Some(CALL_REGRESSION_LIMIT);
+        }
         let has_goal = id.starts_with("packet.") || SINGLE_ADDS.contains(&id);
         return has_goal.then_some(REGRESSION_LIMIT);
     }

@@ -60,7 +60,7 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use lab::{Result, find};
+use lab::Result;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use self::Section::{Emulated, Native, WithPlugins};
@@ -260,7 +260,7 @@ fn measure(name: &str, section: Section) -> Result<Findings> {
     match section {
         Native(measure) => measure(),
         WithPlugins(measure) => {
-            let plugins = tempfile::tempdir_in(find::workspace().join("target"))?;
+            let plugins = tempfile::tempdir_in(Side::parent_directory())?;
             let (sides, missing) = Side::all(plugins.path())?;
             let mut findings = measure(&sides)?;
             findings.skipped.extend(missing);

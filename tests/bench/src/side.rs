@@ -28,11 +28,20 @@ pub struct SideNode {
 }
 
 impl Side {
+    /// Where to install Heddle's plugins. The reference plugins are on a disk, so ours are too:
+    /// programs start more slowly from a node's overlay file system. Two releases are compared on
+    /// tmpfs, because the page cache alone can make one copy of a file a third slower to start.
+    pub fn parent_directory() -> PathBuf {
+        if release::is_only_peer() {
+            "/dev/shm".into()
+        } else {
+            find::workspace().join("target")
+        }
+    }
+
     /// Heddle's plugins, then the installed sets of reference plugins, or else those of the last
     /// release. Also returns which ones are not installed.
-    ///
-    /// Heddle's are installed in `directory`, which should be on a disk as the others are. Programs
-    /// start more slowly from the overlay file system of a node.
+    /// Heddle's are installed in `directory`.
     pub fn all(directory: &Path) -> Result<(Vec<Side>, Vec<String>)> {
         Plugins::copy_to(directory, &fs::read(find::heddle_cni()?)?)?;
         let mut sides = vec![Side {
