@@ -1,9 +1,10 @@
-//! Decides the addresses of all Services. The allocator does no I/O and keeps no state: the status
-//! of the Services is the only record.
+//! Decides the addresses of all Services. The allocator does no I/O and keeps no state: the
+//! Services are the only record.
 //!
 //! 1. In the order of their age, the Services keep the addresses that they have, as far as these
 //!    are still valid.
-//! 2. In the same order, the Services get the addresses that they lack. An address that a Service
+//! 2. In the same order, they reclaim the recorded addresses that are missing from their status.
+//! 3. In the same order, they get the addresses that they still lack. An address that a Service
 //!    gives up is not assigned until its status shows that.
 //!
 //! So the changes of a plan can be written in any order, and any of them may fail. A plan for n
@@ -40,10 +41,22 @@ pub struct Decision {
 pub enum Change {
     /// Write these addresses, with the annotation and the finalizer.
     Assign(Vec<IpAddr>),
+    /// Another controller has emptied the status: write the same addresses again.
+    Restore(Vec<IpAddr>),
     /// Remove the addresses, the annotation and the finalizer.
     Release,
     /// Another controller has replaced the addresses: remove the annotation and the finalizer.
     Disown,
+}
+
+impl Change {
+    /// The addresses that the change writes to the status.
+    pub fn addresses(&self) -> Option<&[IpAddr]> {
+        match self {
+            Self::Assign(addresses) | Self::Restore(addresses) => Some(addresses),
+            Self::Release | Self::Disown => None,
+        }
+    }
 }
 
 /// The decisions for the Services that need a change or have a problem, the oldest first. `nodes`
@@ -80,6 +93,9 @@ pub fn plan<'a>(
     let mut allocations = Vec::with_capacity(services.len());
     for (key, service) in services {
         allocations.push(allocator.keep_valid_addresses(key, service));
+    }
+    for allocation in &mut allocations {
+        allocator.reclaim_recorded_addresses(allocation);
     }
     for allocation in &mut allocations {
         allocator.add_missing_addresses(allocation);
@@ -136,10 +152,7 @@ impl<'a> Allocator<'a> {
         // An address is ours if we have recorded it, or if it is in a pool and the Service has our
         // `loadBalancerClass`.
         let is_ours = |address: &IpAddr| {
-            let is_recorded = service
-                .recorded
-                .as_ref()
-                .is_some_and(|recorded| recorded.contains(address));
+            let is_recorded = service.recorded_addresses().contains(address);
             is_recorded || (is_served && self.config.pool_of(*address).is_some())
         };
         // Any other entry in the status, also a host name, is that of another controller. Promised
@@ -158,12 +171,28 @@ impl<'a> Allocator<'a> {
             addresses: Vec::new(),
             problem: None,
         };
+        if is_served && is_foreign {
+            allocation.problem = self
+                .displaced_address(service)
+                .map(AllocationProblem::Displaced);
+        }
         for &address in service.assigned.iter().chain(&service.promised) {
             if !allocation.addresses.contains(&address) {
                 self.keep_or_block(&mut allocation, address);
             }
         }
         allocation
+    }
+
+    /// An address that another controller's status denies a Service: one that we had assigned, or
+    /// one that it requests from our pools. A request outside the pools is meant for the other
+    /// controller.
+    fn displaced_address(&self, service: &Service) -> Option<IpAddr> {
+        let requested = requested_addresses(self.config, service.request.as_ref()?);
+        let recorded = service.recorded_addresses().iter().copied();
+        requested
+            .chain(recorded)
+            .find(|address| !service.assigned.contains(address))
     }
 
     /// Adds a present address of a Service to its allocation, if the Service wants it and may have
@@ -174,12 +203,10 @@ impl<'a> Allocator<'a> {
             return;
         };
         let family = IpFamily::of(address);
-        let needs_family =
-            request.families.contains(&family) && allocation.address(family).is_none();
         let requests_another = request
             .address(family)
             .is_some_and(|requested| requested != address);
-        if !needs_family || requests_another {
+        if !allocation.lacks(family) || requests_another {
             self.holders.block(address, allocation.key);
             return;
         }
@@ -223,8 +250,42 @@ impl<'a> Allocator<'a> {
         self.holders.check_unblocked(address)
     }
 
-    /// Step 2: gives a Service the addresses that it lacks. After a problem, it has only those that
-    /// it has kept.
+    /// Step 2: returns to a Service the recorded addresses that its status has lost, before a
+    /// waiting Service can take them.
+    fn reclaim_recorded_addresses(&mut self, allocation: &mut Allocation<'a>) {
+        let Some(request) = allocation.request else {
+            return;
+        };
+        if allocation.service.was_emptied {
+            allocation.problem.get_or_insert(AllocationProblem::Emptied);
+        }
+        for &address in allocation.service.recorded_addresses() {
+            if self.may_reclaim(request, allocation, address) {
+                self.holders.add(address, allocation.key, request);
+                allocation.addresses.push(address);
+            }
+        }
+    }
+
+    /// Whether a Service could get a recorded address as a new one. The annotation grants nothing
+    /// more: users can edit it, and it survives in backups and in copies of a manifest.
+    fn may_reclaim(&self, request: &Request, allocation: &Allocation, address: IpAddr) -> bool {
+        let family = IpFamily::of(address);
+        if !allocation.lacks(family) || self.check_new(request, address).is_err() {
+            return false;
+        }
+        if let Some(requested) = request.address(family) {
+            return requested == address;
+        }
+        let sibling = request.valid_addresses().first();
+        let sibling = sibling.or(allocation.addresses.first()).copied();
+        self.usable_pools(request, family, sibling)
+            .iter()
+            .any(|pool| pool.contains(address))
+    }
+
+    /// Step 3: gives a Service the addresses that it lacks. After a problem, it has only those that
+    /// it has kept or reclaimed.
     fn add_missing_addresses(&mut self, allocation: &mut Allocation<'a>) {
         let Some(request) = allocation.request else {
             return;
@@ -263,7 +324,7 @@ impl<'a> Allocator<'a> {
         }
         let mut shortages = Vec::new();
         for &family in &request.families {
-            if allocation.address(family).is_none() {
+            if allocation.lacks(family) {
                 let sibling = allocation.addresses.first().copied();
                 match self.choose(request, family, sibling) {
                     Ok(address) => allocation.addresses.push(address),
@@ -387,11 +448,13 @@ impl<'a> Allocator<'a> {
 }
 
 impl Allocation<'_> {
-    fn address(&self, family: IpFamily) -> Option<IpAddr> {
-        self.addresses
-            .iter()
-            .copied()
-            .find(|address| IpFamily::of(*address) == family)
+    /// Whether the Service wants an address of this family, and has none yet.
+    fn lacks(&self, family: IpFamily) -> bool {
+        let is_wanted = self
+            .request
+            .is_some_and(|request| request.families.contains(&family));
+        let is_of_family = |address: &IpAddr| IpFamily::of(*address) == family;
+        is_wanted && !self.addresses.iter().any(is_of_family)
     }
 
     /// `None` if there is nothing to write or report.
@@ -400,6 +463,7 @@ impl Allocation<'_> {
             assigned,
             recorded,
             has_finalizer,
+            was_emptied,
             ..
         } = self.service;
         // Without our annotation, a Service of another controller has nothing of ours to remove.
@@ -414,6 +478,8 @@ impl Allocation<'_> {
                 && *has_finalizer;
             if is_written {
                 None
+            } else if *was_emptied && recorded.as_ref() == Some(&self.addresses) {
+                Some(Change::Restore(self.addresses))
             } else {
                 Some(Change::Assign(self.addresses))
             }

@@ -4,6 +4,8 @@
 //! later version, the outcome is open, whatever the answer was, and the addresses count as assigned
 //! ([`Service::promised`]).
 
+mod restore_limit;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
+use self::restore_limit::RestoreLimit;
 use super::allocator::{self, Change, Decision};
 use super::problem::AllocationProblem;
 use super::service::{ApiNode, Service};
@@ -97,6 +100,7 @@ struct TrackedService {
     backoff: Backoff,
     /// After a failed write: the earliest time for the next one.
     retry_at: Option<Instant>,
+    restore_limit: RestoreLimit,
 }
 
 impl TrackedService {
@@ -107,6 +111,15 @@ impl TrackedService {
             reported: None,
             backoff: Backoff::default(),
             retry_at: None,
+            restore_limit: RestoreLimit::new(),
+        }
+    }
+
+    /// The earliest time for the write of a decision; `None` if nothing delays it.
+    fn earliest_write(&self, decision: &Decision) -> Option<Instant> {
+        match decision.change {
+            Some(Change::Restore(_)) => self.retry_at.max(self.restore_limit.next_allowed()),
+            _ => self.retry_at,
         }
     }
 }
@@ -153,7 +166,7 @@ impl Leader {
     }
 
     /// Stores a version of a Service. A new version ends the writes for the old one; only the last
-    /// Event is remembered.
+    /// Event and the rate limit are remembered.
     fn update_service(&mut self, key: Key, mut service: Service) {
         let old = self.services.remove(&key);
         // With another UID, the Service was deleted and created again.
@@ -166,8 +179,15 @@ impl Leader {
                 let have_terms_changed =
                     old.service.has_new_terms || old.service.sharing() != service.sharing();
                 service.has_new_terms = have_terms_changed && !service.assigned.is_empty();
+                // Our own release also removes the annotation, and a change of type has no request.
+                let had_address = old.service.was_emptied || !old.service.assigned.is_empty();
+                service.was_emptied = had_address
+                    && service.assigned.is_empty()
+                    && service.recorded.is_some()
+                    && service.request.is_some();
                 TrackedService {
                     reported: old.reported,
+                    restore_limit: old.restore_limit,
                     ..TrackedService::new(service)
                 }
             }
@@ -222,29 +242,32 @@ impl Leader {
     }
 
     /// Forgets the changed terms and the reported problem of each Service without a decision: its
-    /// addresses are valid.
+    /// addresses are valid. A conflict with another controller is remembered, or each recurrence
+    /// would cause an Event.
     fn forget_settled(&mut self, decisions: &[Decision]) {
         let unsettled: BTreeSet<&Key> = decisions.iter().map(|decision| &decision.key).collect();
         for (key, tracked) in &mut self.services {
             if !unsettled.contains(key) {
                 tracked.service.has_new_terms = false;
-                tracked.reported = None;
+                tracked
+                    .reported
+                    .take_if(|(problem, _)| !problem.is_controller_conflict());
             }
         }
     }
 
-    /// Returns the write for the part of a decision that is due. If the Service waits for a retry,
-    /// a plan is scheduled for that time instead.
+    /// Returns the write for the part of a decision that is due. If the write has to wait, a plan
+    /// is scheduled for that time instead.
     fn schedule(&mut self, mut decision: Decision, now: Instant) -> Option<Write> {
         let tracked = self.services.get(&decision.key)?;
         // The watch will show the result of that change, which causes the next plan.
         if tracked.is_changing {
             return None;
         }
-        if let Some(retry_at) = tracked.retry_at
-            && retry_at > now
+        if let Some(earliest) = tracked.earliest_write(&decision)
+            && earliest > now
         {
-            self.plan_by(retry_at);
+            self.plan_by(earliest);
             return None;
         }
         if let Some((reported, reported_at)) = &tracked.reported {
@@ -275,13 +298,18 @@ impl Leader {
                 change, problem, ..
             } = &write.decision;
             tracked.is_changing = change.is_some();
-            if let Some(Change::Assign(addresses)) = change {
+            if let Some(addresses) = change.as_ref().and_then(Change::addresses) {
                 // The addresses of earlier writes stay promised. `retain` only avoids duplicates.
                 let promised = &mut tracked.service.promised;
                 promised.retain(|address| !addresses.contains(address));
                 promised.extend(addresses);
             }
-            tracked.reported = problem.clone().map(|problem| (problem, Instant::now()));
+            if let Some(Change::Restore(_)) = change {
+                tracked.restore_limit.record();
+            }
+            if let Some(problem) = problem {
+                tracked.reported = Some((problem.clone(), Instant::now()));
+            }
             return Some(write);
         }
     }
@@ -291,7 +319,9 @@ impl Leader {
     fn finish(&mut self, write: &Write, result: Result<(), ApiError>) {
         let Err(error) = result else { return };
         // The Event may not have been written, whichever version the Service has by now.
-        if let Some(tracked) = self.services.get_mut(&write.decision.key) {
+        if write.decision.problem.is_some()
+            && let Some(tracked) = self.services.get_mut(&write.decision.key)
+        {
             tracked.reported = None;
         }
         if let Some(tracked) = self.tracked_for(write) {

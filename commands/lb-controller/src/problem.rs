@@ -54,6 +54,14 @@ pub enum AllocationProblem {
         "the {0} addresses of {1} are exhausted: add addresses to [[load_balancer.pools]], or delete a Service"
     )]
     Exhausted(IpFamily, String),
+    #[error(
+        "another controller has assigned the Service's address instead of {0}: disable that controller (k3s: --disable=servicelb), then empty status.loadBalancer"
+    )]
+    Displaced(IpAddr),
+    #[error(
+        "another controller has emptied status.loadBalancer, which interrupts the Service's traffic: disable that controller (k3s: --disable=servicelb)"
+    )]
+    Emptied,
 }
 
 impl AllocationProblem {
@@ -61,8 +69,14 @@ impl AllocationProblem {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::ClaimedByNode(_) => "AddressConflict",
+            Self::Displaced(_) | Self::Emptied => "ControllerConflict",
             _ => "AllocationFailed",
         }
+    }
+
+    /// Whether another controller causes the problem, and can do so again at any rate.
+    pub fn is_controller_conflict(&self) -> bool {
+        matches!(self, Self::Displaced(_) | Self::Emptied)
     }
 }
 

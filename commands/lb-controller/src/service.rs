@@ -49,6 +49,9 @@ pub struct Service {
     /// Whether the terms of sharing have changed since the addresses were last found valid. The
     /// Service then yields to the others, whatever its age.
     pub has_new_terms: bool,
+    /// Whether the leader saw another client empty the status. A Service that was created with a
+    /// copy of [`RECORD`] looks the same, but has lost nothing.
+    pub was_emptied: bool,
     pub has_finalizer: bool,
     pub external_ips: Vec<IpAddr>,
 }
@@ -56,6 +59,10 @@ pub struct Service {
 impl Service {
     pub fn sharing(&self) -> Option<&Sharing> {
         self.request.as_ref()?.sharing.as_ref()
+    }
+
+    pub fn recorded_addresses(&self) -> &[IpAddr] {
+        self.recorded.as_deref().unwrap_or_default()
     }
 }
 
@@ -138,6 +145,7 @@ impl Service {
             recorded,
             promised: Vec::new(),
             has_new_terms: false,
+            was_emptied: false,
             has_finalizer: metadata.finalizers.iter().any(|name| name == FINALIZER),
             external_ips,
         })

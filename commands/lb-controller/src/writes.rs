@@ -53,6 +53,7 @@ impl Write {
                 self.record_event(client, Severity::Ok, "IPAllocated", &message)
                     .await?;
             }
+            Some(Change::Restore(_)) => info!("Service {key}: restored its addresses"),
             Some(Change::Release) => info!("Service {key}: released its addresses"),
             Some(Change::Disown) => {
                 info!("Service {key}: another controller has replaced its addresses")
@@ -70,7 +71,7 @@ impl Write {
         // controller.
         let mut patch =
             json!({"metadata": {"resourceVersion": self.version, "annotations": {RECORD: null}}});
-        if let Change::Assign(addresses) = change {
+        if let Some(addresses) = change.addresses() {
             let ingress = addresses
                 .iter()
                 .map(|address| json!({"ip": address}))

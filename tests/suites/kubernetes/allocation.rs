@@ -19,6 +19,9 @@ name = "lan"
 addresses = ["198.51.100.1-198.51.100.4", "2001:db8::/48"]
 "#;
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
+/// The reasons of Warning Events.
+const FAILED: &str = "AllocationFailed";
+const CONFLICT: &str = "ControllerConflict";
 
 pub fn addresses_stay_unique_while_the_leader_changes() -> Result {
     let fabric = Fabric::new()?;
@@ -37,6 +40,68 @@ pub fn addresses_stay_unique_while_the_leader_changes() -> Result {
                 .map(|replica| replica.log().unwrap_or_default())
                 .join("\n")
         })
+}
+
+pub fn services_survive_another_controller() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let control_plane = ControlPlane::without_controllers(&fabric)?;
+    install(&control_plane)?;
+    let kubectl = control_plane.kubectl();
+    let mut first = start_replica(&control_plane, "first")?;
+    restore_emptied_status(&kubectl).with_context(|| first.log().unwrap_or_default())?;
+
+    // The next leader knows only the annotation.
+    first.signal(Signal::SIGTERM)?;
+    ensure!(first.wait().is_some_and(|status| status.success()));
+    set_status(&kubectl, "web", Value::Null)?;
+    let second = start_replica(&control_plane, "second")?;
+    wait_for_addresses(&kubectl, "web", "198.51.100.3")
+        .and_then(|_| yield_to_replaced_status(&kubectl))
+        .with_context(|| second.log().unwrap_or_default())
+}
+
+/// Leaves `web` with the second of the free addresses.
+fn restore_emptied_status(kubectl: &Kubectl) -> Result {
+    for (name, address) in [("trial", "198.51.100.2"), ("web", "198.51.100.3")] {
+        create(kubectl, name, json!({}), json!({}))?;
+        wait_for_addresses(kubectl, name, address)?;
+    }
+    kubectl.run("delete service trial")?;
+    for _ in 0..3 {
+        set_status(kubectl, "web", Value::Null)?;
+        wait_for_addresses(kubectl, "web", "198.51.100.3")?;
+    }
+    wait_for_warning(kubectl, "web", CONFLICT, "has emptied status.loadBalancer")?;
+    let events = kubectl.list("events --field-selector involvedObject.name=web")?;
+    let mut reasons: Vec<_> = events
+        .iter()
+        .map(|event| event["reason"].as_str())
+        .collect();
+    reasons.sort_unstable();
+    assert_eq!(reasons, [Some(CONFLICT), Some("IPAllocated")]);
+    Ok(())
+}
+
+fn yield_to_replaced_status(kubectl: &Kubectl) -> Result {
+    set_status(kubectl, "web", json!([{"ip": "192.0.2.11"}]))?;
+    wait_for_warning(kubectl, "web", CONFLICT, "instead of 198.51.100.3")?;
+    kubectl.run("annotate service web metallb.io/loadBalancerIPs=198.51.100.4")?;
+    wait_for_warning(kubectl, "web", CONFLICT, "instead of 198.51.100.4")?;
+    wait_for_addresses(kubectl, "web", "192.0.2.11")?;
+    // The remedy of the warning.
+    set_status(kubectl, "web", Value::Null)?;
+    wait_for_addresses(kubectl, "web", "198.51.100.4").map(drop)
+}
+
+/// Writes a Service's addresses as another controller would.
+fn set_status(kubectl: &Kubectl, name: &str, ingress: Value) -> Result {
+    let patch = json!({"status": {"loadBalancer": {"ingress": ingress}}});
+    kubectl
+        .run(&format!(
+            "patch service {name} --subresource status -p {patch}"
+        ))
+        .map(drop)
 }
 
 fn serve_requests(kubectl: &Kubectl) -> Result {
@@ -74,7 +139,7 @@ fn serve_requests(kubectl: &Kubectl) -> Result {
         json!({"annotations": {"metallb.universe.tf/address-pool": "wan"}}),
         json!({}),
     )?;
-    wait_for_warning(kubectl, "invalid", "\"wan\", which is not a pool")
+    wait_for_warning(kubectl, "invalid", FAILED, "\"wan\", which is not a pool")
 }
 
 fn change_leaders(kubectl: &Kubectl, first: &mut Daemon, second: &mut Daemon) -> Result {
@@ -90,7 +155,7 @@ fn change_leaders(kubectl: &Kubectl, first: &mut Daemon, second: &mut Daemon) ->
     wait_for_addresses(kubectl, "last", "198.51.100.3")?;
     first.signal(Signal::SIGCONT)?;
     create(kubectl, "waiting", json!({}), json!({}))?;
-    wait_for_warning(kubectl, "waiting", "are exhausted")?;
+    wait_for_warning(kubectl, "waiting", FAILED, "are exhausted")?;
     Kubectl::retry(TIMEOUT, "end of the first term", || {
         ensure!(first.log()?.contains("is no longer the leader"));
         Ok(())
@@ -217,13 +282,11 @@ fn wait_for_addresses(kubectl: &Kubectl, name: &str, expected: &str) -> Result<V
     })
 }
 
-fn wait_for_warning(kubectl: &Kubectl, name: &str, text: &str) -> Result {
+fn wait_for_warning(kubectl: &Kubectl, name: &str, reason: &str, text: &str) -> Result {
     Kubectl::retry(TIMEOUT, "warning", || {
         let description = kubectl.run(&format!("describe service {name}"))?;
-        ensure!(
-            description.contains("AllocationFailed") && description.contains(text),
-            "{description}"
-        );
+        let is_warning = |line: &str| line.contains(reason) && line.contains(text);
+        ensure!(description.lines().any(is_warning), "{description}");
         Ok(())
     })
 }

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod other_controllers;
 mod properties;
 
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl World {
         service.promised.clear();
         (service.recorded, service.has_finalizer) = (None, false);
         match change {
-            Change::Assign(addresses) => {
+            Change::Assign(addresses) | Change::Restore(addresses) => {
                 (service.recorded, service.has_finalizer) = (Some(addresses.clone()), true);
                 service.assigned = addresses;
             }
@@ -292,28 +293,6 @@ fn sharing_needs_the_key_other_ports_and_the_same_nodes() {
             "{problems:?}"
         );
     }
-}
-
-#[test]
-fn other_controllers_are_left_alone() {
-    let mut world = World::with_addresses("'192.0.2.1-192.0.2.9'");
-    let class = json!({"loadBalancerClass": "example.com/other"});
-    world.set("pending", json!({}), class.clone());
-    world.set("inside", json!({}), class).assigned = ips("192.0.2.1");
-    world.add("outside").assigned = ips("198.51.100.1 198.51.100.2 198.51.100.3");
-    world.add("named").has_hostname = true;
-    assert_eq!(world.plan(), []);
-    world.add("ours");
-    world.settle();
-    assert_eq!(world.addresses("ours"), "192.0.2.2");
-    world.services.get_mut("ours").unwrap().assigned = ips("198.51.100.4");
-    assert_eq!(world.plan()[0].change, Some(Change::Disown));
-    world.config.class = Some("example.com/other".into());
-    world.settle();
-    assert_eq!(
-        ["pending", "inside", "ours"].map(|name| world.addresses(name)),
-        ["192.0.2.2", "192.0.2.1", "198.51.100.4"]
-    );
 }
 
 #[test]

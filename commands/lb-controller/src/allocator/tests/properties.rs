@@ -15,6 +15,8 @@ const NODE: &str = "192.0.2.2";
 enum Step {
     Set(u8, Value, Value),
     Delete(u8),
+    /// Another controller empties the status.
+    Empty(u8),
     /// Makes a plan. Each of its writes takes effect at once if its bit is set.
     Plan(u8),
     /// The other writes take effect, unless their Services have changed.
@@ -49,6 +51,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (0..7_u8, annotations, spec).prop_map(|(name, annotations, spec)| Step::Set(name, annotations, spec)),
         1 => (0..7_u8).prop_map(Step::Delete),
+        1 => (0..7_u8).prop_map(Step::Empty),
         3 => any::<u8>().prop_map(Step::Plan),
         1 => Just(Step::Deliver),
     ]
@@ -111,6 +114,13 @@ fn replay(steps: Vec<Step>) -> World {
             }
             Step::Delete(name) => {
                 world.services.remove(name.to_string().as_str());
+                late.remove(name.to_string().as_str());
+            }
+            Step::Empty(name) => {
+                if let Some(service) = world.services.get_mut(name.to_string().as_str()) {
+                    service.assigned.clear();
+                    service.promised.clear();
+                }
                 late.remove(name.to_string().as_str());
             }
             Step::Plan(bits) => {
