@@ -1,5 +1,7 @@
 //! The Helm chart in `conf/helm/heddle` renders the same objects as the manifests in
 //! `conf/kubernetes`.
+mod conflicts;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::symlink;
@@ -40,6 +42,8 @@ pub fn cases() -> Vec<Case> {
         examples_render_valid_configurations: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
         invalid_values_are_rejected,
+        conflicts::chart_refuses_what_the_daemon_refuses: [Need::Heddle],
+        conflicts::chart_accepts_what_the_daemon_accepts: [Need::Heddle],
     ]
 }
 
@@ -211,13 +215,23 @@ fn kustomized(directory: &Path) -> Result<Vec<Value>> {
     objects(&output.stdout)
 }
 
-/// The output of `heddle config check`.
-fn checked_configuration(objects: &[Value]) -> Result<String> {
+fn configuration(objects: &[Value]) -> Result<&str> {
     let config = &find_kind(objects, "ConfigMap")?["data"]["heddle.toml"];
-    let config = config.as_str().context("no text")?;
+    config.as_str().context("no text")
+}
+
+/// The output of `heddle config check`, with the DaemonSet's literal variables.
+fn checked_configuration(objects: &[Value]) -> Result<String> {
+    let config = configuration(objects)?;
     let node = Node::new("config")?;
     node.run(|| fs::write("/etc/heddle.toml", config))?;
     let mut check = node.command(find::heddle()?);
+    let daemon = &find_kind(objects, "DaemonSet")?["spec"]["template"]["spec"]["containers"][0];
+    for variable in daemon["env"].as_array().context("no variables")? {
+        if let (Some(name), Some(value)) = (variable["name"].as_str(), variable["value"].as_str()) {
+            check.env(name, value);
+        }
+    }
     check
         .args(["--config", "/etc/heddle.toml", "config", "check"])
         .ok()
@@ -393,6 +407,8 @@ fn invalid_values_are_rejected() -> Result {
         ("services.enable=true", "enable"),
         ("loadBalancer.enabled=true", "loadBalancer.pools"),
         ("config.membership=gossip", "membership"),
+        ("networkPolicy=null", "networkPolicy"),
+        ("fastPath=null", "fastPath"),
     ] {
         let output = helm(&format!("{TEMPLATE} --set {option}"))?;
         ensure!(

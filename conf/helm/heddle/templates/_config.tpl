@@ -1,11 +1,16 @@
+{{/* The setting cluster_cidrs, in JSON. */}}
+{{- define "heddle.clusterCidrs" -}}
+{{- $cidrs := .Values.clusterCidrs | default list }}
+{{- if and (not $cidrs) (eq (dig "encryption" "" (.Values.config | default dict) | toString) "required") }}{{ $cidrs = list "10.244.0.0/16" }}{{ end }}
+{{- toJson $cidrs }}
+{{- end }}
+
 {{/* The base's heddle.toml with the values. */}}
 {{- define "heddle.config" -}}
 {{- $base := .Files.Get "manifests/base/config.yaml" | fromYaml }}
 {{- $text := index $base.data "heddle.toml" }}
-{{- $cidrs := .Values.clusterCidrs | default list }}
-{{- if and (not $cidrs) (eq (dig "encryption" "" (.Values.config | default dict)) "required") }}{{ $cidrs = list "10.244.0.0/16" }}{{ end }}
 {{- $lines := dict
-  "cluster_cidrs" (toJson $cidrs)
+  "cluster_cidrs" (include "heddle.clusterCidrs" .)
   "network_policy" (toJson .Values.networkPolicy)
   "http" (printf "%s:%d" .Values.http.address (int .Values.http.port) | quote)
 }}
