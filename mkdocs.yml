@@ -75,6 +75,7 @@ nav:
       - concepts/relays.md
   - Kubernetes:
       - start/kubernetes.md
+      - guides/k3s.md
       - operate/kubernetes.md
       - operate/kubectl.md
       - concepts/policy.md

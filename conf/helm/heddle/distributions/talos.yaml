@@ -1,2 +1,2 @@
-# Talos with cluster.network.cni.name: none. It uses the usual directories, and the Nodes yield the cluster CIDRs.
+# Talos without flannel. It uses the usual directories, and the Nodes yield the cluster CIDRs.
 clusterCidrs: []

@@ -1,4 +1,4 @@
-# Talos with cluster.network.cni.name: none. It uses the usual directories, and the Nodes yield the cluster CIDRs.
+# Talos without flannel. It uses the usual directories, and the Nodes yield the cluster CIDRs.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
