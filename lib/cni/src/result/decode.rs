@@ -115,7 +115,7 @@ impl ListResult {
                 .ips
                 .into_iter()
                 .map(|ip| IpConfig {
-                    interface: ip.interface.and_then(valid_index),
+                    interface: ip.index().and_then(valid_index),
                     address: ip.address.0,
                     gateway: ip.gateway.0,
                 })
@@ -129,6 +129,7 @@ impl ListResult {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WireInterface {
+    #[serde(default)]
     name: String,
     #[serde(default)]
     mac: String,
@@ -157,10 +158,17 @@ impl From<WireInterface> for Interface {
 
 #[derive(Deserialize)]
 struct WireIp {
-    interface: Option<usize>,
+    interface: Option<i64>,
     address: Cidr,
     #[serde(default)]
     gateway: Address,
+}
+
+impl WireIp {
+    /// The index into `interfaces`. Older plugins write -1 for an address without an interface.
+    fn index(&self) -> Option<usize> {
+        usize::try_from(self.interface?).ok()
+    }
 }
 
 #[derive(Debug, Deserialize)]

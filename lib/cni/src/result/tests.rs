@@ -260,6 +260,17 @@ fn empty_go_values_decode_as_none() {
 }
 
 #[test]
+fn a_negative_interface_index_and_an_unnamed_interface_are_accepted() {
+    let doc = json!({
+        "interfaces": [{"sandbox": "/run/netns/a"}],
+        "ips": [{"address": "10.0.0.2/8", "interface": -1}],
+    });
+    let result = AddResult::from_json(&doc, Version::LATEST).unwrap();
+    assert_eq!(result.ips, [ip("10.0.0.2/8", None, None)]);
+    assert_eq!(result.interfaces[0].name, "");
+}
+
+#[test]
 fn errors_contain_key_and_value() {
     for (doc, msg) in [
         (json!("x"), "expected an object"),
@@ -272,8 +283,8 @@ fn errors_contain_key_and_value() {
             r#"invalid value "10.0.0.256" for key "ips[0].gateway": invalid IP address: 10.0.0.256"#,
         ),
         (
-            json!({"ips": [{"address": "10.0.0.1/8", "interface": -1}]}),
-            r#"invalid value -1 for key "ips[0].interface": expected a whole number of at least 0"#,
+            json!({"ips": [{"address": "10.0.0.1/8", "interface": "eth0"}]}),
+            r#"invalid value "eth0" for key "ips[0].interface": expected a whole number"#,
         ),
         (json!({"ips": [{}]}), r#"missing key "ips[0].address""#),
         (
