@@ -11,8 +11,21 @@ use crate::error::{Error, Result};
 use crate::request::emit;
 use crate::socket::Socket;
 
+/// Maximum length of a link's name in bytes (`IFNAMSIZ` without the terminating zero).
+const NAME_MAX: usize = 15;
+/// Maximum length of an alternative name (`ALTIFNAMSIZ` without the terminating zero).
+const ALTERNATIVE_NAME_MAX: usize = 127;
+
+/// The link with this name or alternative name. The kernel matches both, but rejects a name that is
+/// too long for the attribute that carries it.
 pub(crate) fn get_by_name(socket: &mut Socket, name: &str) -> Result<Option<Link>> {
-    get(socket, by_name(name), || format!("link {name}"))
+    if name.len() <= NAME_MAX {
+        get(socket, by_name(name), || format!("link {name}"))
+    } else if name.len() <= ALTERNATIVE_NAME_MAX {
+        get_by_alternative_name(socket, name)
+    } else {
+        Ok(None)
+    }
 }
 
 pub(crate) fn get_by_alternative_name(socket: &mut Socket, name: &str) -> Result<Option<Link>> {
