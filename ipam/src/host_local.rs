@@ -88,11 +88,10 @@ impl Plugin for HostLocal {
         }
     }
 
-    /// Fails if the attachment has no lease, or if an address of `prevResult` that is in a
-    /// configured range is not leased to it.
+    /// Fails if the attachment has no lease, or if `prevResult` has addresses of a range set and
+    /// none of them is leased to it. Another plugin may have added further ones.
     fn check(&self, call: &Call) -> Result<()> {
-        let conf = Conf::new(call)?;
-        let leased = match Store::open(&conf.data_dir)? {
+        let leased = match Store::open(&DataDir::new(call)?)? {
             Some(store) => store.addresses_of(&call.attachment)?,
             None => Vec::new(),
         };
@@ -105,15 +104,17 @@ impl Plugin for HostLocal {
                 ),
             ));
         }
-        let previous = call
-            .conf
-            .prev_result
-            .iter()
-            .flat_map(|result| &result.ips)
-            .map(|ip| ip.address.ip());
-        for address in previous {
-            let is_in_ranges = conf.sets.iter().any(|set| set.contains(address));
-            if is_in_ranges && !leased.contains(&address) {
+        // A running pod is healthy even if ADD would reject today's configuration, for example
+        // because `resolvConf` is gone.
+        let Ok(conf) = Conf::new(call) else {
+            return Ok(());
+        };
+        let previous = call.conf.prev_result.iter().flat_map(|result| &result.ips);
+        let previous = previous.map(|ip| ip.address.ip());
+        for set in &conf.sets {
+            let mut in_set = previous.clone().filter(|address| set.contains(*address));
+            let has_lease = in_set.clone().any(|address| leased.contains(&address));
+            if !has_lease && let Some(address) = in_set.next() {
                 return Err(Error::new(
                     Code::Internal,
                     format!(

@@ -47,23 +47,15 @@ impl Plugin for Static {
         Ok(())
     }
 
-    /// Fails if `prevResult` lacks a configured address, or has a different gateway for it.
+    /// Fails if `prevResult` has a different gateway for a configured address. A missing address is
+    /// no damage: the runtime may have requested another one at ADD.
     fn check(&self, call: &Call) -> Result<()> {
         let previous = call.require_prev_result()?;
         for expected in configured_result(call)?.ips {
-            let found = previous
-                .ips
-                .iter()
-                .find(|ip| ip.address == expected.address)
-                .ok_or_else(|| {
-                    Error::new(
-                        Code::Internal,
-                        format!(
-                            "\"prevResult\" does not contain the configured address {}",
-                            expected.address
-                        ),
-                    )
-                })?;
+            let mut ips = previous.ips.iter();
+            let Some(found) = ips.find(|ip| ip.address == expected.address) else {
+                continue;
+            };
             if expected.gateway.is_some() && found.gateway != expected.gateway {
                 return Err(Error::new(
                     Code::Internal,
@@ -100,13 +92,18 @@ fn configured_result(call: &Call) -> Result<AddResult> {
         .ipam
         .ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))?;
     let requests: Requests = call.conf.parse()?;
+    let is_overridden =
+        !requests.args.cni.ips.is_empty() || !requests.runtime_config.ips.is_empty();
     let mut ips = Vec::new();
-    for raw in &ipam.addresses {
-        ips.push(IpConfig {
-            interface: None,
-            address: parse_address("ipam.addresses", &raw.address)?,
-            gateway: parse_gateway(&raw.gateway)?,
-        });
+    // Overridden addresses may be placeholders.
+    if !is_overridden {
+        for raw in &ipam.addresses {
+            ips.push(IpConfig {
+                interface: None,
+                address: parse_address("ipam.addresses", &raw.address)?,
+                gateway: parse_gateway(&raw.gateway)?,
+            });
+        }
     }
     apply_cni_args(call, &mut ips)?;
     for (key, list) in [
@@ -167,6 +164,7 @@ fn apply_cni_args(call: &Call, ips: &mut Vec<IpConfig>) -> Result<()> {
 fn split(text: Option<String>) -> Vec<String> {
     let text = text.unwrap_or_default();
     text.split(',')
+        .map(str::trim)
         .filter(|part| !part.is_empty())
         .map(str::to_owned)
         .collect()

@@ -54,7 +54,14 @@ fn allocate_sets(
             msg: format!("failed to allocate for range {index}: {}", error.msg),
             ..error
         };
-        if let Some(address) = existing.iter().find(|address| set.contains(**address)) {
+        let position = requested.iter().position(|address| set.contains(*address));
+        let request = position.map(|position| requested.remove(position));
+        // A lease that a missing DEL has left does not block the request for another address.
+        let duplicate = existing.iter().find(|address| match request {
+            Some(request) => request == **address,
+            None => set.contains(**address),
+        });
+        if let Some(address) = duplicate {
             return Err(in_set(Error::new(
                 Code::InvalidEnvironment,
                 format!(
@@ -63,10 +70,7 @@ fn allocate_sets(
                 ),
             )));
         }
-        let request = match requested.iter().position(|address| set.contains(*address)) {
-            Some(position) => Some(requested.remove(position)),
-            None => first_assignable(set, &from_earlier_boot),
-        };
+        let request = request.or_else(|| first_assignable(set, &from_earlier_boot));
         // `unreserved[index]` is this set without the addresses that are assigned only on request.
         let allocated = match request {
             Some(address) => allocate_requested(store, set, address, attachment),

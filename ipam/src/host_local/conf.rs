@@ -1,6 +1,8 @@
 //! The configuration of `host-local`.
 
+use std::fs;
 use std::net::IpAddr;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use cni::{Call, Code, Dns, Error, Result, Route, Version, files, resolv_conf};
@@ -177,13 +179,22 @@ impl Conf {
 
 /// Reads the DNS settings in `path`; code 7 if the file cannot be read.
 fn read_resolv_conf(path: &Path) -> Result<Dns> {
-    let bytes = files::read(path).map_err(|error| {
-        Error::invalid_config(format!(
+    match files::read(path) {
+        Ok(bytes) => Ok(resolv_conf::parse(&String::from_utf8_lossy(&bytes))),
+        Err(_) if is_null_device(path) => Ok(Dns::default()),
+        Err(error) => Err(Error::invalid_config(format!(
             "\"resolvConf\": cannot read {}: {error}",
             path.display()
-        ))
-    })?;
-    Ok(resolv_conf::parse(&String::from_utf8_lossy(&bytes)))
+        ))),
+    }
+}
+
+/// Whether `path` is `/dev/null`, a link to it, or a file that is masked with it.
+fn is_null_device(path: &Path) -> bool {
+    /// Major number 1, minor number 3.
+    const NULL_DEVICE: u64 = 0x103;
+    fs::metadata(path)
+        .is_ok_and(|file| file.file_type().is_char_device() && file.rdev() == NULL_DEVICE)
 }
 
 /// The range sets in the order of the reference plugin, on which the numbers in the names of the
@@ -250,7 +261,8 @@ fn unreserved(set: &RangeSet, reserved: i64) -> Result<RangeSet> {
     })
 }
 
-/// The requested addresses of `CNI_ARGS`, `args` and `runtimeConfig`, without prefix lengths.
+/// The requested addresses of `CNI_ARGS`, `args` and `runtimeConfig`, without prefix lengths or
+/// duplicates: `podman network reload` requests a static IP twice.
 fn requested_addresses(call: &Call, requests: &Requests) -> Result<Vec<IpAddr>> {
     let from_args = call
         .args
@@ -279,11 +291,13 @@ fn requested_addresses(call: &Call, requests: &Requests) -> Result<Vec<IpAddr>> 
             addresses.push(address);
         }
     }
+    addresses.sort_unstable();
+    addresses.dedup();
     Ok(addresses)
 }
 
 /// Parses an address, and ignores a prefix length after it.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let address = text.split_once('/').map_or(text, |(address, _)| address);
-    address.parse().ok()
+    address.parse().ok().map(|ip: IpAddr| ip.to_canonical())
 }

@@ -221,14 +221,14 @@ fn parse_subnet(text: &str) -> Result<IpNetwork> {
     Ok(subnet)
 }
 
-/// A gateway must be in the subnet, unless it is a link-local address, which every link has.
+/// A gateway must be in the subnet or link-local. `0.0.0.0` and `::` stand for no gateway.
 fn check_gateway(subnet: IpNetwork, gateway: IpAddr) -> Result<IpAddr> {
     let is_link_local = match gateway {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
     };
     let is_same_family = gateway.is_ipv4() == subnet.is_ipv4();
-    if subnet.contains(gateway) || (is_same_family && is_link_local) {
+    if subnet.contains(gateway) || (is_same_family && (is_link_local || gateway.is_unspecified())) {
         return Ok(gateway);
     }
     Err(Error::invalid_config(format!(

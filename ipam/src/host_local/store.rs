@@ -31,7 +31,9 @@ const DIRECTORY_MODE: u32 = 0o755;
 pub struct Store {
     path: PathBuf,
     directory: File,
-    index: Index,
+    /// `None` if the index cannot be used, for example because only the lease directory is
+    /// writable. Each lookup then reads all leases, as the reference plugin does.
+    index: Option<Index>,
     /// `None` without `storeNames`.
     names: Option<NameStore>,
     _lock: File,
@@ -71,22 +73,23 @@ impl Store {
     fn lock(data_dir: &DataDir) -> Result<Self> {
         let path = data_dir.leases();
         let lock = lock::acquire(&path)?;
-        let open = || -> io::Result<Self> {
+        let directory = File::open(&path)
+            .map_err(io_error(format!("read the leases in {}", path.display())))?;
+        let open_index = || -> io::Result<Index> {
             let index = Index::open(data_dir.index())?;
-            let store = Self {
-                directory: File::open(&path)?,
-                path: path.clone(),
-                index,
-                names: data_dir.stores_names.then(|| NameStore::new(&path)),
-                _lock: lock,
-            };
-            if !store.index.is_valid(&store.directory)? {
-                store.index.rebuild(&lease::read_all(&store.path)?)?;
-                store.index.mark_valid(&store.directory)?;
+            if !index.is_valid(&directory)? {
+                index.rebuild(&lease::read_all(&path)?)?;
+                index.mark_valid(&directory)?;
             }
-            Ok(store)
+            Ok(index)
         };
-        open().map_err(io_error(format!("read the leases in {}", path.display())))
+        Ok(Self {
+            index: open_index().ok(),
+            directory,
+            names: data_dir.stores_names.then(|| NameStore::new(&path)),
+            path,
+            _lock: lock,
+        })
     }
 
     /// The addresses that are leased to the attachment. If there are none, those that are leased to
@@ -99,15 +102,39 @@ impl Store {
     fn find(&self, attachment: &Attachment) -> Result<(Owner, Vec<IpAddr>)> {
         let owner = Owner(attachment.clone());
         for owner in [owner.clone(), Owner::without_interface(attachment)] {
-            let entry = self
-                .index
-                .get(&owner)
-                .map_err(self.error("read the index of"))?;
-            if let Some(entry) = entry {
-                return Ok((owner, entry.addresses));
+            let addresses = self.leased_to(&owner)?;
+            if !addresses.is_empty() {
+                return Ok((owner, addresses));
             }
         }
         Ok((owner, Vec::new()))
+    }
+
+    fn leased_to(&self, owner: &Owner) -> Result<Vec<IpAddr>> {
+        if let Some(index) = &self.index {
+            let entry = index.get(owner).map_err(self.error("read the index of"))?;
+            return Ok(entry.unwrap_or_default().addresses);
+        }
+        let leases = lease::read_all(&self.path).map_err(self.error("read the leases in"))?;
+        let owned = leases
+            .iter()
+            .filter(|lease| lease.owner.as_ref() == Some(owner));
+        Ok(owned.map(|lease| lease.address).collect())
+    }
+
+    /// Only the index has boot ids. Without it, every lease counts as current.
+    fn is_from_earlier_boot(&self, owner: &Owner) -> io::Result<bool> {
+        match &self.index {
+            Some(index) => index.is_from_earlier_boot(owner),
+            None => Ok(false),
+        }
+    }
+
+    fn mark_valid(&self) -> io::Result<()> {
+        match &self.index {
+            Some(index) => index.mark_valid(&self.directory),
+            None => Ok(()),
+        }
     }
 
     /// Writes a lease for the attachment, which [`Store::lease`] then assigns to an address.
@@ -145,12 +172,15 @@ impl Store {
 
     /// Completes ADD: adds the leased `addresses` to the index.
     pub fn commit(&mut self, attachment: &Attachment, mut addresses: Vec<IpAddr>) {
+        let Some(index) = &self.index else {
+            return;
+        };
         let owner = Owner(attachment.clone());
         let update_index = || -> io::Result<()> {
-            let existing = self.index.get(&owner)?.unwrap_or_default();
+            let existing = index.get(&owner)?.unwrap_or_default();
             addresses.extend(existing.addresses);
-            self.index.set(&owner, addresses)?;
-            self.index.mark_valid(&self.directory)
+            index.set(&owner, addresses)?;
+            index.mark_valid(&self.directory)
         };
         // ADD succeeds without the index: it remains invalid, and the next call rebuilds it.
         let _ = update_index();
@@ -188,7 +218,7 @@ impl Store {
         addresses
             .iter()
             .try_for_each(|address| lease::remove(&self.path, *address))
-            .and_then(|()| self.index.mark_valid(&self.directory))
+            .and_then(|()| self.mark_valid())
             .map_err(self.error("remove leases from"))
     }
 
@@ -212,7 +242,6 @@ impl Store {
             return Ok(Vec::new());
         }
         let is_from_earlier_boot = self
-            .index
             .is_from_earlier_boot(&owner)
             .map_err(self.error("read the index of"))?;
         if !is_from_earlier_boot {
@@ -271,7 +300,7 @@ impl Store {
                 .filter(|lease| set.contains(lease.address))
             {
                 let is_reclaimable = match &lease.owner {
-                    Some(owner) => self.index.is_from_earlier_boot(owner)?,
+                    Some(owner) => self.is_from_earlier_boot(owner)?,
                     // No other process is about to write the owner, because it would hold the lock.
                     None => true,
                 };
@@ -330,14 +359,14 @@ impl Store {
                     let _ = names.remove(lease.address);
                 }
             }
-            match &lease.owner {
-                Some(owner) => self.index.remove(owner),
-                None => Ok(()),
+            match (&self.index, &lease.owner) {
+                (Some(index), Some(owner)) => index.remove(owner),
+                _ => Ok(()),
             }
         };
         leases
             .try_for_each(release)
-            .and_then(|()| self.index.mark_valid(&self.directory))
+            .and_then(|()| self.mark_valid())
             .map_err(self.error("remove leases from"))
     }
 

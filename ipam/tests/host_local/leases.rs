@@ -162,6 +162,32 @@ fn add_leases_all_requested_addresses_or_none() {
 }
 
 #[test]
+fn an_address_can_be_requested_several_times() {
+    let data_dir = DataDir::new();
+    let mut conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
+    conf["runtimeConfig"] = json!({"ips": ["10.0.0.7", "10.0.0.7/24", "::ffff:10.0.0.7"]});
+    let outcome = call_with(&HostLocal, &env("ADD", "k", "eth0", "IP=10.0.0.7"), &conf);
+    assert_eq!(addresses(&outcome), ["10.0.0.7"]);
+    assert_eq!(expect_error(call("ADD", "other", &conf)).0, 7);
+}
+
+#[test]
+fn an_unspecified_gateway_frees_the_first_address() {
+    let data_dir = DataDir::new();
+    let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24", "gateway": "0.0.0.0"}));
+    assert_eq!(add("k", &conf), "10.0.0.1");
+}
+
+#[test]
+fn resolv_conf_can_be_the_null_device_but_no_other() {
+    let data_dir = DataDir::new();
+    let conf = |path| data_dir.conf(json!({"subnet": "10.0.0.0/24", "resolvConf": path}));
+    let result = call("ADD", "k", &conf("/dev/null")).unwrap();
+    assert_eq!(result.get("dns"), None);
+    assert_eq!(expect_error(call("ADD", "l", &conf("/dev/zero"))).0, 7);
+}
+
+#[test]
 fn requested_addresses_do_not_move_the_others_and_can_be_reserved() {
     let data_dir = DataDir::new();
     let ranges = json!([[{"subnet": "10.0.0.0/29"}], [{"subnet": "fd00::/64"}]]);
@@ -211,10 +237,11 @@ fn each_interface_of_a_container_gets_one_address_per_range_set() {
                 .contains("10.0.0.2 has been allocated to k, duplicate allocation is not allowed"),
         "{code}: {message}"
     );
-    // The reference allows a second lease if a specific address is requested.
+    // As in the reference, a request for another address gets a second lease. DEL releases both.
     let mut request = conf.clone();
     request["runtimeConfig"] = json!({"ips": ["10.0.0.77"]});
-    expect_error(call("ADD", "k", &request));
+    assert_eq!(add("k", &request), "10.0.0.77");
+    assert_eq!(expect_error(call("ADD", "k", &request)).0, 4);
     call_for("DEL", "eth0").unwrap();
     assert_eq!(data_dir.addresses(), ["10.0.0.3"]);
     assert_eq!(addresses(&call_for("ADD", "eth0")), ["10.0.0.4"]);
@@ -296,6 +323,25 @@ fn a_missing_or_damaged_index_is_rebuilt() {
         call("DEL", "k", &conf).unwrap();
         assert_eq!(data_dir.addresses(), [""; 0], "damage {damage}");
     }
+}
+
+#[test]
+fn leases_work_without_an_index() {
+    let data_dir = DataDir::new();
+    let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
+    // A file in the place of the index stops root as well.
+    let private = data_dir.path().join(".heddle");
+    fs::create_dir(&private).unwrap();
+    fs::write(private.join("net"), "").unwrap();
+    assert_eq!(add("a", &conf), "10.0.0.2");
+    assert_eq!(add("b", &conf), "10.0.0.3");
+    assert_eq!(expect_error(call("ADD", "a", &conf)).0, 4);
+    call("CHECK", "a", &conf).unwrap();
+    call("DEL", "a", &conf).unwrap();
+    assert_eq!(data_dir.addresses(), ["10.0.0.3"]);
+    fs::remove_file(private.join("net")).unwrap();
+    call("DEL", "b", &conf).unwrap();
+    assert_eq!(data_dir.addresses(), [""; 0]);
 }
 
 /// Gives the index entries of these addresses another boot id.
@@ -405,6 +451,18 @@ fn check_compares_the_leases_with_prev_result() {
     call("CHECK", "k", &checked).unwrap();
     call("DEL", "k", &conf).unwrap();
     expect_error(call("CHECK", "k", &checked));
+}
+
+#[test]
+fn check_ignores_further_addresses_and_settings_that_only_add_uses() {
+    let data_dir = DataDir::new();
+    let mut conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
+    add("k", &conf);
+    conf["prevResult"] = json!({"ips": [{"address": "10.0.0.99/24"}, {"address": "10.0.0.2/24"}]});
+    call("CHECK", "k", &conf).unwrap();
+    conf["ipam"]["resolvConf"] = "/none".into();
+    call("CHECK", "k", &conf).unwrap();
+    expect_error(call("CHECK", "other", &conf));
 }
 
 #[test]

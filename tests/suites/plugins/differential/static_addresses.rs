@@ -52,6 +52,18 @@ pub fn results_match() -> Result {
         ),
         ("IP=10.2.0.7/24", one(), none(), "0.3.0"),
         (
+            "IP=10.1.0.7/24, fd01::7/64;GATEWAY=10.1.0.1, fd01::1",
+            json!({}),
+            none(),
+            "0.1.0",
+        ),
+        (
+            "",
+            json!({"addresses": [{"address": "POD_IP"}]}),
+            json!({"runtimeConfig": {"ips": ["10.1.0.9/24"]}}),
+            "0.1.0",
+        ),
+        (
             "",
             json!({"addresses": [{"address": "10.1.0.5/24"}], "routes": [
             {"dst": "10.9.0.0/16", "gw": "10.1.0.1"}, {"dst": "10.9.0.0/16", "gw": "10.1.0.2"}]}),
