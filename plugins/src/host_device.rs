@@ -8,11 +8,13 @@ use cni::{AddResult, Call, Plugin, Result};
 use netlink::Handle;
 
 use self::conf::HostDeviceConf;
-use crate::shared::error::{Failures, ignore_existing, kernel};
-use crate::shared::interface::check::{Expected, check_failed, compare, previous};
+use self::host_network::HostNetwork;
+use crate::shared::error::{Failures, kernel};
+use crate::shared::interface::check::{Expected, compare, previous};
+use crate::shared::ipam::{self, Ipam};
 use crate::shared::pod_link::PodLinkBuilder;
 use crate::shared::undo::{self, Undo};
-use crate::shared::{interface, ipam, pod_netns};
+use crate::shared::{interface, pod_netns};
 
 #[derive(Debug)]
 pub struct HostDevice;
@@ -50,15 +52,7 @@ impl Plugin for HostDevice {
             mtu: None,
             up: true,
         };
-        let (_, eth) = compare(call, result, expected)?;
-        // DEL needs the alias to give the device its former name back.
-        match eth.alias {
-            Some(_) => Ok(()),
-            None => Err(check_failed(format!(
-                "{0} has no alias any more, which contains its name on the host: run `ip link set {0} alias NAME` in the pod",
-                eth.name
-            ))),
-        }
+        compare(call, result, expected).map(drop)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -77,30 +71,48 @@ impl Plugin for HostDevice {
 fn add<'a>(call: &'a Call, conf: &HostDeviceConf, undo: &mut Undo<'a>) -> Result<AddResult> {
     let mut builder = PodLinkBuilder::open(call)?;
     let mut host = Handle::new().map_err(kernel)?;
-    let device = transfer::find_device(&mut host, &conf.device)?;
-    // The addresses are allocated first: the move deletes the device's addresses and routes, so it
-    // should not be in vain.
-    let mut result = builder.allocate(undo)?;
-    if let Some(device) = device {
-        // The device's addresses, routes and routing rules on the host are read before the move
-        // deletes them.
-        let rules = if conf.use_interface_network {
-            host_network::add_to_result(&mut host, &device, &mut result)?
-        } else {
-            Vec::new()
-        };
-        transfer::move_to_pod(&mut builder, device, undo)?;
-        let result = builder.configure(result, conf.dns.as_ref())?;
-        for rule in &rules {
-            // The rule may exist: DEL leaves the rules in the pod, as the reference does.
-            ignore_existing(builder.pod.execute(vec![rule.create()]))?;
+    let Some(device) = transfer::find_device(&mut host, &conf.device)? else {
+        // A device with a userspace driver has no link to move or to configure.
+        let mut result = builder.allocate(undo)?;
+        result.interfaces = vec![interface::result_entry(call, None, None)?];
+        if let Some(dns) = &conf.dns {
+            result.dns = dns.clone();
         }
         return Ok(result);
+    };
+    let network = if conf.use_interface_network {
+        Some(HostNetwork::save(&mut host, &device, undo)?)
+    } else {
+        None
+    };
+    // The move deletes the device's addresses and routes, so it waits for a successful allocation
+    // if it can.
+    let mut result;
+    if builder.ipam.as_ref().is_some_and(Ipam::needs_interface) {
+        transfer::move_to_pod(&mut builder, device, undo)?;
+        result = allocate(&builder, conf, undo)?;
+    } else {
+        result = allocate(&builder, conf, undo)?;
+        transfer::move_to_pod(&mut builder, device, undo)?;
     }
-    // A device with a userspace driver has no link to move or to configure.
-    result.interfaces = vec![interface::result_entry(call, None, None)?];
-    if let Some(dns) = &conf.dns {
-        result.dns = dns.clone();
-    }
+    let Some(network) = network else {
+        return builder.configure(result, conf.dns.as_ref());
+    };
+    result.ips.extend(network.result_ips());
+    let mut result = builder.configure(result, conf.dns.as_ref())?;
+    network.add_routing(&mut builder.pod, &call.attachment.ifname)?;
+    result.routes.extend(network.result_routes());
     Ok(result)
+}
+
+fn allocate<'a>(
+    builder: &PodLinkBuilder<'a>,
+    conf: &HostDeviceConf,
+    undo: &mut Undo<'a>,
+) -> Result<AddResult> {
+    match &builder.ipam {
+        // The device brings its own addresses, so the IPAM plugin may contribute only routes.
+        Some(ipam) if conf.use_interface_network => ipam.add(builder.call, 0, undo),
+        _ => builder.allocate(undo),
+    }
 }

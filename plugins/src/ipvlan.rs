@@ -3,7 +3,7 @@
 use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::link::{Ipvlan as IpvlanLink, IpvlanMode, NewLink};
 
-use crate::shared::child_link::{ChildLink, ChildLinkConf};
+use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
 use crate::shared::interface::check::check_failed;
 use crate::shared::{ipam, pod_link, undo};
 
@@ -41,7 +41,7 @@ impl Plugin for Ipvlan {
         }
         let link = ChildLink {
             kind: KIND,
-            mac: None,
+            mac: ChildMac::Inherited,
             request: |link: NewLink<'_>| IpvlanLink { link, mode }.request(),
         };
         undo::on_failure(|undo| conf.add(call, addresses, link, undo))

@@ -1,11 +1,11 @@
 //! `macvlan`: connects the pod to the network of the parent link, with its own MAC.
 
-use cni::{AddResult, Call, Error, Plugin, Result, identity};
+use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::Mac;
 use netlink::link::{Macvlan as MacvlanLink, MacvlanMode, NewLink};
 use serde::Deserialize;
 
-use crate::shared::child_link::{ChildLink, ChildLinkConf};
+use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
 use crate::shared::interface::check::check_failed;
 use crate::shared::keys::{self, MacSource, RawMac};
 use crate::shared::{ipam, pod_link, undo};
@@ -74,12 +74,15 @@ impl Plugin for Macvlan {
         let conf = ChildLinkConf::from_call(call)?;
         let macvlan = MacvlanConf::from_call(call)?;
         let (_, mode) = macvlan.mode;
-        // In passthru mode, a MAC would be set on the parent link, and remain there after DEL.
-        let derived_mac = (mode != MacvlanMode::Passthru)
-            .then(|| Mac::from(identity::mac(&call.attachment, "container")));
+        let mac = match macvlan.mac {
+            Some(mac) => ChildMac::Configured(mac),
+            // In passthru mode, a MAC would be set on the parent link, and remain there after DEL.
+            None if mode == MacvlanMode::Passthru => ChildMac::Inherited,
+            None => ChildMac::Derived,
+        };
         let link = ChildLink {
             kind: KIND,
-            mac: macvlan.mac.or(derived_mac),
+            mac,
             request: |link: NewLink<'_>| {
                 MacvlanLink {
                     link,

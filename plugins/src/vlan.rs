@@ -4,7 +4,7 @@ use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::link::{NewLink, Vlan as Request};
 use serde::Deserialize;
 
-use crate::shared::child_link::{ChildLink, ChildLinkConf};
+use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
 use crate::shared::interface::check::check_failed;
 use crate::shared::{ipam, pod_link, undo};
 
@@ -28,7 +28,7 @@ impl Plugin for Vlan {
         let (conf, id) = parse(call)?;
         let link = ChildLink {
             kind: KIND,
-            mac: None,
+            mac: ChildMac::Inherited,
             request: |link: NewLink<'_>| Request { link, id }.request(),
         };
         undo::on_failure(|undo| conf.add(call, None, link, undo))

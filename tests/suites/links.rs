@@ -2,11 +2,13 @@
 //! routing: connectivity, rejected configurations, CHECK, GC and DEL, and known defects of the
 //! reference plugins.
 mod contract;
+mod dhcp;
 mod external_ipam;
 mod host_device;
 mod ipvlan_vlan_dummy;
 mod macvlan;
 mod ptp;
+mod reference_pods;
 mod sbr;
 mod tap;
 mod vrf;
@@ -15,6 +17,7 @@ use lab::{Case, Need, cases};
 
 const NEEDS: [Need; 3] = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
 const STRACE: [Need; 1] = [Need::Program("strace")];
+const MACVLAN: [Need; 1] = [Need::Link("macvlan")];
 const IPVLAN: [Need; 1] = [Need::Link("ipvlan")];
 const VLAN: [Need; 1] = [Need::Link("vlan")];
 const DUMMY: [Need; 1] = [Need::Link("dummy")];
@@ -27,6 +30,8 @@ pub fn cases() -> Vec<Case> {
         macvlan_cases(),
         tap_cases(),
         ipvlan_vlan_dummy_cases(),
+        dhcp_cases(),
+        reference_pod_cases(),
         sbr_cases(),
         vrf_cases(),
     ];
@@ -65,6 +70,9 @@ fn host_device_cases() -> Vec<Case> {
         host_device::device_of_a_userspace_driver_is_accepted,
         host_device::alias_of_the_device_is_restored,
         host_device::network_of_the_device_is_moved_to_the_pod,
+        host_device::leased_address_and_onlink_route_are_moved_to_the_pod,
+        host_device::failed_add_restores_the_network_of_the_device,
+        host_device::check_accepts_a_removed_alias,
         host_device::invalid_configurations_are_rejected,
         host_device::check_detects_each_change,
         host_device::del_succeeds_in_every_state,
@@ -88,6 +96,10 @@ fn macvlan_cases() -> Vec<Case> {
         macvlan::master_is_configured_or_taken_from_the_default_route,
         macvlan::link_in_container_uses_a_master_in_the_pod,
         macvlan::mac_address_follows_the_precedence_of_its_sources,
+        macvlan::pods_of_the_same_name_have_different_macs_on_two_hosts,
+        macvlan::mac_of_a_pod_without_ipam_is_stable_across_releases,
+        macvlan::master_can_be_a_macvlan_or_a_long_alternative_name,
+        macvlan::del_removes_a_link_with_a_changed_alias,
         macvlan::repeated_add_is_rejected,
         macvlan::invalid_configurations_are_rejected,
         macvlan::check_detects_each_change,
@@ -100,8 +112,7 @@ fn macvlan_cases() -> Vec<Case> {
         macvlan::attachments_migrate_from_and_to_the_reference_plugin: reference,
         external_ipam::external_ipam_plugin_is_called,
     ];
-    let kernel = [Need::Link("macvlan")];
-    cases.into_iter().map(|case| case.needs(kernel)).collect()
+    cases.into_iter().map(|case| case.needs(MACVLAN)).collect()
 }
 
 fn tap_cases() -> Vec<Case> {
@@ -130,6 +141,7 @@ fn ipvlan_vlan_dummy_cases() -> Vec<Case> {
         ipvlan_vlan_dummy::invalid_configurations_are_rejected,
         ipvlan_vlan_dummy::del_succeeds_without_an_attachment,
         ipvlan_vlan_dummy::ipvlan_connects_pods: IPVLAN,
+        ipvlan_vlan_dummy::ipvlan_accepts_an_ipvlan_as_master_and_a_larger_mtu: IPVLAN,
         ipvlan_vlan_dummy::ipvlan_fulfils_the_contract: IPVLAN,
         ipvlan_vlan_dummy::ipvlan_uses_the_addresses_of_prev_result: IPVLAN,
         ipvlan_vlan_dummy::ipvlan_add_is_undone_when_a_system_call_fails: [IPVLAN, STRACE].concat(),
@@ -141,6 +153,34 @@ fn ipvlan_vlan_dummy_cases() -> Vec<Case> {
         ipvlan_vlan_dummy::dummy_fulfils_the_contract: DUMMY,
         ipvlan_vlan_dummy::dummy_add_is_undone_when_a_system_call_fails: [DUMMY, STRACE].concat(),
     ]
+}
+
+fn dhcp_cases() -> Vec<Case> {
+    let cases = cases![
+        NEEDS;
+        dhcp::macvlan_acquires_and_releases_a_lease: MACVLAN,
+        dhcp::host_device_acquires_and_releases_a_lease,
+        dhcp::ipvlan_acquires_and_releases_a_lease: IPVLAN,
+        dhcp::vlan_acquires_and_releases_a_lease: VLAN,
+        dhcp::calls_without_the_daemon_leave_no_link_in_the_pod: MACVLAN,
+    ];
+    let programs = [Need::Reference("dhcp"), Need::Program("dnsmasq")];
+    cases.into_iter().map(|case| case.needs(programs)).collect()
+}
+
+fn reference_pod_cases() -> Vec<Case> {
+    let plugin = |kind| [Need::Link(kind), Need::Reference(kind)];
+    let cases = cases![
+        NEEDS;
+        reference_pods::check_accepts_a_macvlan: plugin("macvlan"),
+        reference_pods::check_accepts_a_host_device: [Need::Reference("host-device")],
+        reference_pods::check_accepts_an_ipvlan: plugin("ipvlan"),
+        reference_pods::check_accepts_a_vlan: plugin("vlan"),
+        reference_pods::check_accepts_a_dummy: plugin("dummy"),
+        reference_pods::check_accepts_a_tap: plugin("tap"),
+    ];
+    let ipam = ["host-local", "static"].map(Need::Reference);
+    cases.into_iter().map(|case| case.needs(ipam)).collect()
 }
 
 fn sbr_cases() -> Vec<Case> {

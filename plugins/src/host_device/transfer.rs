@@ -58,7 +58,7 @@ fn first_link(host: &mut Handle, names: &[String]) -> Result<Option<Link>> {
 /// Moves the device into the pod and renames it to `CNI_IFNAME`.
 ///
 /// # Errors
-/// Code 7 if the device's alias is too long; otherwise the kernel's error.
+/// The kernel's error.
 pub fn move_to_pod<'a>(
     builder: &mut PodLinkBuilder<'a>,
     device: Link,
@@ -66,16 +66,13 @@ pub fn move_to_pod<'a>(
 ) -> Result<()> {
     let call = builder.call;
     let name = &call.attachment.ifname;
-    let alias = match &device.alias {
+    let mut alias = match &device.alias {
         Some(previous) => format!("{} {previous}", device.name),
         None => device.name.clone(),
     };
-    if alias.len() > identity::ALIAS_MAX {
-        return Err(Error::invalid_config(format!(
-            "the alias of {} is too long, because its name is added to it: shorten it to {} bytes",
-            device.name,
-            identity::ALIAS_MAX - device.name.len() - 1
-        )));
+    // The name matters more than the end of a long alias.
+    while alias.len() > identity::ALIAS_MAX {
+        alias.pop();
     }
     let mut host = Handle::new().map_err(kernel)?;
     let index = device.index;
@@ -85,11 +82,15 @@ pub fn move_to_pod<'a>(
     let eth = links::require(&mut builder.pod, name)?;
     let mark = mark(&call.conf.name, &call.attachment);
     let request = link::add_alternative_name(eth.index, &mark);
-    match builder.pod.execute(vec![request]) {
-        // Linux before 5.5 has no alternative names. DEL then needs the pod's network namespace.
-        Err(error) if error.is_unsupported() => Ok(()),
-        result => result.map_err(kernel),
+    // The pod works without the mark, but DEL then needs the pod's network namespace. Linux before
+    // 5.5 has no alternative names, and a device that missed its DEL still has the mark.
+    if let Err(error) = builder.pod.execute(vec![request])
+        && !error.is_unsupported()
+        && !error.is_already_exists()
+    {
+        cni::warn(format!("heddle: {error}"));
     }
+    Ok(())
 }
 
 /// Undoes [`move_to_pod`], which may have failed after any step. `before` is the device as it was

@@ -1,14 +1,14 @@
 //! What `macvlan`, `ipvlan` and `vlan` share: a link in the pod that sends and receives through a
 //! parent link (configuration key `master`), which is on the host or in the pod.
 
-use cni::{AddResult, Call, Code, Dns, Error, Result};
+use cni::{AddResult, Call, Code, Dns, Error, Result, identity};
 use netlink::link::NewLink;
 use netlink::{Handle, Link, Mac, Request};
 use serde::Deserialize;
 
 use crate::shared::error::kernel;
 use crate::shared::interface::check::{Expected, check_failed, compare, previous};
-use crate::shared::ipam;
+use crate::shared::ipam::{self, Ipam};
 use crate::shared::keys::{self, RawDns};
 use crate::shared::pod_link::{self, LinkNetns, PodLinkBuilder};
 use crate::shared::undo::Undo;
@@ -39,10 +39,19 @@ struct Raw {
 /// The properties of a new link that depend on the plugin.
 pub struct ChildLink<F> {
     pub kind: &'static str,
-    /// MAC address; `None` lets the kernel choose.
-    pub mac: Option<Mac>,
+    pub mac: ChildMac,
     /// Converts the common settings to the netlink request for this kind.
     pub request: F,
+}
+
+/// Where the MAC of a new link comes from.
+#[derive(Clone, Copy, Debug)]
+pub enum ChildMac {
+    /// The kernel copies the parent's MAC.
+    Inherited,
+    Configured(Mac),
+    /// The same for each ADD of the attachment.
+    Derived,
 }
 
 impl ChildLinkConf {
@@ -88,16 +97,24 @@ impl ChildLinkConf {
             LinkNetns::Pod => self.find_parent(&mut builder.pod)?,
             LinkNetns::Host => self.find_parent(&mut Handle::new().map_err(kernel)?)?,
         };
-        if let Some(mtu) = self.mtu.filter(|mtu| *mtu > parent.mtu) {
+        // The kernel and the reference plugin let an ipvlan exceed its parent's MTU.
+        if let Some(mtu) = self.mtu.filter(|mtu| *mtu > parent.mtu)
+            && link.kind != "ipvlan"
+        {
             return Err(Error::invalid_config(format!(
                 "\"mtu\": {mtu} is more than the MTU of {0}: write at most {1}, or 0 for {1}",
                 parent.name, parent.mtu
             )));
         }
+        let mac = match link.mac {
+            ChildMac::Inherited => None,
+            ChildMac::Configured(mac) => Some(mac),
+            ChildMac::Derived => Some(derived_mac(&builder, &parent)),
+        };
         let settings = NewLink {
             lower: Some(parent.index),
             mtu: self.mtu,
-            mac: link.mac,
+            mac,
             ..NewLink::default()
         };
         builder.create_link(self.parent_netns, settings, link.kind, link.request, undo)?;
@@ -134,7 +151,7 @@ impl ChildLinkConf {
                 LinkNetns::Host => self.find_parent(&mut Handle::new().map_err(kernel)?),
             };
             let parent = parent.map_err(|error| check_failed(error.msg))?;
-            if eth.peer_index != Some(parent.index) {
+            if eth.peer_index != lower_index(kind, &parent) {
                 return Err(check_failed(format!(
                     "the parent link of {} is not {} any more: recreate the pod",
                     eth.name, parent.name
@@ -175,5 +192,29 @@ impl ChildLinkConf {
                 ))
             }),
         }
+    }
+}
+
+/// A MAC for the attachment. Container ids may repeat on the hosts of a LAN, so the parent's MAC is
+/// part of the input. Where the address may come from DHCP, by the IPAM plugin or by a client in
+/// the pod, only the attachment counts: a reservation on the server depends on that MAC.
+fn derived_mac(builder: &PodLinkBuilder<'_>, parent: &Link) -> Mac {
+    let may_use_dhcp = builder.ipam.as_ref().is_none_or(Ipam::needs_interface);
+    let end = match parent.mac {
+        Some(parent_mac) if !may_use_dhcp => format!("container on {parent_mac}"),
+        _ => "container".to_owned(),
+    };
+    Mac::from(identity::mac(&builder.call.attachment, &end))
+}
+
+/// The index of the link on which the kernel creates a link of this kind. It does not stack
+/// macvlans or ipvlans, but uses the parent's own parent (`macvlan_common_newlink`,
+/// `ipvlan_link_new`).
+fn lower_index(kind: &str, parent: &Link) -> Option<u32> {
+    match (kind, parent.kind.as_deref()) {
+        ("macvlan", Some("macvlan" | "macvtap")) | ("ipvlan", Some("ipvlan" | "ipvtap")) => {
+            parent.peer_index
+        }
+        _ => Some(parent.index),
     }
 }

@@ -123,6 +123,23 @@ impl Ipam {
         interface: usize,
         undo: &mut Undo<'a>,
     ) -> Result<AddResult> {
+        let result = self.add(call, interface, undo)?;
+        if result.ips.is_empty() {
+            return Err(Error::invalid_config(format!(
+                "IPAM plugin {:?} returned missing IP config: configure an address or a range, or remove \"ipam\" for a layer 2 network",
+                plugin_type(call)?
+            )));
+        }
+        Ok(result)
+    }
+
+    /// As [`allocate`](Self::allocate), but accepts a result without addresses.
+    pub fn add<'a>(
+        &self,
+        call: &'a Call,
+        interface: usize,
+        undo: &mut Undo<'a>,
+    ) -> Result<AddResult> {
         let release = move || del(call);
         let mut result = match self {
             // A bundled plugin leaves nothing behind when it fails. DEL after a failure would be
@@ -138,12 +155,6 @@ impl Ipam {
                 delegate::add(call, name)?
             }
         };
-        if result.ips.is_empty() {
-            return Err(Error::invalid_config(format!(
-                "IPAM plugin {:?} returned missing IP config: configure an address or a range, or remove \"ipam\" for a layer 2 network",
-                plugin_type(call)?
-            )));
-        }
         for ip in &mut result.ips {
             ip.interface = Some(interface);
         }

@@ -1,10 +1,11 @@
 //! Container interfaces without a host end: created in the pod's network namespace, or moved to it.
 //! The kernel deletes them with the namespace, so GC only has to release addresses.
 
+use cni::identity::AttachmentKey;
 use cni::{AddResult, Call, Code, Dns, Error, Result, identity};
 use netlink::link::{self, NewLink};
 use netlink::netns::Netns;
-use netlink::{Handle, Request, sysctl};
+use netlink::{Handle, Request};
 
 use crate::shared::error::{kernel, unsupported_kind};
 use crate::shared::interface::{self, ContainerInterface};
@@ -21,7 +22,7 @@ pub struct PodLinkBuilder<'a> {
     pub netns: Netns,
     /// A handle in that namespace.
     pub pod: Handle,
-    ipam: Option<Ipam>,
+    pub ipam: Option<Ipam>,
 }
 
 /// The network namespace in which a link is created.
@@ -142,6 +143,9 @@ impl<'a> PodLinkBuilder<'a> {
 
     /// Allocates the addresses; returns an empty result if the network has no IPAM plugin.
     ///
+    /// The link is still down, because the kernel announces only the addresses that it has when it
+    /// comes up. `dhcp` brings it up itself.
+    ///
     /// # Errors
     /// As for [`Ipam::allocate`].
     pub fn allocate(&self, undo: &mut Undo<'a>) -> Result<AddResult> {
@@ -156,13 +160,6 @@ impl<'a> PodLinkBuilder<'a> {
     /// interface and `dns` added.
     pub fn configure(&mut self, mut result: AddResult, dns: Option<&Dns>) -> Result<AddResult> {
         let name = &self.call.attachment.ifname;
-        if result.ips.iter().any(|ip| ip.address.is_ipv6()) {
-            // Unsolicited neighbour advertisements (RFC 4861, section 7.2.6), the IPv6 equivalent
-            // of gratuitous ARP: the address may have belonged to another pod until now.
-            let key = format!("net/ipv6/conf/{name}/ndisc_notify");
-            let notify = self.netns.run(|| sysctl::ensure(&key, "1"));
-            notify.map_err(kernel)?.map_err(kernel)?;
-        }
         if result.ips.is_empty() {
             let index = links::require(&mut self.pod, name)?.index;
             let up = vec![link::set_up(index)];
@@ -202,7 +199,8 @@ pub fn del(call: &Call, kind: &str) -> Result<()> {
 }
 
 /// Deletes the pod's link if it has the attachment's mark, also if the network was renamed since
-/// ADD. A link without a mark is deleted if it is of this kind: the reference plugins set none.
+/// ADD. A link without a mark is deleted if it is of this kind: the reference plugins set none, and
+/// the workload may have changed the alias.
 fn delete(call: &Call, kind: &str) -> Result<()> {
     let Some(netns) = pod_netns::open_if_exists(call)? else {
         return Ok(());
@@ -212,10 +210,12 @@ fn delete(call: &Call, kind: &str) -> Result<()> {
     // After an interrupted ADD, the link can still have its temporary name.
     for name in [&temporary_name(call), &call.attachment.ifname] {
         let link = pod.link(name).map_err(kernel)?;
-        let own = link.filter(|link| match &link.alias {
-            Some(alias) => identity::same_attachment(alias, &mark),
-            None => link.kind.as_deref() == Some(kind),
-        });
+        let own = link.filter(
+            |link| match link.alias.as_deref().and_then(AttachmentKey::of) {
+                Some(key) => Some(key) == AttachmentKey::of(&mark),
+                None => link.kind.as_deref() == Some(kind),
+            },
+        );
         if let Some(link) = own {
             netns
                 .run(|| link_removal::delete(&mut pod, link.index))

@@ -59,6 +59,45 @@ pub fn network_of_the_device_is_moved_to_the_pod() -> Result {
     testbed.plugins.del(&conf, &pod)?.done()
 }
 
+/// As on a cloud host: a `/32` from DHCP, and a gateway outside of it.
+pub fn leased_address_and_onlink_route_are_moved_to_the_pod() -> Result {
+    let testbed = testbed_with_device()?;
+    sh(
+        testbed.node.space(),
+        "ip link set dev0 up; ip address add 198.51.100.7/32 dev dev0 valid_lft 3600 preferred_lft 3600
+        ip route add 198.51.100.0/24 via 198.51.100.1 dev dev0 onlink src 198.51.100.7",
+    )?;
+    let only_routes = json!({"type": "static", "routes": [{"dst": "203.0.113.0/24"}]});
+    let conf = device(json!({"ipam": only_routes, "useInterfaceNetwork": true}));
+    let (pod, result) = testbed.attach(&conf, "pod")?;
+    exchange_with(pod.space(), testbed.world.space(), "198.51.100.1".parse()?)?;
+    let routes = sh(pod.space(), "ip route list")?;
+    for part in ["src 198.51.100.7 onlink", "203.0.113.0/24"] {
+        ensure!(routes.contains(part), "{routes}");
+    }
+    testbed.plugins.check(&conf, &pod, &result)?.done()
+}
+
+pub fn failed_add_restores_the_network_of_the_device() -> Result {
+    let testbed = testbed_with_device()?;
+    sh(
+        testbed.node.space(),
+        "ip link set dev0 up; ip address add 198.51.100.7/24 broadcast + dev dev0; ip route add 203.0.113.0/24 via 198.51.100.1",
+    )?;
+    // The kernel rejects this route after the device was moved.
+    let ipam = json!({"type": "static", "addresses": [{"address": "198.51.100.9/24"}], "routes": [{"dst": "0.0.0.0/0", "gw": "10.6.0.1"}]});
+    let conf = device(json!({"ipam": ipam, "useInterfaceNetwork": true}));
+    testbed.rejected_add(&conf, "pod").map(drop)
+}
+
+pub fn check_accepts_a_removed_alias() -> Result {
+    let testbed = testbed_with_device()?;
+    let conf = device(json!({}));
+    let (pod, result) = testbed.attach(&conf, "pod")?;
+    sh(pod.space(), "ip link set eth0 alias ''")?;
+    testbed.plugins.check(&conf, &pod, &result)?.done()
+}
+
 fn ensure_connected(testbed: &Testbed, pod: &Pod, result: &Value) -> Result {
     for (index, world) in ["198.51.100.1", "fd51::1"].iter().enumerate() {
         exchange_with(pod.space(), testbed.world.space(), world.parse()?)?;
@@ -134,9 +173,14 @@ fn mount_buses(testbed: &Testbed) -> Result {
 pub fn device_is_found_by_every_key() -> Result {
     let testbed = testbed_with_device()?;
     mount_buses(&testbed)?;
+    sh(
+        testbed.node.space(),
+        "ip link property add dev dev0 altname enp175s0f1np1v100",
+    )?;
     let before = testbed.snapshot()?;
     let mac = ip_one(testbed.node.space(), "link show dev dev0")?["address"].clone();
     for (number, changes) in [
+        json!({"device": "enp175s0f1np1v100"}),
         json!({"hwaddr": mac}),
         json!({"hwaddr": mac.as_str().unwrap_or_default().to_uppercase()}),
         json!({"kernelpath": "/sys/devices/virtual/card"}),
@@ -199,11 +243,11 @@ pub fn alias_of_the_device_is_restored() -> Result {
         testbed.node.space(),
         &format!("ip link set dev0 alias {}", "x".repeat(251)),
     )?;
-    let (code, message) = testbed.rejected_add(&device(json!({})), "long")?;
-    ensure!(
-        code == 7 && message.contains("250 bytes"),
-        "{code}: {message}"
-    );
+    // The alias has no room for the device's name, and loses its end.
+    let (pod, _) = testbed.attach(&device(json!({})), "long")?;
+    testbed.plugins.del(&device(json!({})), &pod)?.done()?;
+    let returned = ip_one(testbed.node.space(), "link show dev dev0")?;
+    assert_eq!(returned["ifalias"], "x".repeat(250));
     Ok(())
 }
 
@@ -259,7 +303,6 @@ pub fn check_detects_each_change() -> Result {
     let testbed = testbed_with_device()?;
     for damage in [
         "ip link set eth0 down",
-        "ip link set eth0 alias ''",
         "ip link set eth0 address 02:00:00:00:00:01",
         "ip address flush dev eth0",
         "ip route delete default",
@@ -277,7 +320,7 @@ pub fn check_detects_each_change() -> Result {
         testbed.ensure_unchanged(&pod, &before)?;
         sh(
             pod.space(),
-            "ip link set other name eth0 2>/dev/null || ip link set eth0 alias dev0",
+            "ip link set other name eth0 2>/dev/null || true",
         )?;
         testbed.plugins.del(&device(json!({})), &pod)?.done()?;
         pod.unmount(false)?;

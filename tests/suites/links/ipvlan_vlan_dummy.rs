@@ -133,6 +133,18 @@ pub fn ipvlan_connects_pods() -> Result {
     ensure_connected(&ipvlan(json!({})))
 }
 
+pub fn ipvlan_accepts_an_ipvlan_as_master_and_a_larger_mtu() -> Result {
+    let testbed = Testbed::new()?;
+    lab::inspect::sh(
+        testbed.node.space(),
+        "ip link add shim link up0 up type ipvlan mode l2",
+    )?;
+    let conf = ipvlan(json!({"master": "shim", "mtu": 1600}));
+    let (pod, result) = testbed.attach(&conf, "pod")?;
+    assert_eq!(result["interfaces"][0]["mtu"], 1600);
+    testbed.plugins.check(&conf, &pod, &result)?.done()
+}
+
 pub fn ipvlan_fulfils_the_contract() -> Result {
     test_contract(&ipvlan(json!({})))
 }

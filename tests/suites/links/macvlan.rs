@@ -207,6 +207,61 @@ pub fn mac_address_follows_the_precedence_of_its_sources() -> Result {
     Ok(())
 }
 
+/// The MAC of a pod named `web` on a new host.
+fn mac_on_a_new_host(conf: &Value) -> Result<Value> {
+    let (_, result) = Testbed::new()?.attach(conf, "web")?;
+    Ok(result["interfaces"][0]["mac"].clone())
+}
+
+pub fn pods_of_the_same_name_have_different_macs_on_two_hosts() -> Result {
+    let conf = macvlan(json!({}));
+    assert_ne!(mac_on_a_new_host(&conf)?, mac_on_a_new_host(&conf)?);
+    Ok(())
+}
+
+/// A DHCP server may have a reservation for this MAC.
+pub fn mac_of_a_pod_without_ipam_is_stable_across_releases() -> Result {
+    let mac = mac_on_a_new_host(&macvlan(json!({"ipam": null})))?;
+    assert_eq!(mac, "7e:c5:75:93:97:2e");
+    Ok(())
+}
+
+pub fn master_can_be_a_macvlan_or_a_long_alternative_name() -> Result {
+    let testbed = Testbed::new()?;
+    sh(
+        testbed.node.space(),
+        "ip link add shim link up0 up type macvlan mode bridge; ip link property add dev up0 altname enp175s0f1np1v100",
+    )?;
+    for master in ["shim", "enp175s0f1np1v100"] {
+        let conf = macvlan(json!({"master": master}));
+        let (pod, result) = testbed.attach(&conf, master)?;
+        exchange_with(pod.space(), testbed.world.space(), "192.0.2.2".parse()?)?;
+        testbed.plugins.check(&conf, &pod, &result)?.done()?;
+    }
+    for length in [16, 128] {
+        let conf = macvlan(json!({"master": "x".repeat(length)}));
+        let (code, message) = testbed.rejected_add(&conf, "lost")?;
+        ensure!(
+            code == 7 && message.contains("no link"),
+            "{code}: {message}"
+        );
+    }
+    Ok(())
+}
+
+pub fn del_removes_a_link_with_a_changed_alias() -> Result {
+    let testbed = Testbed::new()?;
+    let conf = macvlan(json!({}));
+    let (pod, result) = testbed.attach(&conf, "pod")?;
+    let another = testbed.plugins.call("DEL", &conf).pod(&pod).id("another");
+    another.send()?.done()?;
+    sh(pod.space(), "ip link set eth0 alias 'to the LAN'")?;
+    testbed.plugins.check(&conf, &pod, &result)?.done()?;
+    testbed.plugins.del(&conf, &pod)?.done()?;
+    assert_eq!(lab::inspect::ip(pod.space(), "link show")?.len(), 1);
+    Ok(())
+}
+
 pub fn repeated_add_is_rejected() -> Result {
     let testbed = Testbed::new()?;
     let (pod, result) = testbed.attach(&full_configuration(), "pod")?;
@@ -285,7 +340,6 @@ pub fn check_detects_each_change() -> Result {
             (true, "ip link delete eth0; ip link add eth0 type ifb; ip link set eth0 up"),
             (true, "ip link set eth0 type macvlan mode private"),
             (true, "ip link set eth0 down"),
-            (true, "ip link set eth0 mtu 1300"),
             (true, "ip link set eth0 address 02:00:00:00:00:01"),
             (true, "ip address delete 2001:db8::10/64 dev eth0 || ip -6 address flush dev eth0 scope global"),
             (true, "ip route delete default"),

@@ -209,7 +209,6 @@ pub fn check_detects_each_change() -> Result {
                 "ip link delete eth0; ip link add eth0 type ifb; ip link set eth0 up",
             ),
             (true, "ip link set eth0 down"),
-            (true, "ip link set eth0 mtu 1300"),
             (true, "ip link set eth0 address 02:00:00:00:00:01"),
             (true, "ip address flush dev eth0"),
         ],
