@@ -404,7 +404,11 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             return Some("the API server has not sent the Nodes that policies select yet".into());
         }
         if !self.can_write() {
-            let waiting = "the API server has not sent all policies and pods yet";
+            let waiting = if self.progress.is_complete() {
+                "not enforced until this node has a pod CIDR and its overlay"
+            } else {
+                "the API server has not sent all policies and pods yet"
+            };
             return Some(self.progress.blocking_failure().unwrap_or(waiting).into());
         }
         let write_error = self.write_error.as_ref().map(ToString::to_string);

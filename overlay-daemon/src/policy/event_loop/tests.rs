@@ -254,6 +254,14 @@ async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_p
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_missing_overlay_is_not_blamed_on_the_api_server() {
+    let daemon = Daemon::in_force().await;
+    daemon.enforcer.send(PolicyInput::PodCidrs(Vec::new()));
+    let problem = daemon.state().await.problem.unwrap();
+    assert!(problem.contains("overlay"), "{problem}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn pods_of_another_network_do_not_count_as_isolated() {
     let daemon = Daemon::in_force().await;
     daemon.set_policy(json!([]));
