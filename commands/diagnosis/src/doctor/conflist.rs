@@ -11,6 +11,8 @@
 //! - Otherwise Istio appends its plugin to the existing files, and so does Linkerd
 //!   (`internal/cni`).
 
+mod foreign_pods;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -45,7 +47,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
         _ => problem_in(&config.cni_conf_dir, &own),
     };
-    Some(problem.into_iter().collect())
+    match problem {
+        Some(problem) => Some(vec![problem]),
+        // Recreating a pod helps only once the runtime uses Heddle.
+        None => Some(foreign_pods::problems(context)),
+    }
 }
 
 /// Whether the overlay that Heddle replaces still has a device on this node.
