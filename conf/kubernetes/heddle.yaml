@@ -52,7 +52,8 @@ rules:
     resources: [services]
     verbs: [list, watch]
   # Only while `heddle policy suggest` runs: the selectors of workloads, the ports behind Ingresses, and the addresses of the API servers.
-  # A stopping daemon also reads whether its DaemonSet still selects the node.
+  # A stopping daemon also reads whether its DaemonSet still selects the node. If another network's CNI configuration file sorts
+  # first, the daemon looks for that network's DaemonSet.
   - apiGroups: [apps]
     resources: [deployments, statefulsets, daemonsets]
     verbs: [list]

@@ -46,6 +46,7 @@ use node_api::status::About;
 use node_api::status::Status;
 use tracing::warn;
 
+pub use self::kubernetes::role::Role;
 pub use self::request_counts::RequestCounts;
 pub use self::source::{Command, Membership, NodeFacts, OwnNode, PeerLiveness, SourceInputs};
 use crate::core::conditions::{Conditions, Impact};
@@ -60,7 +61,7 @@ const ABOUT_API: About = About::new("api");
 /// Warnings about the effect of the node's key on NetworkPolicies.
 const ABOUT_POLICY: About = About::new("policy");
 
-produces!(MembershipFeature: Membership, NodeFacts, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
+produces!(MembershipFeature: Membership, NodeFacts, Role, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
 
 /// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Nodes of Kubernetes that are not clean: pods work, or the node names the cause and a remedy that
 //! works.
 mod running_network;
+mod stray_conflist;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
@@ -28,6 +29,15 @@ pub fn cases() -> Vec<Case> {
         running_network::with_our_vni_leaves_our_pods_guarded,
         running_network::is_not_subject_to_policies_before_our_first_pod,
         running_network::is_recognised_by_the_newest_pod,
+        stray_conflist::taints_the_node_until_it_is_renamed,
+        stray_conflist::with_its_plugin_does_not_prevent_the_overlay,
+        stray_conflist::keeps_the_taint_through_a_restart,
+        stray_conflist::is_not_assumed_beside_a_daemon_set,
+        stray_conflist::is_not_assumed_without_the_permission,
+        stray_conflist::is_not_assumed_with_routes_to_other_nodes,
+        stray_conflist::is_not_assumed_with_addresses_from_the_pod_cidr,
+        stray_conflist::does_not_taint_under_crio,
+        stray_conflist::leaves_pods_that_doctor_lists,
         neighbours_and_later_routes_leave_the_node_ready,
         own_objects_do_not_hinder_other_pod_cidrs,
         conflist_with_former_pod_cidrs_adds_no_pod,

@@ -37,7 +37,7 @@ pub(super) fn preceding_conflist(network: &PodNetwork, config: &Config) -> Optio
     }
     let file = file.display();
     let cause =
-        format!("its name sorts first, so the runtime starts pods with {plugin} instead of Heddle");
+        format!("its name sorts first, so by default the runtime uses {plugin} instead of Heddle");
     let remedy = format!(
         "if that network is in use, follow the manual's migration guide; otherwise run `mv {file} {file}.disabled` on this node"
     );

@@ -4,6 +4,7 @@
 //! The [`NodeWatcher`] applies each event to the `node_set`, the `labels` and the `facts`, and
 //! publishes the resulting membership at most once in [`PUBLISH_INTERVAL`]. It also tells the task
 //! in `publish` what this node's own Node contains, so that this task writes only what differs.
+//! `role` decides whether the node belongs to Heddle or to another pod network.
 //!
 //! The *origin* tells where the Nodes come from, in this order: nowhere yet (`Pending`), nowhere
 //! although the first list is late (`Overdue`), the client's journal (`Disk`), or the API server.
@@ -19,7 +20,9 @@ pub(crate) mod fuzzing;
 mod labels;
 mod node_set;
 mod publish;
+pub mod role;
 
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -36,12 +39,13 @@ use node_api::{Problem, Severity, node_lists};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::api::KubeNode;
+use self::api::{KubeNode, UP};
 use self::cluster_cidrs::Discovery;
 use self::facts::FactCollector;
 use self::labels::NodeLabels;
 use self::node_set::{Evaluation, NodeSet};
 use self::publish::{Published, PublisherInputs};
+use self::role::{RoleInputs, Sign};
 use super::ABOUT_API;
 use super::ABOUT_POLICY;
 use super::cache::{self, Cached};
@@ -68,6 +72,12 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     let client = kube::client(&state, &config).await?;
     let (published_sender, published) = watch::channel(None);
     let (error_sender, publish_error) = watch::channel(None);
+    let heddle_elsewhere = watch::Sender::default();
+    let inputs = RoleInputs {
+        own: published.clone(),
+        heddle_elsewhere: heddle_elsewhere.subscribe(),
+    };
+    let deciding = role::run(&client, &state, &config, inputs);
     let inputs = PublisherInputs {
         key,
         tunnel_keys,
@@ -98,10 +108,16 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         discovery: Discovery::new(&config, &client),
         discovery_problem: None,
         published: published_sender,
+        up_peers: HashSet::new(),
+        heddle_elsewhere,
         out,
     };
     let nodes = kube::subscribe(&client, &config, node_api::state_files::NODES);
     tokio::select! {
+        // The role comes first: the overlay needs it before the first membership, and the publisher
+        // must not apply an outdated role to a changed Node.
+        biased;
+        never = deciding => match never {},
         never = publishing => match never {},
         () = caching => Ok(()),
         never = watcher.run(&state, nodes, publish_error) => match never {},
@@ -136,6 +152,9 @@ struct NodeWatcher<'a> {
     discovery: Discovery<'a>,
     discovery_problem: Option<Problem>,
     published: watch::Sender<Option<Published>>,
+    /// The other Nodes that report `HeddleIsUp`.
+    up_peers: HashSet<Key>,
+    heddle_elsewhere: watch::Sender<Sign>,
     out: watch::Sender<Membership>,
 }
 
@@ -176,6 +195,9 @@ impl NodeWatcher<'_> {
                     return pending().await;
                 }
                 self.publish(publish_error.borrow().as_ref());
+                if self.origin == Origin::ApiServer && !self.is_listing {
+                    core::publish(&self.heddle_elsewhere, Sign::of(!self.up_peers.is_empty()));
+                }
                 if let Some(collector) = &self.facts {
                     core::publish(&state.output(), collector.facts(self.origin));
                 }
@@ -212,12 +234,12 @@ impl NodeWatcher<'_> {
             }
             Event::Remove { key, .. } => {
                 self.update_published(&key, None);
-                self.update_details(&key, None);
+                let has_new_details = self.update_details(&key, None);
                 let has_existed = self.nodes.remove(&key);
                 if has_existed {
                     self.record_change(&key);
                 }
-                return has_existed && !self.is_listing;
+                return (has_existed || has_new_details) && !self.is_listing;
             }
             Event::Listing { .. } | Event::Restored => {
                 self.is_listing = true;
@@ -250,10 +272,10 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// Updates the labels and the facts of a Node, or removes them. Returns whether they have
-    /// changed.
+    /// Updates the labels, the facts and the condition of a Node, or removes them. Returns whether
+    /// they have changed.
     fn update_details(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
-        let mut has_changed = false;
+        let mut has_changed = self.update_up_peers(name, node);
         if let Some(labels) = &mut self.labels {
             has_changed |= labels.update(name, node);
         }
@@ -261,6 +283,18 @@ impl NodeWatcher<'_> {
             has_changed |= facts.update(name, node);
         }
         has_changed
+    }
+
+    /// Returns whether the first peer has come up, or the last one has gone.
+    fn update_up_peers(&mut self, name: &Key, node: Option<&KubeNode>) -> bool {
+        let was_empty = self.up_peers.is_empty();
+        let condition = node.and_then(node_set::condition);
+        if **name != self.config.node_name && condition.is_some_and(|known| known.reason == UP) {
+            self.up_peers.insert(name.clone());
+        } else {
+            self.up_peers.remove(name);
+        }
+        self.up_peers.is_empty() != was_empty
     }
 
     /// Forwards this node's own Node to the publisher, unless it may come from the journal.

@@ -148,6 +148,7 @@ impl FakeObjects {
         Router::new()
             .route("/api/v1/{plural}", get(list_or_watch))
             .route("/apis/networking.k8s.io/v1/{plural}", get(list_or_watch))
+            .route("/apis/apps/v1/{plural}", get(list_or_watch))
             .route("/apis/discovery.k8s.io/v1/{plural}", get(list_or_watch))
             .route(
                 "/apis/policy.networking.k8s.io/v1alpha2/{plural}",

@@ -98,7 +98,7 @@ pub fn keeps_its_vxlan_port_after_a_boot() -> Result {
         "echo '{conflist}' >{file}; touch /opt/cni/bin/flannel; nft add table inet heddle"
     ))?;
     let member = &cluster.members[0];
-    expect_problem(member, "while flannel connects")?;
+    expect_problem(member, "because flannel may be")?;
     ensure!(!has_table(member, "heddle")?);
     sh(member.node.space(), FLANNEL_DEVICE)?;
 
@@ -185,7 +185,7 @@ fn without_pod_cidrs(status: &str, reason: &str) -> Result<(Cluster, FakeApiServ
     })
 }
 
-fn set_condition(node: &mut Value, status: &str, reason: &str) {
+pub(super) fn set_condition(node: &mut Value, status: &str, reason: &str) {
     node["status"]["conditions"] =
         json!([{"type": "NetworkUnavailable", "status": status, "reason": reason}]);
 }
@@ -209,7 +209,7 @@ fn configure(member: &Member, file: &str, plugin: &Value) -> Result {
     .map(drop)
 }
 
-fn has_table(member: &Member, name: &str) -> Result<bool> {
+pub(super) fn has_table(member: &Member, name: &str) -> Result<bool> {
     let tables = sh(member.node.space(), "nft list tables")?;
     Ok(tables.contains(&format!("table inet {name}\n")))
 }

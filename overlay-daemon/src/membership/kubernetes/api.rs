@@ -18,6 +18,8 @@ pub(super) const PUBLIC_KEY: &str = "heddle.dev/public-key";
 pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 /// Condition of a Node that tells the scheduler whether the pod network works.
 pub(super) const CONDITION: &str = "NetworkUnavailable";
+/// The reason of that condition while Heddle connects the Node's pods.
+pub(super) const UP: &str = "HeddleIsUp";
 /// Label of a Node that gets no traffic of load balancers. Its value has no meaning.
 const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Label of a Node. With `public_address`, the Nodes of one region use their InternalIPs.
@@ -110,6 +112,17 @@ pub(super) struct Taint {
 pub(super) struct NodeObjectStatus {
     pub addresses: Vec<Address>,
     pub conditions: Vec<StatusCondition>,
+    /// Only used for Nodes from the API server, so the journal omits it.
+    #[serde(rename = "nodeInfo", skip_serializing)]
+    pub system: SystemInfo,
+}
+
+/// Used fields of `NodeSystemInfo`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct SystemInfo {
+    /// For example `containerd://2.1.4`.
+    pub container_runtime_version: String,
 }
 
 /// `NodeAddress`: an IP address or a name.

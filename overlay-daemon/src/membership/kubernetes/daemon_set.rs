@@ -1,4 +1,4 @@
-//! Whether Heddle's DaemonSet will start another daemon on this node.
+//! Which DaemonSets run on this node: Heddle's, and those of other pod networks.
 
 use base::lenient;
 use k8s_client::{ApiError, Client, Kind};
@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 /// The manifests allow `list`, but not `get`.
 const DAEMON_SETS: Kind = Kind::new("/apis/apps/v1/namespaces/heddle/daemonsets");
+const ALL_DAEMON_SETS: Kind = Kind::new("/apis/apps/v1/daemonsets");
+const OWN_NAME: &str = "heddle";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -45,6 +47,20 @@ struct PodSpec {
     node_selector: Option<Labels>,
     #[serde(deserialize_with = "lenient::field")]
     affinity: Affinity,
+    #[serde(deserialize_with = "lenient::list")]
+    volumes: Vec<Volume>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Volume {
+    host_path: HostPath,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct HostPath {
+    path: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -85,12 +101,33 @@ pub(super) async fn excludes(
 ) -> Result<bool, ApiError> {
     let mut is_excluded = false;
     let examine = |_, object: DaemonSet| {
-        if object.metadata.name == "heddle" {
+        if object.metadata.name == OWN_NAME {
             is_excluded = !selects(&object.spec.template.spec, node, labels);
         }
     };
     client.list(DAEMON_SETS, examine).await?;
     Ok(is_excluded)
+}
+
+/// Whether another DaemonSet for this Node mounts a CNI directory, as every pod network's does.
+pub(super) async fn has_other_network(
+    client: &Client,
+    node: &str,
+    labels: &Labels,
+) -> Result<bool, ApiError> {
+    let mut is_found = false;
+    let examine = |_, object: DaemonSet| is_found |= is_other_network(&object, node, labels);
+    client.list(ALL_DAEMON_SETS, examine).await?;
+    Ok(is_found)
+}
+
+/// The CNI directories differ between distributions, but all have `cni` in their paths.
+fn is_other_network(object: &DaemonSet, node: &str, labels: &Labels) -> bool {
+    let pod = &object.spec.template.spec;
+    let mut paths = pod.volumes.iter().map(|volume| &volume.host_path.path);
+    object.metadata.name != OWN_NAME
+        && paths.any(|path| path.contains("cni"))
+        && selects(pod, node, labels)
 }
 
 fn selects(pod: &PodSpec, node: &str, labels: &Labels) -> bool {
@@ -125,6 +162,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn another_network_mounts_a_cni_directory_on_this_node() {
+        let pod = |path| json!({"volumes": [{"emptyDir": {}}, {"hostPath": {"path": path}}]});
+        let mut elsewhere = pod("/etc/cni/net.d");
+        elsewhere["nodeSelector"] = json!({"os": "windows"});
+        for (name, pod, expected) in [
+            ("kube-flannel-ds", pod("/etc/cni/net.d"), true),
+            ("cilium", pod("/var/lib/rancher/k3s/data/cni"), true),
+            ("heddle", pod("/etc/cni/net.d"), false),
+            ("kube-proxy", pod("/lib/modules"), false),
+            ("calico-node-windows", elsewhere, false),
+        ] {
+            let object = json!({"metadata": {"name": name}, "spec": {"template": {"spec": pod}}});
+            let object = DaemonSet::deserialize(&object).unwrap();
+            let is_found = is_other_network(&object, "n1", &Labels::new());
+            assert_eq!(is_found, expected, "{name}");
+        }
+    }
 
     #[test]
     fn selector_and_one_term_of_the_affinity_must_match() {

@@ -1,8 +1,8 @@
 //! Publishes this node's addresses and health on its Node object, with one write per change.
 //!
 //! The health is the condition `NetworkUnavailable`, so its status `True` means that the pod
-//! network does not work. Kubernetes then taints the Node, so that status is published only if
-//! new pods depend on Heddle.
+//! network does not work. Kubernetes then taints the Node, so the [`Role`] decides whether
+//! that status may be published.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,14 +19,14 @@ use node_api::config::Config;
 use node_api::names::vtep_mac;
 use node_api::tunnel_keys::encode_keys;
 use node_api::{Problem, TunnelKeys};
-use node_host::pod_network::PodNetwork;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::api::{
-    CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, VTEP_MAC, WIREGUARD_KEYS,
+    CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, UP, VTEP_MAC, WIREGUARD_KEYS,
 };
+use super::role::{ConditionRule, Role};
 use super::{daemon_set, node_set};
 use crate::core::conditions::Impact;
 use crate::core::health::{Health, Verdict};
@@ -43,26 +43,33 @@ type Annotations = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Published {
     annotations: Annotations,
-    /// The labels, by which the DaemonSet selects the Node.
-    labels: policy::Labels,
+    /// The labels, by which DaemonSets select the Node.
+    pub labels: policy::Labels,
     /// Status and message of the condition.
     condition: Option<(String, String)>,
     /// Whether a daemon of Heddle has written the condition.
     is_own_condition: bool,
+    pub has_crio: bool,
     version: Option<u64>,
 }
 
 impl Published {
     pub fn of(object: &KubeNode) -> Self {
         let condition = node_set::condition(object);
+        let runtime = &object.status.system.container_runtime_version;
         Self {
             annotations: object.metadata.annotations.clone(),
             labels: object.metadata.labels.clone(),
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
             is_own_condition: condition.is_some_and(|known| known.reason.starts_with("Heddle")),
+            has_crio: runtime.starts_with("cri-o"),
             // A Node from the journal has no version.
             version: object.metadata.resource_version.parse().ok(),
         }
+    }
+
+    pub fn has_foreign_condition(&self) -> bool {
+        self.condition.is_some() && !self.is_own_condition
     }
 
     fn has_status(&self, wanted: &str) -> bool {
@@ -99,7 +106,7 @@ pub(super) async fn run(
         config,
         inputs,
         health: state.watch(),
-        network: state.watch(),
+        role: state.watch(),
         own_problem: None,
         annotations: LastWrite(None),
         condition: LastWrite(None),
@@ -130,7 +137,7 @@ struct Publisher<'a> {
     config: &'a Config,
     inputs: PublisherInputs,
     health: watch::Receiver<Health>,
-    network: watch::Receiver<PodNetwork>,
+    role: watch::Receiver<Role>,
     /// The last rejection of a write, which the membership source reports as a problem.
     own_problem: Option<Problem>,
     annotations: LastWrite<Annotations>,
@@ -172,7 +179,7 @@ impl Publisher<'_> {
                 Ok(()) = self.inputs.tunnel_keys.changed() => {}
                 Ok(()) = self.inputs.endpoints.changed() => {}
                 Ok(()) = self.health.changed() => {}
-                Ok(()) = self.network.changed() => {}
+                Ok(()) = self.role.changed() => {}
                 () = ticks::until(expiries.into_iter().flatten().min()) => {}
             }
         }
@@ -199,7 +206,7 @@ impl Publisher<'_> {
         let Some(published) = self.inputs.published.borrow().clone() else {
             return Ok(());
         };
-        if !self.network.borrow().is_heddle() {
+        if self.role.borrow().condition != ConditionRule::Health {
             return Ok(());
         }
         if !daemon_set::excludes(self.client, &self.config.node_name, &published.labels).await? {
@@ -251,26 +258,28 @@ impl Publisher<'_> {
     /// `None` if the condition is to stay as it is.
     fn wanted_condition(&mut self, published: &Published) -> Option<NodeCondition> {
         let of_health = self.condition_of_health();
-        let network = self.network.borrow_and_update().clone();
-        if network.is_heddle() {
-            return of_health;
-        }
-        let is_healthy = of_health
-            .as_ref()
-            .is_some_and(|condition| condition.status == "False");
-        // If the runtime does use Heddle, nobody else clears the condition of a cloud provider or
-        // of an uninstalled network.
-        if network == PodNetwork::Uncertain && is_healthy && !published.has_status("False") {
-            return of_health;
-        }
-        if !published.is_own_condition || !published.has_status("True") {
-            return None;
-        }
-        Some(NodeCondition {
+        let rule = self.role.borrow_and_update().condition;
+        let health_says = |status| {
+            let condition = of_health.as_ref();
+            condition.is_some_and(|condition| condition.status == status)
+        };
+        let not_in_use = published.is_own_condition.then(|| NodeCondition {
             status: "False",
             reason: "HeddleIsNotInUse",
-            message: "another network connects this node's pods".into(),
-        })
+            message: "this node's pods may use another network".into(),
+        });
+        match rule {
+            ConditionRule::Health => of_health,
+            ConditionRule::Taint if health_says("True") => of_health,
+            ConditionRule::Recovery if health_says("False") && !published.has_status("False") => {
+                of_health
+            }
+            ConditionRule::Recovery | ConditionRule::LiftTaint if published.has_status("True") => {
+                not_in_use
+            }
+            ConditionRule::Withdraw => not_in_use,
+            _ => None,
+        }
     }
 
     /// The condition that this node's health calls for; `None` while the value of an earlier daemon
@@ -294,11 +303,7 @@ impl Publisher<'_> {
             Verdict::Failing(condition) => Some((condition.impact, condition.problem.to_string())),
         };
         let (status, reason, message) = match failing {
-            None => (
-                "False",
-                "HeddleIsUp",
-                "Heddle carries this node's pod traffic".into(),
-            ),
+            None => ("False", UP, "Heddle carries this node's pod traffic".into()),
             Some((Impact::NoTraffic, why)) => ("True", "HeddleIsBroken", why),
             Some((_, why)) => ("True", "HeddleIsWaiting", why),
         };
