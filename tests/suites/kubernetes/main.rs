@@ -216,7 +216,11 @@ fn groups() -> Vec<Group> {
         Group {
             name: "controller",
             start: None,
-            cases: cases![NEEDS; allocation::addresses_stay_unique_while_the_leader_changes],
+            cases: cases![
+                NEEDS;
+                allocation::addresses_stay_unique_while_the_leader_changes,
+                allocation::services_survive_another_controller,
+            ],
         },
         Group {
             name: "credentials",
