@@ -5,7 +5,7 @@ use netlink_packet_netfilter::nftables::{
     self, ChainAttribute, ChainMessage, HookNumber, InetHookNumber,
 };
 
-use super::message::{Attributes, GET_CHAIN, Table, body, message};
+use super::message::{Attributes, GET_CHAIN, Table, body, message, read_comment};
 use crate::error::{Error, Result};
 use crate::socket::Socket;
 
@@ -36,6 +36,8 @@ pub struct ChainInfo {
     pub priority: i32,
     /// Whether the policy is `drop`.
     pub drops: bool,
+    /// The comment with which the chain was created (Linux 5.10).
+    pub comment: Option<String>,
 }
 
 impl Hook {
@@ -224,6 +226,7 @@ pub(crate) fn parse(table: Table, payload: &[u8]) -> Result<Option<ChainInfo>> {
                 }
             }
             ChainAttribute::Policy(policy) => chain.drops = policy == NF_DROP,
+            ChainAttribute::UserData(bytes) => chain.comment = read_comment(&bytes),
             _ => {}
         }
     }

@@ -35,6 +35,8 @@ pub struct RuleHandle {
     pub comment: Option<String>,
     /// The chain to which the rule jumps.
     pub jump: Option<String>,
+    /// Whether the verdict is `accept`.
+    pub accepts: bool,
     /// The constants that the rule compares packets with or writes to them, such as an address in
     /// network byte order. A verdict adds an empty one.
     pub values: Vec<Vec<u8>>,
@@ -92,7 +94,9 @@ impl RuleHandle {
         const NFTA_CMP_DATA: u16 = 3;
         const NFTA_DATA_VALUE: u16 = 1;
         const NFTA_DATA_VERDICT: u16 = 2;
+        const NFTA_VERDICT_CODE: u16 = 1;
         const NFTA_VERDICT_CHAIN: u16 = 2;
+        const NF_ACCEPT: u32 = 1;
         const NFTA_COUNTER_PACKETS: u16 = 2;
         let fields = find_attribute(expression, NFTA_EXPR_DATA);
         match text(find_attribute(expression, NFTA_EXPR_NAME)).as_str() {
@@ -102,6 +106,8 @@ impl RuleHandle {
                 if self.jump.is_none() && !chain.is_empty() {
                     self.jump = Some(chain);
                 }
+                let verdict = find_nested(data, &[NFTA_DATA_VERDICT, NFTA_VERDICT_CODE]);
+                self.accepts |= verdict == NF_ACCEPT.to_be_bytes();
                 self.values
                     .push(find_attribute(data, NFTA_DATA_VALUE).to_vec());
             }

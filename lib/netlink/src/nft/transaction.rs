@@ -134,7 +134,14 @@ impl Transaction {
 
     /// Adds a chain of either kind if it does not exist. Equals `nft add chain`.
     pub fn add_chain(&mut self, chain: &Chain) {
-        let attributes = chain.attributes(self.table);
+        self.add_chain_with_comment(chain, None);
+    }
+
+    /// As [`Self::add_chain`]. `iptables` neither shows nor saves the comment, and kernels before
+    /// Linux 5.10 ignore it.
+    pub fn add_chain_with_comment(&mut self, chain: &Chain, comment: Option<&str>) {
+        let mut attributes = chain.attributes(self.table);
+        attributes.extend(comment.map(encode_comment).map(ChainAttribute::UserData));
         self.push(
             NEW_CHAIN,
             NLM_F_CREATE,

@@ -32,6 +32,7 @@ fn make() -> Handle {
 
 fn info(name: &str, uses: u32, base: bool) -> ChainInfo {
     ChainInfo {
+        comment: None,
         drops: false,
         priority: 0,
         name: name.into(),
