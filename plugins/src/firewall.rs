@@ -13,10 +13,9 @@ mod source_owners;
 use std::net::IpAddr;
 
 use cni::{AddResult, Call, Plugin, Result};
-use ipnetwork::IpNetwork;
 use netlink::nft;
 
-use self::conf::FirewallConf;
+use self::conf::{FirewallConf, IngressPolicy};
 use crate::shared::contents::Contents;
 use crate::shared::error::Failures;
 use crate::shared::interface::check::attachment_ips;
@@ -45,11 +44,13 @@ impl Plugin for Firewall {
         failures.record(records::remove(call, RulePlugin::Firewall));
         let mut nft = rules::open()?;
         failures.record(forward::remove(&mut nft, call));
-        failures.record(legacy::remove(call));
-        failures.record(ingress_policy::remove(&mut nft, call));
-        failures.record(firewalld::remove(&mut nft, call));
         // The reference plugin may have attached the pod.
         failures.record(reference::remove(&mut nft, call));
+        failures.record(legacy::remove(call, |listed| {
+            reference::is_legacy_rule(call, listed)
+        }));
+        failures.record(ingress_policy::remove(&mut nft, call));
+        failures.record(firewalld::remove(&mut nft, call));
         failures.into_result()
     }
 
@@ -61,15 +62,12 @@ impl Plugin for Firewall {
         if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
             return Ok(());
         }
-        let addresses = addresses(call, previous);
+        // Up to 0.5.0, ADD wrote no rules for the addresses of other interfaces.
+        let addresses = interface_addresses(call, previous);
         let mut nft = rules::open()?;
-        forward::check(&mut nft, call, &conf, &addresses)?;
-        legacy::check(call, &ips(&addresses))?;
-        firewalld::check(&conf, &ips(&addresses))?;
+        check_forwarding(&mut nft, call, &conf, &addresses)?;
         match conf.policy {
-            Some(policy) => {
-                ingress_policy::check(&mut nft, call, &conf, policy, previous, &addresses)
-            }
+            Some(policy) => check_policy(&mut nft, call, &conf, policy, &addresses),
             None => Ok(()),
         }
     }
@@ -102,7 +100,7 @@ fn add<'a>(
     previous: &AddResult,
     undo: &mut Undo<'a>,
 ) -> Result<()> {
-    let addresses = addresses(call, previous);
+    let addresses = all_addresses(previous);
     let mut nft = rules::open()?;
     records::save(call, RulePlugin::Firewall, previous, undo);
     if let Some(policy) = conf.policy {
@@ -110,20 +108,68 @@ fn add<'a>(
         undo.push("the ingress policy", || {
             ingress_policy::remove(&mut rules::open()?, call)
         });
-        ingress_policy::add(&mut nft, call, conf, policy, &bridge, &addresses)?;
+        let protected = protected_addresses(call, previous);
+        ingress_policy::add(&mut nft, call, conf, policy, &bridge, &protected)?;
     }
     undo.push("the FORWARD rules", || {
         forward::remove(&mut rules::open()?, call)
     });
     forward::add(&mut nft, call, conf, &addresses)?;
     undo.push("the FORWARD rules of iptables-legacy", || {
-        legacy::remove(call)
+        legacy::remove(call, |_| false)
     });
-    legacy::add(call, &ips(&addresses))?;
+    legacy::add(call, conf, &addresses)?;
     undo.push("the sources of the firewalld zone", || {
         firewalld::remove(&mut rules::open()?, call)
     });
-    firewalld::add(&mut nft, call, conf, &ips(&addresses))
+    firewalld::add(&mut nft, call, conf, &addresses)
+}
+
+/// Checks that our rules accept the pod's packets, or else the reference plugin's.
+fn check_forwarding(
+    nft: &mut nft::Handle,
+    call: &Call,
+    conf: &FirewallConf,
+    addresses: &[IpAddr],
+) -> Result<()> {
+    let own = forward::check(nft, call, conf, addresses)
+        .and_then(|()| legacy::check(call, addresses))
+        .and_then(|()| firewalld::check(conf, addresses));
+    if own.is_ok() || is_recorded(call) {
+        return own;
+    }
+    // The reference plugin uses either iptables or firewalld.
+    if reference::is_forwarded(nft, conf, addresses)? || firewalld::has_sources(conf, addresses)? {
+        return Ok(());
+    }
+    own
+}
+
+/// Checks that our rules apply the policy, or else the reference plugin's.
+fn check_policy(
+    nft: &mut nft::Handle,
+    call: &Call,
+    conf: &FirewallConf,
+    policy: IngressPolicy,
+    addresses: &[IpAddr],
+) -> Result<()> {
+    let bridge = ingress_policy::bridge(call.require_prev_result()?)?;
+    let own = ingress_policy::check(nft, call, conf, policy, &bridge, addresses);
+    if own.is_ok() || is_recorded(call) {
+        return own;
+    }
+    if reference::has_policy(nft, policy, &bridge, addresses)? {
+        return Ok(());
+    }
+    own
+}
+
+/// Whether this plugin is known to have attached the pod. What the reference plugin has left for
+/// the same address or bridge then must not hide the loss of our rules.
+fn is_recorded(call: &Call) -> bool {
+    let owner = rules::owner_comment(call);
+    let mut records = records::list().unwrap_or_default().into_iter();
+    records.any(|record| record.kind == RulePlugin::Firewall && record.owner == owner)
 }
 
 /// Adds the ingress policy of a recorded ADD to the `contents` that the table should have, for a
@@ -142,40 +188,48 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
             &conf,
             policy,
             &bridge,
-            &addresses(call, previous),
+            &protected_addresses(call, previous),
         );
     }
     Ok(())
 }
 
-/// Adds the rules of a recorded ADD to FORWARD and to firewalld again, where CHECK misses them.
+/// Adds the rules of a recorded ADD to FORWARD and to firewalld again, where they are missing.
 /// Returns whether any were missing.
 ///
 /// # Errors
 /// As for ADD.
 pub fn restore(nft: &mut nft::Handle, call: &Call) -> Result<bool> {
     let conf = FirewallConf::of(call)?;
-    let addresses = addresses(call, call.require_prev_result()?);
-    // Any error of CHECK counts as missing rules: adding them again is harmless, and reports an
-    // error that persists.
-    let lacks_rules = forward::check(nft, call, &conf, &addresses).is_err();
+    let addresses = all_addresses(call.require_prev_result()?);
+    let lacks_rules = !forward::is_complete(nft, call, &addresses)?;
     if lacks_rules {
         forward::add(nft, call, &conf, &addresses)?;
     }
-    let lacks_sources = firewalld::check(&conf, &ips(&addresses)).is_err();
-    if lacks_sources {
-        firewalld::add(nft, call, &conf, &ips(&addresses))?;
+    let lacked_sources = firewalld::restore(nft, call, &conf, &addresses)?;
+    Ok(lacks_rules || lacked_sources)
+}
+
+/// The addresses whose packets are accepted. An earlier plugin may have given them to another
+/// interface, such as a virtual machine's tap device.
+fn all_addresses(previous: &AddResult) -> Vec<IpAddr> {
+    let addresses = previous.ips.iter().map(|ip| ip.address.ip());
+    addresses.filter(|address| !address.is_loopback()).collect()
+}
+
+/// The addresses to which the ingress policy applies. Those of other interfaces count only if the
+/// attachment's has none, because they need not be unique on the host.
+fn protected_addresses(call: &Call, previous: &AddResult) -> Vec<IpAddr> {
+    let own = interface_addresses(call, previous);
+    if own.is_empty() {
+        all_addresses(previous)
+    } else {
+        own
     }
-    Ok(lacks_rules || lacks_sources)
 }
 
 /// The addresses of the attachment's interface.
-fn addresses(call: &Call, previous: &AddResult) -> Vec<IpNetwork> {
-    attachment_ips(call, previous)
-        .map(|ip| ip.address)
-        .collect()
-}
-
-fn ips(addresses: &[IpNetwork]) -> Vec<IpAddr> {
-    addresses.iter().map(IpNetwork::ip).collect()
+fn interface_addresses(call: &Call, previous: &AddResult) -> Vec<IpAddr> {
+    let addresses = attachment_ips(call, previous).map(|ip| ip.address.ip());
+    addresses.filter(|address| !address.is_loopback()).collect()
 }

@@ -1,7 +1,9 @@
 //! `firewall`: which packets reach a pod through the host when the policy of iptables' FORWARD
 //! chain is DROP.
+mod administrator;
 mod dbus;
 mod firewalld;
+mod reference;
 mod robustness;
 
 use std::net::SocketAddr;
@@ -18,6 +20,8 @@ pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
     let iptables = [Need::Program("iptables"), Need::Program("ip6tables")];
     let dbus = [Need::Program("dbus-daemon"), Need::Program("setpriv")];
+    let legacy = [&iptables[..], &[Need::Program("iptables-legacy")]].concat();
+    let reference = [&legacy[..], &[Need::Reference("firewall")]].concat();
     cases![
         needs;
         pods_are_forwarded_when_the_forward_policy_is_drop: iptables,
@@ -25,10 +29,20 @@ pub fn cases() -> Vec<Case> {
         late_del_keeps_the_rules_of_a_reused_address: iptables,
         ingress_policies_block_other_bridges,
         ingress_policies_block_pods_of_other_nodes,
+        ingress_policy_applies_to_ptp,
+        addresses_of_other_interfaces_are_forwarded: iptables,
         rules_of_the_administrator_take_precedence: iptables,
+        administrator::rule_in_cni_admin_applies_to_running_pods: legacy.clone(),
+        administrator::last_del_removes_only_the_chains_that_add_created: legacy.clone(),
+        administrator::repair_connects_older_pods_to_cni_admin: iptables,
+        reference::check_accepts_its_pods_until_a_rule_is_lost: reference.clone(),
+        reference::its_leftovers_do_not_hide_the_loss_of_our_rules: reference.clone(),
+        reference::del_keeps_the_administrators_rules_in_its_chain: reference,
+        robustness::add_waits_for_the_xtables_lock: legacy.clone(),
+        robustness::broken_or_later_legacy_table_is_no_obstacle: legacy.clone(),
         robustness::open_policy_leaves_nothing,
         robustness::interfaces_without_a_sandbox_are_accepted: iptables,
-        robustness::pods_stay_connected_when_the_forward_policy_becomes_drop: [&iptables[..], &[Need::Program("iptables-legacy")]].concat(),
+        robustness::pods_stay_connected_when_the_forward_policy_becomes_drop: legacy,
         robustness::invalid_configurations_are_rejected,
         robustness::check_detects_each_missing_part: iptables,
         robustness::gc_removes_only_stale_attachments: iptables,
@@ -36,6 +50,9 @@ pub fn cases() -> Vec<Case> {
         firewalld::late_del_keeps_a_reused_address_in_its_zone: dbus,
         firewalld::del_removes_zone_sources_in_every_netns_state: dbus,
         firewalld::check_detects_a_missing_zone_source_and_the_reference_does_not: [&dbus[..], &[Need::Reference("firewall")]].concat(),
+        firewalld::check_accepts_a_pod_of_the_reference_plugin: [&dbus[..], &iptables, &[Need::Reference("firewall")]].concat(),
+        firewalld::failed_add_keeps_a_source_of_another_zone: dbus,
+        firewalld::bus_that_hangs_up_counts_as_no_firewalld,
         firewalld::add_fails_when_the_firewalld_backend_is_unavailable: dbus,
         robustness::concurrent_calls_succeed: iptables,
         robustness::del_succeeds_in_every_netns_state: iptables,
@@ -247,6 +264,44 @@ fn ingress_policies_block_pods_of_other_nodes() -> Result {
     let left = ruleset(chain.node.space())?;
     ensure!(!left.contains("firewall"), "{left}");
     Ok(())
+}
+
+/// Each pod's host link counts as a bridge of its own.
+fn ingress_policy_applies_to_ptp() -> Result {
+    let chain = Chain::new()?;
+    let ipam =
+        json!({"type": "host-local", "subnet": "10.99.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]});
+    let ptp = conf::plugin("ptp", json!({"name": "routed", "ipam": ipam}));
+    let (one, other) = (chain.attach_to(&ptp, "one")?, chain.attach_to(&ptp, "two")?);
+    chain.world.space().route("10.99.0.0/24", "192.0.2.1")?;
+    ensure!(reaches(other.pod.space(), &one, 0)?);
+    let conf = firewall(json!({"name": "routed", "ingressPolicy": "same-bridge"}));
+    for pod in [&one, &other] {
+        chain.add(&conf, pod)?;
+        chain.check(&conf, pod)?;
+    }
+    ensure!(!reaches(other.pod.space(), &one, 0)?, "from another pod");
+    ensure!(reaches(chain.world.space(), &one, 0)?, "from outside");
+    for pod in [&one, &other] {
+        chain.del(&conf, pod)?;
+    }
+    let left = ruleset(chain.node.space())?;
+    ensure!(!left.contains("firewall"), "{left}");
+    Ok(())
+}
+
+/// tc-redirect-tap reports the pod's addresses on a virtual machine's interface.
+fn addresses_of_other_interfaces_are_forwarded() -> Result {
+    let chain = chain_with_forward_drop()?;
+    let mut pod = chain.attach("pod")?;
+    pod.result["interfaces"][2]["name"] = "tap0".into();
+    let before = chain.snapshot()?;
+    let conf = firewall(json!({}));
+    chain.add(&conf, &pod)?;
+    ensure!(connects_out(&pod, &chain, 0)?);
+    chain.check(&conf, &pod)?;
+    chain.del(&conf, &pod)?;
+    chain.snapshot()?.same_as(&before)
 }
 
 fn rules_of_the_administrator_take_precedence() -> Result {

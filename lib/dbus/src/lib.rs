@@ -50,6 +50,14 @@ impl Bus {
         Ok(Some(bus))
     }
 
+    /// Changes how long [`Self::call`] waits for a reply.
+    ///
+    /// # Errors
+    /// If `timeout` is zero.
+    pub fn set_reply_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+        self.stream.get_ref().set_read_timeout(Some(timeout))
+    }
+
     /// Whether a service with this bus name runs.
     ///
     /// # Errors

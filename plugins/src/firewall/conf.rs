@@ -7,6 +7,9 @@ use serde::Deserialize;
 /// firewalld's predefined zone that accepts all packets.
 const DEFAULT_ZONE: &str = "trusted";
 
+/// The administrator's chain if none is configured, as in the reference plugin.
+pub const DEFAULT_ADMIN_CHAIN: &str = "CNI-ADMIN";
+
 /// Longest name of a chain in iptables (`XT_EXTENSION_MAXNAMELEN`, without the terminating zero).
 const MAX_CHAIN_NAME: usize = 28;
 
@@ -68,12 +71,12 @@ impl FirewallConf {
             // Nomad configures the plugin once for each address family.
             "nftables" | "iptables" | "ip6tables" => Backend::Nftables,
             "firewalld" => Backend::Firewalld,
+            // As in the reference plugin.
             other => {
-                return Err(Error::invalid_value(
-                    "backend",
-                    other,
-                    "use \"nftables\" or \"firewalld\", or remove the key",
+                cni::warn(format_args!(
+                    "heddle: \"backend\": {other:?} is unknown, so the backend is detected: use \"nftables\" or \"firewalld\", or remove the key"
                 ));
+                Backend::Auto
             }
         };
         let policy = match keys.ingress_policy.as_str() {
@@ -116,5 +119,10 @@ impl FirewallConf {
             admin_chain: Some(admin_chain).filter(|name| !name.is_empty()),
             zone,
         })
+    }
+
+    /// The name of the administrator's chain.
+    pub fn admin_chain_name(&self) -> &str {
+        self.admin_chain.as_deref().unwrap_or(DEFAULT_ADMIN_CHAIN)
     }
 }

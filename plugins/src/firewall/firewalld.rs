@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use base::IpFamily;
 use cni::{Call, Code, Error, Result, identity};
@@ -19,6 +20,8 @@ use crate::shared::rules;
 use crate::shared::{records, stale};
 
 const BUS_NAME: &str = "org.fedoraproject.FirewallD1";
+/// firewalld does not reply while it reloads, which can take a minute. kubelet gives up after two.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to a running firewalld.
 struct Firewalld(Bus);
@@ -28,39 +31,31 @@ struct Firewalld(Bus);
 /// # Errors
 /// Code 11 if firewalld is required but not running; code 7 if it does not have the zone.
 pub fn add(nft: &mut Handle, call: &Call, conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()> {
-    let Some(mut firewalld) = Firewalld::for_backend(conf.backend)? else {
-        return Ok(());
-    };
-    // The owner is recorded first, so that DEL finds each source even after an interrupted ADD.
-    source_owners::record(nft, &rules::owner_comment(call), addresses)?;
-    for address in addresses {
-        let reply = firewalld.call_zone("addSource", &[&conf.zone, &source(*address)])?;
-        let Reply::Error { message, .. } = reply else {
-            continue;
-        };
-        // The message starts with firewalld's error code: `CODE: details`.
-        match message.split(':').next() {
-            // An earlier pod had the address.
-            Some("ZONE_ALREADY_SET") => {}
-            Some("INVALID_ZONE") => {
-                return Err(Error::invalid_value(
-                    "firewalldZone",
-                    &conf.zone,
-                    "firewalld does not have this zone: create it, or use another one",
-                ));
-            }
-            _ => {
-                return Err(Error::new(
-                    Code::Internal,
-                    format!(
-                        "firewalld refuses to add {address} to zone {:?}: {message}",
-                        conf.zone
-                    ),
-                ));
-            }
-        }
+    match Firewalld::for_runtime(conf.backend)? {
+        Some(mut firewalld) => firewalld.add_sources(nft, call, &conf.zone, addresses),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Adds the pod's addresses to the zone again if one is missing, for a repair. Returns whether one
+/// was.
+///
+/// # Errors
+/// As for [`add`], and if the bus fails, so that the daemon tries again.
+pub fn restore(
+    nft: &mut Handle,
+    call: &Call,
+    conf: &FirewallConf,
+    addresses: &[IpAddr],
+) -> Result<bool> {
+    let Some(mut firewalld) = Firewalld::for_backend(conf.backend)? else {
+        return Ok(false);
+    };
+    let is_incomplete = firewalld.missing_source(&conf.zone, addresses)?.is_some();
+    if is_incomplete {
+        firewalld.add_sources(nft, call, &conf.zone, addresses)?;
+    }
+    Ok(is_incomplete)
 }
 
 /// Removes the attachment's addresses from their zone.
@@ -87,8 +82,16 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
     if addresses.is_empty() {
         return Ok(());
     }
+    let connected = match Firewalld::connect() {
+        Ok(connected) => connected,
+        // A broken bus must not block the pod's deletion. The records stay for GC.
+        Err(error) => {
+            cni::warn(format_args!("heddle: {error}"));
+            return Ok(());
+        }
+    };
     // A stopped firewalld has no sources: they are not part of its permanent configuration.
-    if let Some(mut firewalld) = Firewalld::connect()? {
+    if let Some(mut firewalld) = connected {
         for address in addresses {
             let source = source(address);
             if let Reply::String(zone) = firewalld.call_zone("getZoneOfSource", &[&source])?
@@ -107,20 +110,25 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
 /// # Errors
 /// Code 999 for the first address that is not.
 pub fn check(conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()> {
-    let Some(mut firewalld) = Firewalld::for_backend(conf.backend)? else {
+    let Some(mut firewalld) = Firewalld::for_runtime(conf.backend)? else {
         return Ok(());
     };
-    for address in addresses {
-        let reply = firewalld.call_zone("querySource", &[&conf.zone, &source(*address)])?;
-        if reply != Reply::Bool(true) {
-            return Err(check_failed(format!(
-                "{address} is not in firewalld zone {:?}: run `{}` after `firewall-cmd --reload`",
-                conf.zone,
-                records::repair_command()
-            )));
-        }
+    match firewalld.missing_source(&conf.zone, addresses)? {
+        None => Ok(()),
+        Some(address) => Err(check_failed(format!(
+            "{address} is not in firewalld zone {:?}: run `{}` after `firewall-cmd --reload`",
+            conf.zone,
+            records::repair_command()
+        ))),
     }
-    Ok(())
+}
+
+/// Whether firewalld is running and has all addresses in the zone, whatever `backend` says.
+pub fn has_sources(conf: &FirewallConf, addresses: &[IpAddr]) -> Result<bool> {
+    match Firewalld::for_runtime(Backend::Auto)? {
+        Some(mut firewalld) => Ok(firewalld.missing_source(&conf.zone, addresses)?.is_none()),
+        None => Ok(false),
+    }
 }
 
 /// Checks that firewalld is running if `backend` requires it.
@@ -128,12 +136,28 @@ pub fn check(conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()> {
 /// # Errors
 /// Code 50 if it is not.
 pub fn status(conf: &FirewallConf) -> Result<()> {
-    Firewalld::for_backend(conf.backend)
+    Firewalld::for_runtime(conf.backend)
         .map(drop)
         .map_err(|error| Error::new(Code::NotAvailable, error.msg))
 }
 
 impl Firewalld {
+    /// As [`Self::for_backend`], for a call of the runtime: a failed detection counts as no
+    /// firewalld, and a busy firewalld gets time to reply.
+    fn for_runtime(backend: Backend) -> Result<Option<Self>> {
+        let mut firewalld = match Self::for_backend(backend) {
+            Err(error) if backend == Backend::Auto => {
+                cni::warn(format_args!("heddle: {error}: assuming it is not running"));
+                None
+            }
+            connected => connected?,
+        };
+        if let Some(Self(bus)) = &mut firewalld {
+            bus.set_reply_timeout(RUNTIME_TIMEOUT).map_err(dbus_error)?;
+        }
+        Ok(firewalld)
+    }
+
     /// Connects to firewalld. `None` if the backend does not include firewalld, or does not require
     /// it and it is not running.
     fn for_backend(backend: Backend) -> Result<Option<Self>> {
@@ -159,6 +183,38 @@ impl Firewalld {
         Ok(is_running.then_some(Self(bus)))
     }
 
+    fn add_sources(
+        &mut self,
+        nft: &mut Handle,
+        call: &Call,
+        zone: &str,
+        addresses: &[IpAddr],
+    ) -> Result<()> {
+        let owner = rules::owner_comment(call);
+        for address in addresses {
+            // The owner is recorded first, so that DEL finds the source after an interrupted ADD.
+            source_owners::record(nft, &owner, *address)?;
+            let reply = self.call_zone("addSource", &[zone, &source(*address)])?;
+            if let Some(error) = refusal(reply, zone, *address) {
+                // The address may be in another zone, from which DEL must not remove it.
+                source_owners::forget(nft, &owner, *address)?;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first address that is not a source of the zone.
+    fn missing_source(&mut self, zone: &str, addresses: &[IpAddr]) -> Result<Option<IpAddr>> {
+        for address in addresses {
+            let reply = self.call_zone("querySource", &[zone, &source(*address)])?;
+            if reply != Reply::Bool(true) {
+                return Ok(Some(*address));
+            }
+        }
+        Ok(None)
+    }
+
     /// Calls a method of firewalld's interface for zones. An error of the method is a [`Reply`].
     fn call_zone(&mut self, member: &str, arguments: &[&str]) -> Result<Reply> {
         let method = Method {
@@ -169,6 +225,27 @@ impl Firewalld {
         };
         let arguments: Vec<_> = arguments.iter().copied().map(Argument::String).collect();
         self.0.call(method, &arguments).map_err(dbus_error)
+    }
+}
+
+/// The error for a reply to `addSource`; `None` if the address is in the zone.
+fn refusal(reply: Reply, zone: &str, address: IpAddr) -> Option<Error> {
+    let Reply::Error { message, .. } = reply else {
+        return None;
+    };
+    // The message starts with firewalld's error code: `CODE: details`.
+    match message.split(':').next() {
+        // An earlier pod had the address.
+        Some("ZONE_ALREADY_SET") => None,
+        Some("INVALID_ZONE") => Some(Error::invalid_value(
+            "firewalldZone",
+            zone,
+            "firewalld does not have this zone: create it, or use another one",
+        )),
+        _ => Some(Error::new(
+            Code::Internal,
+            format!("firewalld refuses to add {address} to zone {zone:?}: {message}"),
+        )),
     }
 }
 

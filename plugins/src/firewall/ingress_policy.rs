@@ -10,8 +10,9 @@
 //! element of a pod with a policy jumps to the chain of its bridge and policy. The set
 //! `firewall_bridges` contains all bridges that have such a chain.
 
+use std::net::IpAddr;
+
 use cni::{AddResult, Call, Error, Result, identity};
-use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 
@@ -52,25 +53,31 @@ const MAPS: VerdictMaps = VerdictMaps {
     rules_per_chain: None,
 };
 
-/// The name of the pod's bridge.
+/// The name of the pod's bridge. Without one, as after `ptp`, the pod's host link takes its place.
 ///
 /// # Errors
-/// Code 7 if `prevResult` contains no bridge.
+/// Code 7 if `prevResult` contains no link of the host: the pod's packets bypass the host's rules.
 pub fn bridge(previous: &AddResult) -> Result<String> {
     let mut host = Handle::new().map_err(kernel)?;
+    let mut first_link = None;
     for interface in previous
         .interfaces
         .iter()
         .filter(|interface| interface.sandbox.is_none())
     {
-        let link = host.link(&interface.name).map_err(kernel)?;
-        if link.is_some_and(|link| link.kind.as_deref() == Some("bridge")) {
-            return Ok(interface.name.clone());
+        let Some(link) = host.link(&interface.name).map_err(kernel)? else {
+            continue;
+        };
+        if link.kind.as_deref() == Some("bridge") {
+            return Ok(link.name);
         }
+        first_link.get_or_insert(link.name);
     }
-    Err(Error::invalid_config(
-        "\"ingressPolicy\" requires a pod on a bridge, but \"prevResult\" contains none: use \"open\", or put firewall after bridge",
-    ))
+    first_link.ok_or_else(|| {
+        Error::invalid_config(
+            "\"ingressPolicy\" cannot be enforced, because \"prevResult\" contains no interface of the host: use \"open\", or put firewall after bridge or ptp",
+        )
+    })
 }
 
 /// Applies the policy to the pod's addresses.
@@ -83,7 +90,7 @@ pub fn add(
     conf: &FirewallConf,
     policy: IngressPolicy,
     bridge: &str,
-    addresses: &[IpNetwork],
+    addresses: &[IpAddr],
 ) -> Result<()> {
     if addresses.is_empty() {
         return Ok(());
@@ -103,7 +110,7 @@ pub fn describe(
     conf: &FirewallConf,
     policy: IngressPolicy,
     bridge: &str,
-    addresses: &[IpNetwork],
+    addresses: &[IpAddr],
 ) {
     if !addresses.is_empty() {
         MAPS.describe(contents, call, &entries(conf, policy, bridge, addresses));
@@ -116,9 +123,9 @@ fn entries(
     conf: &FirewallConf,
     policy: IngressPolicy,
     bridge: &str,
-    addresses: &[IpNetwork],
+    addresses: &[IpAddr],
 ) -> Vec<JumpEntry> {
-    let entry = |address: &IpNetwork| {
+    let entry = |address: &IpAddr| {
         let (map, key) = key(*address);
         JumpEntry {
             map,
@@ -153,10 +160,9 @@ pub fn check(
     call: &Call,
     conf: &FirewallConf,
     policy: IngressPolicy,
-    previous: &AddResult,
-    addresses: &[IpNetwork],
+    bridge: &str,
+    addresses: &[IpAddr],
 ) -> Result<()> {
-    let bridge = bridge(previous)?;
     if addresses.is_empty() {
         return Ok(());
     }
@@ -164,13 +170,12 @@ pub fn check(
         let (map, key) = key(*address);
         if !MAPS.contains(nft, call, map, &key)? {
             return Err(check_failed(format!(
-                "\"ingressPolicy\" does not apply to {}: missing in `nft list map inet {NAME} {map}`",
-                address.ip()
+                "\"ingressPolicy\" does not apply to {address}: missing in `nft list map inet {NAME} {map}`"
             )));
         }
     }
     let member = nft
-        .element(TABLE, BRIDGES, &Key::interface(&bridge))
+        .element(TABLE, BRIDGES, &Key::interface(bridge))
         .map_err(kernel)?;
     if member.is_none() {
         return Err(check_failed(format!(
@@ -179,10 +184,10 @@ pub fn check(
     }
     let found = nft.rules(TABLE).map_err(kernel)?;
     let base_rules = MAPS.first_rules.len() + MAPS.maps.len();
-    let own_chain = chain(conf, policy, &bridge);
+    let own_chain = chain(conf, policy, bridge);
     for (chain, expected) in [
         (MAPS.base_chain, base_rules),
-        (&own_chain, rules(conf, policy, &bridge).len()),
+        (&own_chain, rules(conf, policy, bridge).len()),
     ] {
         let count = found.iter().filter(|rule| rule.chain == chain).count();
         if count < expected {
@@ -256,7 +261,7 @@ fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> 
 }
 
 /// The map and the key for an address of the pod.
-fn key(address: IpNetwork) -> (&'static str, Key) {
+fn key(address: IpAddr) -> (&'static str, Key) {
     let map = if address.is_ipv4() { IPV4 } else { IPV6 };
-    (map, Key::from(address.ip()))
+    (map, Key::from(address))
 }

@@ -16,15 +16,15 @@ const TABLE: Table = Table {
 const IPV4: &str = "sources4";
 const IPV6: &str = "sources6";
 
-/// Records `owner` for the addresses, and replaces earlier owners.
-pub fn record(nft: &mut Handle, owner: &str, addresses: &[IpAddr]) -> Result<()> {
+/// Records `owner` for the address, and replaces an earlier owner.
+pub fn record(nft: &mut Handle, owner: &str, address: IpAddr) -> Result<()> {
     let replace = |nft: &mut Handle| {
         nft.commit_with_retry(TABLE, |nft, transaction| {
-            fill(nft, transaction, owner, addresses)
+            fill(nft, transaction, owner, address)
         })
     };
     let outcome = match replace(nft) {
-        // A concurrent call has added one of the elements.
+        // A concurrent call has added the element.
         Err(error) if error.is_already_exists() => replace(nft),
         outcome => outcome,
     };
@@ -36,44 +36,53 @@ fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
     owner: &str,
-    addresses: &[IpAddr],
+    address: IpAddr,
 ) -> netlink::Result<()> {
     transaction.add_table();
     for (name, key) in [(IPV4, Type::Ipv4Address), (IPV6, Type::Ipv6Address)] {
         transaction.add_set(name, key);
     }
-    for address in addresses {
-        let set = if address.is_ipv4() { IPV4 } else { IPV6 };
-        let key = Key::from(*address);
-        if nft.element(TABLE, set, &key)?.is_some() {
-            transaction.delete_elements(set, &[key.clone().into()]);
-        }
-        let element = Element {
-            comment: Some(owner.to_owned()),
-            ..key.into()
-        };
-        transaction.add_elements(set, &[element]);
+    let set = if address.is_ipv4() { IPV4 } else { IPV6 };
+    let key = Key::from(address);
+    if nft.element(TABLE, set, &key)?.is_some() {
+        transaction.delete_elements(set, &[key.clone().into()]);
     }
+    let element = Element {
+        comment: Some(owner.to_owned()),
+        ..key.into()
+    };
+    transaction.add_elements(set, &[element]);
     Ok(())
 }
 
 /// The addresses of the owners for which `is_owned` is true.
 pub fn addresses(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<IpAddr>> {
-    let (owned, _) = elements(nft, is_owned).map_err(kernel)?;
+    let (owned, _) = elements(nft, |element| has_owner(element, &is_owned)).map_err(kernel)?;
     Ok(owned
         .iter()
         .filter_map(|(_, element)| element.key.address())
         .collect())
 }
 
-/// Removes the records of the owners for which `is_owned` is true, and the table after the last
-/// record.
+/// Removes the records of the owners for which `is_owned` is true.
 pub fn remove(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
+    remove_where(nft, |element| has_owner(element, &is_owned))
+}
+
+/// Removes the record of one address of `owner`.
+pub fn forget(nft: &mut Handle, owner: &str, address: IpAddr) -> Result<()> {
+    remove_where(nft, |element| {
+        element.key.address() == Some(address) && has_owner(element, |label| label == owner)
+    })
+}
+
+/// Removes the selected records, and the table after the last record.
+fn remove_where(nft: &mut Handle, is_selected: impl Fn(&Element) -> bool) -> Result<()> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         // The commit is repeated if the ruleset changes meanwhile, so that the table is not deleted
         // with a new record.
         transaction.require_generation(nft.generation()?);
-        let (owned, others) = elements(nft, &is_owned)?;
+        let (owned, others) = elements(nft, &is_selected)?;
         if !owned.is_empty() && others.is_empty() {
             transaction.delete_table();
             return Ok(());
@@ -88,16 +97,21 @@ pub fn remove(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
 
 type Elements = Vec<(&'static str, Element)>;
 
-/// All elements with their sets: those for which `is_owned` is true, and the others.
+/// All elements with their sets: the selected ones, and the others.
 fn elements(
     nft: &mut Handle,
-    is_owned: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&Element) -> bool,
 ) -> netlink::Result<(Elements, Elements)> {
     let mut all = Vec::new();
     for set in [IPV4, IPV6] {
         let elements = nft.elements(TABLE, set)?;
         all.extend(elements.into_iter().map(|element| (set, element)));
     }
-    let is_owned = |(_, element): &(_, Element)| element.comment.as_deref().is_some_and(&is_owned);
-    Ok(all.into_iter().partition(is_owned))
+    Ok(all
+        .into_iter()
+        .partition(|(_, element)| is_selected(element)))
+}
+
+fn has_owner(element: &Element, is_owned: impl Fn(&str) -> bool) -> bool {
+    element.comment.as_deref().is_some_and(is_owned)
 }

@@ -3,10 +3,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, ensure};
-use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::UdpEcho;
+use lab::{Result, conf};
+use serde_json::json;
 
 use self::Expected::{Fast, Slow};
 use crate::fast_path::traffic::{
@@ -282,6 +283,20 @@ pub fn usual_firewalls_leave_it_on() -> Result {
         restore("iptables-nft", USUAL_IPTABLES)
     );
     testbed.expect(&script, Fast, "")?;
+    // The plugin `firewall` sends the pod's packets through the administrator's chain.
+    let (plugins, placed) = (&testbed.member().plugins, &testbed.pods[0]);
+    let ips = [json!({"address": format!("{}/32", placed.addresses[0])})];
+    let firewall = conf::plugin(
+        "firewall",
+        json!({"prevResult": {"cniVersion": "1.1.0", "ips": ips}}),
+    );
+    plugins.add(&firewall, &placed.pod)?.done()?;
+    testbed.expect("", Fast, "")?;
+    let (count, flush) = (
+        "iptables-nft -A CNI-ADMIN -p tcp",
+        "iptables-nft -F CNI-ADMIN",
+    );
+    testbed.expect(count, Slow("CNI-ADMIN counts packets"), flush)?;
     let (streams, member) = (testbed.open(testbed.next_address())?, testbed.member());
     streams.wait_until_fast(&member.node)?;
     sh(member.node.space(), "iptables-nft -I FORWARD -p tcp")?;

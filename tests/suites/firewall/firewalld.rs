@@ -1,6 +1,7 @@
 //! firewalld's zones, with a fake firewalld on a real D-Bus daemon. The daemon disconnects clients
 //! that send an invalid message.
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -181,6 +182,57 @@ pub fn del_removes_zone_sources_in_every_netns_state() -> Result {
     let zones = start_firewalld(&chain.node)?;
     chain.ensure_del_succeeds(&firewall(json!({})))?;
     assert_eq!(sources(&zones), []);
+    Ok(())
+}
+
+/// With firewalld, the reference plugin writes no rules to FORWARD.
+pub fn check_accepts_a_pod_of_the_reference_plugin() -> Result {
+    let chain = Chain::new()?;
+    let _daemon = system_bus::start(&chain.node)?;
+    let zones = start_firewalld(&chain.node)?;
+    sh(
+        chain.node.space(),
+        "iptables -A FORWARD -i virbr0 -j ACCEPT",
+    )?;
+    let pod = chain.attach("pod")?;
+    let conf = firewall(json!({}));
+    reference::add(&chain, "nft", &conf, &pod)?;
+    chain.check(&conf, &pod)?;
+    zones.lock().clear();
+    chain.check_failure(&conf, &pod).map(drop)
+}
+
+pub fn failed_add_keeps_a_source_of_another_zone() -> Result {
+    let chain = Chain::new()?;
+    let _daemon = system_bus::start(&chain.node)?;
+    let zones = start_firewalld(&chain.node)?;
+    let pod = chain.attach("pod")?;
+    let foreign = expected_sources(&pod, "pods")?.split_off(1);
+    zones.lock().extend(foreign.clone());
+    let conf = firewall(json!({}));
+    let (_, message) = chain.rejected_add(&conf, &pod)?;
+    ensure!(message.contains("ZONE_CONFLICT"), "{message}");
+    chain.del(&conf, &pod)?;
+    assert_eq!(sources(&zones), foreign);
+    Ok(())
+}
+
+pub fn bus_that_hangs_up_counts_as_no_firewalld() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let listener = chain.node.run(|| {
+        std::fs::create_dir_all("/run/dbus")?;
+        UnixListener::bind(SOCKET)
+    })?;
+    // One connection each for ADD, CHECK, STATUS and the ADD that requires firewalld.
+    std::thread::spawn(move || listener.incoming().take(4).for_each(drop));
+    let conf = firewall(json!({}));
+    chain.add(&conf, &pod)?;
+    chain.check(&conf, &pod)?;
+    chain.plugins.status(&conf)?.done()?;
+    chain.del(&conf, &pod)?;
+    let (code, message) = chain.rejected_add(&firewall(json!({"backend": "firewalld"})), &pod)?;
+    ensure!(code == 11 && message.contains("D-Bus"), "{code}: {message}");
     Ok(())
 }
 

@@ -34,6 +34,52 @@ pub fn pods_stay_connected_when_the_forward_policy_becomes_drop() -> Result {
     Ok(())
 }
 
+/// `--wait` without a number has no time limit.
+pub fn add_waits_for_the_xtables_lock() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    sh(chain.node.space(), "iptables-legacy -N CNI-ADMIN")?;
+    let path = with_legacy_restore(&chain, r#"echo "$@" >/run/arguments"#)?;
+    let conf = with_prev(&firewall(json!({})), &pod.result);
+    let add = chain.plugins.call("ADD", &conf).pod(&pod.pod);
+    add.env("PATH", path).send()?.done()?;
+    let arguments = sh(chain.node.space(), "cat /run/arguments")?;
+    assert_eq!(arguments.trim(), "--wait --noflush");
+    Ok(())
+}
+
+/// The pod needs its rules in iptables-legacy only if FORWARD drops packets there.
+pub fn broken_or_later_legacy_table_is_no_obstacle() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let legacy = |arguments: &str| sh(chain.node.space(), &format!("iptables-legacy {arguments}"));
+    let conf = firewall(json!({}));
+    chain.add(&conf, &pod)?;
+    legacy("-N KUBE-FORWARD")?;
+    legacy("-A FORWARD -j KUBE-FORWARD")?;
+    chain.check(&conf, &pod)?;
+    let path = with_legacy_restore(&chain, "echo no such match >&2; exit 1")?;
+    let add = chain.plugins.call("ADD", &with_prev(&conf, &pod.result));
+    let add = add.pod(&pod.pod).env("PATH", path);
+    add.send()?.done()?;
+    legacy("-P FORWARD DROP")?;
+    chain.check_failure(&conf, &pod)?;
+    let (_, message) = add.send()?.failure()?;
+    ensure!(message.contains("no such match"), "{message}");
+    Ok(())
+}
+
+/// A `PATH` on which `iptables-legacy-restore` is this shell script.
+fn with_legacy_restore(chain: &Chain, script: &str) -> Result<&'static str> {
+    let setup = format!(
+        "mkdir /run/mock; cd /run/mock; ln -s $(command -v iptables-legacy-save) .\n\
+         printf '#!/bin/sh\\n%s\\n' '{script}' >iptables-legacy-restore\n\
+         chmod +x iptables-legacy-restore"
+    );
+    sh(chain.node.space(), &setup)?;
+    Ok("/run/mock")
+}
+
 /// Some plugins of other projects do not set "sandbox" in their result.
 pub fn interfaces_without_a_sandbox_are_accepted() -> Result {
     let chain = chain_with_forward_drop()?;
@@ -58,6 +104,8 @@ pub fn open_policy_leaves_nothing() -> Result {
     for conf in [
         firewall(json!({})),
         firewall(json!({"ingressPolicy": "open", "backend": "iptables"})),
+        // The reference plugin accepts any backend.
+        firewall(json!({"backend": "ipfw"})),
     ] {
         chain.add(&conf, &pod)?;
         chain.check(&conf, &pod)?;
@@ -79,7 +127,6 @@ pub fn invalid_configurations_are_rejected() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     for (changes, expected, part) in [
-        (json!({"backend": "ipfw"}), 7, "ipfw"),
         (json!({"ingressPolicy": "closed"}), 7, "closed"),
         (json!({"ingressPolicy": 5}), 7, "ingressPolicy"),
     ] {
@@ -89,9 +136,9 @@ pub fn invalid_configurations_are_rejected() -> Result {
             "{code}: {message}"
         );
     }
-    let mut routed = pod.result.clone();
-    routed["interfaces"][0]["name"] = "up0".into();
-    let conf = with_prev(&firewall(json!({"ingressPolicy": "isolated"})), &routed);
+    // As after macvlan, whose packets bypass the host.
+    let direct = json!({"cniVersion": "1.1.0", "interfaces": [pod.result["interfaces"][2]]});
+    let conf = with_prev(&firewall(json!({"ingressPolicy": "isolated"})), &direct);
     let (code, message) = chain.plugins.add(&conf, &pod.pod)?.failure()?;
     ensure!(code == 7 && message.contains("bridge"), "{code}: {message}");
     let (code, message) = chain
@@ -110,6 +157,7 @@ pub fn check_detects_each_missing_part() -> Result {
         "iptables -D FORWARD -m comment --comment heddle -j HEDDLE-FORWARD",
         "iptables -F HEDDLE-FORWARD",
         "ip6tables -D HEDDLE-FORWARD 1",
+        "ip6tables -D HEDDLE-FORWARD 4",
         "nft flush map inet heddle_cni firewall4",
         "nft flush set inet heddle_cni firewall_bridges",
         "nft flush chain inet heddle_cni firewall",
