@@ -15,6 +15,7 @@ use netlink::{Handle, Link};
 
 use self::conf::BandwidthConf;
 use crate::shared::error::{Failures, kernel};
+use crate::shared::link_removal;
 use crate::shared::links;
 use crate::shared::pod_netns;
 use crate::shared::stale;
@@ -47,33 +48,41 @@ impl Plugin for Bandwidth {
         Ok(result)
     }
 
-    /// Removes the `ifb`, which has a name derived from the attachment, and the filters of the host
+    /// Removes the `ifb`, which has a name derived from the attachment, and the limits of the host
     /// end if it still exists.
     fn del(&self, call: &Call) -> Result<()> {
         let mut host = Handle::new().map_err(kernel)?;
+        let ifb = find_ifb(&mut host, call)?;
         let mut failures = Failures::default();
         match find_host_end(call, &mut host) {
             Ok(Some(link)) => {
-                failures.record(host.delete_qdiscs(link.index).map_err(kernel));
+                failures.record(host.delete_token_bucket(link.index).map_err(kernel));
+                failures.record(shape::remove_redirect(&mut host, link.index, ifb.as_ref()));
             }
             Ok(None) => {}
             Err(error) => failures.record(Err(error)),
         }
-        failures.record(shape::remove_ifb(&mut host, &shape::ifb_name(call)));
-        // The reference plugin may have attached the pod, and names its `ifb` differently.
-        failures.record(reference::remove(&mut host, call));
+        if let Some(ifb) = ifb {
+            failures.record(link_removal::delete(&mut host, ifb.index));
+        }
         failures.into_result()
     }
 
     fn check(&self, call: &Call) -> Result<()> {
-        call.require_prev_result()?;
+        let previous = call.require_prev_result()?;
         let conf = BandwidthConf::of(call)?;
         if conf.is_empty() {
             return Ok(());
         }
         let mut host = Handle::new().map_err(kernel)?;
         let link = host_end(call, &pod_netns::open(call)?, &mut host)?;
-        shape::check(&mut host, call, &conf, &link)
+        let ifb_name = shape::ifb_name(call);
+        let own = shape::check(&mut host, &conf, &link, &ifb_name);
+        let had_own_ifb = previous.interfaces.iter().any(|it| it.name == ifb_name);
+        if own.is_ok() || had_own_ifb {
+            return own;
+        }
+        reference::check(&mut host, call, &link).or(own)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -99,7 +108,8 @@ impl Plugin for Bandwidth {
     }
 }
 
-/// Sets the limits. Returns the `ifb` device if packets from the pod are limited.
+/// Sets the configured limits, in place of earlier ones for the same direction. Returns the `ifb`
+/// device if packets from the pod are limited.
 fn add<'a>(
     call: &'a Call,
     conf: &BandwidthConf,
@@ -108,16 +118,32 @@ fn add<'a>(
 ) -> Result<Option<Link>> {
     let mut host = Handle::new().map_err(kernel)?;
     let link = host_end(call, netns, &mut host)?;
-    // A repeated ADD replaces the limits of the first one.
-    host.delete_qdiscs(link.index).map_err(kernel)?;
-    shape::remove_ifb(&mut host, &shape::ifb_name(call))?;
-    let index = link.index;
-    undo.push("the traffic limits", move || {
-        let mut host = Handle::new().map_err(kernel)?;
-        host.delete_qdiscs(index).map_err(kernel)?;
-        shape::remove_ifb(&mut host, &shape::ifb_name(call))
-    });
+    if conf.egress.is_some() {
+        let ifb = find_ifb(&mut host, call)?;
+        shape::prepare_redirect(&mut host, call, &link, ifb.as_ref())?;
+        undo.push("the limit for packets from the pod", move || {
+            let mut host = Handle::new().map_err(kernel)?;
+            let ifb = find_ifb(&mut host, call)?;
+            shape::remove_redirect(&mut host, link.index, ifb.as_ref())?;
+            shape::remove_ifb(&mut host, &shape::ifb_name(call))
+        });
+    }
+    if conf.ingress.is_some() {
+        undo.push("the limit for packets to the pod", move || {
+            let mut host = Handle::new().map_err(kernel)?;
+            host.delete_token_bucket(link.index).map_err(kernel)
+        });
+    }
     shape::apply(&mut host, call, conf, &link)
+}
+
+/// The attachment's `ifb`, or else the reference plugin's, which has another name.
+fn find_ifb(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
+    if let Some(own) = host.link(&shape::ifb_name(call)).map_err(kernel)? {
+        return Ok(Some(own));
+    }
+    let name = reference::ifb_name(&call.conf.name, &call.attachment);
+    host.link(&name).map_err(kernel)
 }
 
 fn host_end(call: &Call, netns: &Netns, host: &mut Handle) -> Result<Link> {
@@ -130,10 +156,10 @@ fn host_end(call: &Call, netns: &Netns, host: &mut Handle) -> Result<Link> {
     })
 }
 
-/// The host end for DEL: the peer of the pod's interface if the pod still exists, otherwise the
+/// The host end for DEL: the peer of the pod's interface if the pod is accessible, otherwise the
 /// link that `bridge` or `ptp` created for the attachment.
 fn find_host_end(call: &Call, host: &mut Handle) -> Result<Option<Link>> {
-    if let Some(netns) = pod_netns::open_if_exists(call)? {
+    if let Ok(Some(netns)) = pod_netns::open_if_exists(call) {
         let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
         if let Some(link) = veth::peer(&mut pod, &call.attachment.ifname, host)? {
             return Ok(Some(link));

@@ -1,4 +1,5 @@
 //! `bandwidth`: limits in both directions, and the removal of all queues.
+mod neighbours;
 mod robustness;
 
 use std::net::SocketAddr;
@@ -27,6 +28,9 @@ pub fn cases() -> Vec<Case> {
         runtime_config_adds_limits_missing_in_the_configuration,
         repeated_add_updates_the_limits,
         each_interface_of_a_pod_has_its_own_ifb,
+        neighbours::other_plugins_qdiscs_and_filters_stay,
+        neighbours::two_entries_limit_one_direction_each,
+        neighbours::check_accepts_the_limits_of_the_reference_plugin: [Need::Reference("bandwidth")],
         robustness::add_without_limits_changes_nothing,
         robustness::invalid_configurations_are_rejected,
         robustness::egress_limit_is_rejected_on_a_link_with_clsact: [Need::Qdisc("clsact")],

@@ -108,10 +108,10 @@ impl Handle {
         tc::token_bucket(&mut self.0, index)
     }
 
-    /// Indices of the links to which ingress filters redirect packets. Equals
-    /// `tc filter show dev NAME ingress`.
-    pub fn redirect_targets(&mut self, index: u32) -> Result<Vec<u32>> {
-        tc::redirect_targets(&mut self.0, index)
+    /// The filters of a link's `ingress` queueing discipline. Equals
+    /// `tc filter show dev NAME parent ffff:`.
+    pub fn ingress_filters(&mut self, index: u32) -> Result<Vec<tc::Filter>> {
+        tc::ingress_filters(&mut self.0, index)
     }
 
     /// Whether a link has the queueing discipline `ingress` or `clsact`. Equals
@@ -125,10 +125,16 @@ impl Handle {
         tc::qdiscs(&mut self.0)
     }
 
-    /// Deletes the token bucket and the ingress queueing discipline of a link, if they exist.
-    /// Equals `tc qdisc delete dev NAME root` and `tc qdisc delete dev NAME ingress`.
-    pub fn delete_qdiscs(&mut self, index: u32) -> Result<()> {
-        tc::delete_qdiscs(&mut self.0, index)
+    /// Deletes the token bucket that [`tc::TokenBucket::request`] has added, if it exists. Equals
+    /// `tc qdisc delete dev NAME root handle 1: tbf`.
+    pub fn delete_token_bucket(&mut self, index: u32) -> Result<()> {
+        tc::delete_token_bucket(&mut self.0, index)
+    }
+
+    /// Deletes a link's `ingress` queueing discipline with its filters, if it exists. Equals
+    /// `tc qdisc delete dev NAME ingress`.
+    pub fn delete_ingress_qdisc(&mut self, index: u32) -> Result<()> {
+        tc::delete_ingress_qdisc(&mut self.0, index)
     }
 
     /// The VLANs of a bridge port. Equals `bridge vlan show dev NAME`.

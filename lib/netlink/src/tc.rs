@@ -5,7 +5,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NlasIterator};
 use nix::errno::Errno;
 
 use crate::attributes::{
@@ -19,6 +19,7 @@ const RTM_NEWQDISC: u16 = 36;
 const RTM_DELQDISC: u16 = 37;
 const RTM_GETQDISC: u16 = 38;
 const RTM_NEWTFILTER: u16 = 44;
+const RTM_DELTFILTER: u16 = 45;
 const RTM_GETTFILTER: u16 = 46;
 
 /// `TC_H_ROOT`, `TC_H_INGRESS`.
@@ -43,6 +44,7 @@ const FIRST_ACTION: u16 = 1;
 const TCA_ACT_OPTIONS: u16 = 2;
 const TCA_MIRRED_PARMS: u16 = 2;
 const TBF: &str = "tbf";
+const U32: &str = "u32";
 const QUEUES: &str = "queueing disciplines";
 /// Nanoseconds per tick in `struct tc_tbf_qopt` (`PSCHED_SHIFT`, include/net/pkt_sched.h).
 const TICK: u64 = 64;
@@ -60,8 +62,9 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Makes this bucket the root queueing discipline of a link; replaces another bucket or the
-    /// default. Equals `tc qdisc replace dev NAME root handle 1: tbf rate R burst B limit L`.
+    /// Makes this bucket the root queueing discipline of a link, like
+    /// `tc qdisc add dev NAME root handle 1: tbf rate R burst B limit L`, or changes the bucket with
+    /// that handle. The kernel refuses to replace any other queueing discipline but its default.
     pub fn request(self, index: u32) -> Request {
         let mut options = encode_attribute(TCA_TBF_PARMS, self.parameters());
         // The rate in the parameters has only 32 bits.
@@ -86,7 +89,7 @@ impl TokenBucket {
         message.extend(encode_nested(TCA_OPTIONS, options));
         Request::new(
             RTM_NEWQDISC,
-            NLM_F_CREATE | NLM_F_REPLACE,
+            NLM_F_CREATE,
             &Bytes(message),
             "create",
             format!("the token bucket of link {index}"),
@@ -191,7 +194,7 @@ pub fn redirect_ingress(index: u32, to: u32) -> Request {
         info: (PRIORITY << 16) | u32::from(ETH_P_ALL.to_be()),
     };
     let mut message = header.encode();
-    message.extend(encode_kind("u32"));
+    message.extend(encode_kind(U32));
     message.extend(encode_nested(TCA_OPTIONS, options));
     Request::new(
         RTM_NEWTFILTER,
@@ -233,22 +236,29 @@ fn redirect_action(to: u32) -> Vec<u8> {
     action
 }
 
-/// Deletes the token bucket and the ingress queueing discipline of a link, if they exist.
-pub(crate) fn delete_qdiscs(socket: &mut Socket, index: u32) -> Result<()> {
-    for (parent, name) in [(ROOT, TBF), (INGRESS, "ingress")] {
-        // With the name of the kind, the kernel refuses to delete a queueing discipline of another
-        // kind.
-        let mut message = TcHeader::selecting(index, parent).encode();
-        message.extend(encode_kind(name));
-        let object = format!("the {name} queue of link {index}");
-        let request = Request::new(RTM_DELQDISC, 0, &Bytes(message), "delete", object);
-        match delete_when_unused(socket, &[request]) {
-            // EINVAL: the queueing discipline is of another kind.
-            Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => {}
-            outcome => outcome?,
-        }
+pub(crate) fn delete_token_bucket(socket: &mut Socket, index: u32) -> Result<()> {
+    let header = TcHeader {
+        handle: BUCKET_HANDLE,
+        ..TcHeader::selecting(index, ROOT)
+    };
+    delete_qdisc(socket, &header, TBF)
+}
+
+pub(crate) fn delete_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<()> {
+    delete_qdisc(socket, &TcHeader::selecting(index, INGRESS), "ingress")
+}
+
+/// Deletes the selected queueing discipline if it exists and is of this kind.
+fn delete_qdisc(socket: &mut Socket, header: &TcHeader, kind: &str) -> Result<()> {
+    let mut message = header.encode();
+    message.extend(encode_kind(kind));
+    let object = format!("the {kind} queue of link {}", header.link);
+    let request = Request::new(RTM_DELQDISC, 0, &Bytes(message), "delete", object);
+    match delete_when_unused(socket, &[request]) {
+        // EINVAL: the queueing discipline has another kind or handle.
+        Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => Ok(()),
+        outcome => outcome,
     }
-    Ok(())
 }
 
 /// Executes `deletion`, and repeats it for up to two seconds: the kernel refuses to delete an
@@ -309,17 +319,49 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     })
 }
 
-pub(crate) fn redirect_targets(socket: &mut Socket, index: u32) -> Result<Vec<u32>> {
+/// An existing filter.
+#[derive(Clone, Copy, Debug)]
+pub struct Filter {
+    header: TcHeader,
+    /// The link to which a `u32` filter redirects packets; 0 if that link has been deleted.
+    pub redirect: Option<u32>,
+}
+
+impl Filter {
+    /// Deletes this filter only. Equals `tc filter delete dev NAME ingress prio P handle H KIND`.
+    pub fn delete(&self) -> Request {
+        let object = format!("a filter of link {}", self.header.link);
+        let message = Bytes(self.header.encode());
+        Request::new(RTM_DELTFILTER, 0, &message, "delete", object)
+    }
+
+    /// `None` for the entries of a dump that only group filters: one for each priority, and the
+    /// hash tables of `u32`.
+    fn parse(payload: &[u8]) -> Option<Self> {
+        /// The bits of a `u32` handle that identify a filter in its hash table (`TC_U32_NODE`).
+        const U32_NODE: u32 = 0xfff;
+        let header = TcHeader::parse(payload);
+        let attributes = skip(payload, HEADER_LENGTH);
+        if text(find_attribute(attributes, TCA_KIND)) != U32 {
+            let redirect = None;
+            return (header.handle != 0).then_some(Self { header, redirect });
+        }
+        let redirect = redirect_target(attributes);
+        (header.handle & U32_NODE != 0).then_some(Self { header, redirect })
+    }
+}
+
+pub(crate) fn ingress_filters(socket: &mut Socket, index: u32) -> Result<Vec<Filter>> {
     let query = TcHeader::selecting(index, INGRESS_HANDLE).encode();
-    let targets = socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
-        Ok(redirect_target(skip(payload, HEADER_LENGTH)))
+    let filters = socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
+        Ok(Filter::parse(payload))
     });
-    match targets {
+    match filters {
         // The link or its ingress queueing discipline does not exist.
         Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => {
             Ok(Vec::new())
         }
-        targets => targets,
+        filters => filters,
     }
 }
 
@@ -333,6 +375,7 @@ fn redirect_target(filter: &[u8]) -> Option<u32> {
 }
 
 /// `struct tcmsg`, with which each message about a queueing discipline or a filter begins.
+#[derive(Clone, Copy, Debug)]
 struct TcHeader {
     link: u32,
     handle: u32,

@@ -25,10 +25,10 @@ pub struct BandwidthConf {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Keys {
-    ingress_rate: u64,
-    ingress_burst: u64,
-    egress_rate: u64,
-    egress_burst: u64,
+    ingress_rate: Option<u64>,
+    ingress_burst: Option<u64>,
+    egress_rate: Option<u64>,
+    egress_burst: Option<u64>,
     latency: Option<u64>,
 }
 
@@ -42,17 +42,24 @@ struct Limit {
 }
 
 impl Keys {
+    /// Whether a rate or burst is present, even as 0.
+    fn has_limits(&self) -> bool {
+        let rate = self.ingress_rate.or(self.egress_rate);
+        let burst = self.ingress_burst.or(self.egress_burst);
+        rate.is_some() || burst.is_some()
+    }
+
     fn ingress(&self) -> Limit {
         Limit {
-            rate: self.ingress_rate,
-            burst: self.ingress_burst,
+            rate: self.ingress_rate.unwrap_or_default(),
+            burst: self.ingress_burst.unwrap_or_default(),
         }
     }
 
     fn egress(&self) -> Limit {
         Limit {
-            rate: self.egress_rate,
-            burst: self.egress_burst,
+            rate: self.egress_rate.unwrap_or_default(),
+            burst: self.egress_burst.unwrap_or_default(),
         }
     }
 }
@@ -92,6 +99,22 @@ impl BandwidthConf {
         })
     }
 
+    /// The limits that the reference plugin sets. It ignores the runtime's keys if it has any of
+    /// its own.
+    ///
+    /// # Errors
+    /// Code 7 for a value of the wrong type.
+    pub fn of_reference(call: &Call) -> Result<Self> {
+        let mut keys: Keys = call.conf.parse()?;
+        if !keys.has_limits() {
+            keys = call.conf.parse_key(&["runtimeConfig", "bandwidth"])?;
+        }
+        Ok(Self {
+            ingress: reference_bucket(keys.ingress()),
+            egress: reference_bucket(keys.egress()),
+        })
+    }
+
     pub fn is_empty(&self) -> bool {
         self.ingress.is_none() && self.egress.is_none()
     }
@@ -124,6 +147,22 @@ fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBuc
         burst: saturated(burst),
         limit: saturated(queue.saturating_add(burst)),
     }))
+}
+
+/// As [`bucket`], for the reference plugin: it has no default burst and no `latency`, and its
+/// 32-bit limit wraps around.
+fn reference_bucket(limit: Limit) -> Option<TokenBucket> {
+    if limit.is_absent() {
+        return None;
+    }
+    let rate = limit.rate / 8;
+    let burst = u32::try_from(limit.burst / 8).unwrap_or(u32::MAX);
+    let queue = u32::try_from(rate.saturating_mul(DEFAULT_LATENCY) / 1000).unwrap_or(u32::MAX);
+    Some(TokenBucket {
+        rate,
+        burst,
+        limit: queue.wrapping_add(burst),
+    })
 }
 
 #[cfg(test)]

@@ -1,17 +1,26 @@
-//! Removes the `ifb` devices that the reference plugin created. Such a device has no alias, and its
-//! name is derived from network and container id.
+//! The limits that the reference plugin has set. Its `ifb` device has no alias, and a name derived
+//! from network and container id.
 
 use cni::{Attachment, Call, Result};
 use netlink::{Handle, Link};
 
-use super::shape::{IFB_DIGITS, IFB_PREFIX, remove_ifb};
+use super::conf::BandwidthConf;
+use super::shape::{self, IFB_DIGITS, IFB_PREFIX, remove_ifb};
 use crate::shared::error::{Failures, kernel};
 use crate::shared::reference;
 
-/// Removes the device of the attachment's container.
-/// It is not an error if the device does not exist.
-pub fn remove(host: &mut Handle, call: &Call) -> Result<()> {
-    remove_ifb(host, &name(&call.conf.name, &call.attachment))
+/// Checks that the host end `link` has the limits that the reference plugin would set.
+///
+/// # Errors
+/// As for [`shape::check`].
+pub fn check(host: &mut Handle, call: &Call, link: &Link) -> Result<()> {
+    let conf = BandwidthConf::of_reference(call)?;
+    shape::check(
+        host,
+        &conf,
+        link,
+        &ifb_name(&call.conf.name, &call.attachment),
+    )
 }
 
 /// Removes the devices among `links` that belong to no attachment in `valid` and to which no veth
@@ -20,7 +29,7 @@ pub fn remove(host: &mut Handle, call: &Call) -> Result<()> {
 pub fn gc(host: &mut Handle, links: &[Link], network: &str, valid: &[Attachment]) -> Result<()> {
     let valid_names: Vec<_> = valid
         .iter()
-        .map(|attachment| name(network, attachment))
+        .map(|attachment| ifb_name(network, attachment))
         .collect();
     let candidates: Vec<_> = links
         .iter()
@@ -32,7 +41,8 @@ pub fn gc(host: &mut Handle, links: &[Link], network: &str, valid: &[Attachment]
     let mut targets = Vec::new();
     for link in links {
         if link.kind.as_deref() == Some("veth") {
-            targets.extend(host.redirect_targets(link.index).map_err(kernel)?);
+            let filters = host.ingress_filters(link.index).map_err(kernel)?;
+            targets.extend(filters.iter().filter_map(|filter| filter.redirect));
         }
     }
     let mut failures = Failures::default();
@@ -50,6 +60,6 @@ fn is_from_reference(link: &Link) -> bool {
         && reference::is_object_name(&link.name, IFB_PREFIX, IFB_DIGITS)
 }
 
-fn name(network: &str, attachment: &Attachment) -> String {
+pub fn ifb_name(network: &str, attachment: &Attachment) -> String {
     reference::object_name(IFB_PREFIX, IFB_DIGITS, network, attachment)
 }

@@ -2,11 +2,11 @@
 
 use cni::{Call, Error, Result, identity};
 use netlink::link::{self, Ifb};
-use netlink::tc::{self, TokenBucket};
+use netlink::tc::{self, Filter, TokenBucket};
 use netlink::{Handle, Link};
 
 use super::conf::BandwidthConf;
-use crate::shared::error::{kernel, new_link};
+use crate::shared::error::{ignore_missing, kernel, new_link};
 use crate::shared::interface::check::check_failed;
 use crate::shared::{link_removal, links, veth};
 
@@ -14,6 +14,8 @@ use crate::shared::{link_removal, links, veth};
 pub const IFB_PREFIX: &str = "bwp";
 /// Number of hexadecimal digits after the prefix.
 pub const IFB_DIGITS: usize = 12;
+/// The target of a redirect after its device has been deleted.
+const DELETED_LINK: u32 = 0;
 
 pub fn ifb_name(call: &Call) -> String {
     let alias = veth::alias(&call.conf.name, &call.attachment);
@@ -34,9 +36,10 @@ pub fn apply(
 ) -> Result<Option<Link>> {
     let ingress = conf.ingress.map(|bucket| bucket.request(link.index));
     let Some(egress) = conf.egress else {
-        host.execute(ingress.into_iter().collect())
-            .map_err(kernel)?;
-        return Ok(None);
+        return match host.execute(ingress.into_iter().collect()) {
+            Err(error) if error.is_already_exists() => Err(conflict(link)),
+            outcome => outcome.map(|()| None).map_err(kernel),
+        };
     };
     let ifb = create_ifb(host, &ifb_name(call), link.mtu)?;
     // The alias names the attachment, so that GC can find a leftover device.
@@ -54,12 +57,67 @@ pub fn apply(
     batch.push(tc::redirect_ingress(link.index, ifb.index));
     match host.execute(batch) {
         Ok(()) => Ok(Some(ifb)),
-        Err(error) if error.is_already_exists() => Err(Error::invalid_config(format!(
-            "\"egressRate\" conflicts with a queueing discipline of {0}: remove \"clsact\" from the configuration of bridge, or see `tc qdisc show dev {0}`",
-            link.name
-        ))),
+        // The kernel has executed the rest of the batch, so an existing ingress qdisc without
+        // filters is no obstacle.
+        Err(error) if error.is_already_exists() => match check(host, conf, link, &ifb.name) {
+            Ok(()) => Ok(Some(ifb)),
+            Err(_) => Err(conflict(link)),
+        },
         Err(error) => Err(kernel(error)),
     }
+}
+
+/// Removes the redirect and the `ifb` of an earlier ADD.
+///
+/// # Errors
+/// Code 7 if the link has another program's ingress filters, which the redirect would bypass.
+pub fn prepare_redirect(
+    host: &mut Handle,
+    call: &Call,
+    link: &Link,
+    ifb: Option<&Link>,
+) -> Result<()> {
+    let filters = host.ingress_filters(link.index).map_err(kernel)?;
+    if !filters.iter().all(|filter| is_own(filter, ifb)) {
+        return Err(conflict(link));
+    }
+    let has_redirect = !filters.is_empty();
+    if has_redirect {
+        host.delete_ingress_qdisc(link.index).map_err(kernel)?;
+    }
+    // The reference plugin's device may belong to another interface of the pod.
+    match ifb.filter(|ifb| has_redirect || ifb.name == ifb_name(call)) {
+        Some(ifb) => link_removal::delete(host, ifb.index),
+        None => Ok(()),
+    }
+}
+
+/// Removes the redirect from a link to `ifb`, with its qdisc unless that has another program's
+/// filters.
+pub fn remove_redirect(host: &mut Handle, index: u32, ifb: Option<&Link>) -> Result<()> {
+    let filters = host.ingress_filters(index).map_err(kernel)?;
+    let (own, others): (Vec<_>, Vec<_>) =
+        filters.into_iter().partition(|filter| is_own(filter, ifb));
+    // An interrupted ADD leaves the `ifb` and an empty qdisc.
+    let has_own_qdisc = !own.is_empty() || ifb.is_some();
+    if has_own_qdisc && others.is_empty() {
+        return host.delete_ingress_qdisc(index).map_err(kernel);
+    }
+    own.iter()
+        .try_for_each(|filter| ignore_missing(host.execute(vec![filter.delete()])))
+}
+
+fn is_own(filter: &Filter, ifb: Option<&Link>) -> bool {
+    filter
+        .redirect
+        .is_some_and(|target| target == DELETED_LINK || ifb.is_some_and(|ifb| ifb.index == target))
+}
+
+fn conflict(link: &Link) -> Error {
+    Error::invalid_config(format!(
+        "the limits conflict with another qdisc or filter of {0}: remove \"clsact\" from the configuration of bridge, or see `tc qdisc show dev {0}`",
+        link.name
+    ))
 }
 
 /// Creates the `ifb` device, still down, and keeps the kernel from giving it an IPv6 link-local
@@ -85,26 +143,25 @@ pub fn remove_ifb(host: &mut Handle, name: &str) -> Result<()> {
     }
 }
 
-/// Compares the filters with the configuration.
+/// Compares the filters with the configuration. `name` is the name of the `ifb`.
 ///
 /// # Errors
 /// Code 999 for the first filter or device that is missing or differs.
-pub fn check(host: &mut Handle, call: &Call, conf: &BandwidthConf, link: &Link) -> Result<()> {
+pub fn check(host: &mut Handle, conf: &BandwidthConf, link: &Link, name: &str) -> Result<()> {
     if let Some(ingress) = conf.ingress {
         check_bucket(host, link, ingress)?;
     }
     let Some(egress) = conf.egress else {
         return Ok(());
     };
-    let name = ifb_name(call);
-    let ifb = host.link(&name).map_err(kernel)?.filter(|ifb| ifb.up);
+    let ifb = host.link(name).map_err(kernel)?.filter(|ifb| ifb.up);
     let Some(ifb) = ifb else {
         return Err(check_failed(format!(
             "packets from the pod are not limited: {name} is missing or down"
         )));
     };
-    let redirections = host.redirect_targets(link.index).map_err(kernel)?;
-    if !redirections.contains(&ifb.index) {
+    let filters = host.ingress_filters(link.index).map_err(kernel)?;
+    if !filters.iter().any(|it| it.redirect == Some(ifb.index)) {
         return Err(check_failed(format!(
             "packets from the pod are not limited: `tc filter show dev {} ingress` shows no redirection to {name}",
             link.name
@@ -120,18 +177,13 @@ fn check_bucket(host: &mut Handle, link: &Link, expected: TokenBucket) -> Result
             "{name} has no token bucket filter: see `tc qdisc show dev {name}`"
         )));
     };
-    // The kernel stores the burst as a duration in ticks, which rounds it by up to the bytes of one
-    // microsecond.
-    let bytes_per_microsecond = u32::try_from(expected.rate / 1_000_000).unwrap_or(u32::MAX);
-    let tolerance = bytes_per_microsecond.saturating_add(2);
-    if found.rate == expected.rate
-        && found.limit == expected.limit
-        && found.burst.abs_diff(expected.burst) <= tolerance
-    {
+    // The limit includes the burst. The kernel reports the burst itself as a duration in 32 bits,
+    // which is rounded, and overflows at 275 seconds.
+    if found.rate == expected.rate && found.limit == expected.limit {
         return Ok(());
     }
     Err(check_failed(format!(
-        "the token bucket filter of {name} has rate {} B/s, burst {} B and limit {} B instead of {}, {} and {}",
-        found.rate, found.burst, found.limit, expected.rate, expected.burst, expected.limit
+        "the token bucket filter of {name} has rate {} B/s and limit {} B instead of {} and {}",
+        found.rate, found.limit, expected.rate, expected.limit
     )))
 }

@@ -83,7 +83,6 @@ pub fn check_detects_each_missing_part() -> Result {
         format!(
             "tc qdisc replace dev {link} root handle 1: tbf rate 51mbit burst 125kb latency 25ms"
         ),
-        format!("tc qdisc replace dev {link} root handle 2: pfifo"),
         format!("tc qdisc delete dev {link} ingress"),
         format!("tc filter delete dev {link} ingress"),
         format!("tc qdisc delete dev {ifb} root"),
@@ -99,6 +98,9 @@ pub fn check_detects_each_missing_part() -> Result {
         chain.snapshot()?.same_as(&before)?;
         chain.add(&conf, &pod).with_context(|| damage.clone())?;
     }
+    let other_qdisc = format!("tc qdisc replace dev {link} root handle 2: pfifo");
+    sh(chain.node.space(), &other_qdisc)?;
+    chain.check_failure(&conf, &pod)?;
     chain.del(&conf, &pod)
 }
 

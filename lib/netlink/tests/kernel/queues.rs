@@ -23,7 +23,7 @@ pub fn ingress_queue_is_deleted_while_its_filters_change() {
             });
             start.wait();
             thread::sleep(Duration::from_micros(20 * round));
-            host.delete_qdiscs(link).unwrap();
+            host.delete_ingress_qdisc(link).unwrap();
         });
         assert!(!host.has_ingress_qdisc(link).unwrap());
     }
