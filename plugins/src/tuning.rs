@@ -11,7 +11,7 @@ use cni::{AddResult, Call, Plugin, Result};
 use netlink::netns::Netns;
 
 use self::backup::Backup;
-use self::conf::TuningConf;
+use self::conf::{LinkConf, TuningConf};
 use crate::shared::error::Failures;
 use crate::shared::pod_netns;
 use crate::shared::undo::{self, Undo};
@@ -33,9 +33,11 @@ impl Plugin for Tuning {
         }
         let netns = pod_netns::open(call)?;
         let host_end = undo::on_failure(|undo| add(call, &conf, &netns, undo))?;
+        // Some plugins omit `sandbox`; then the name decides.
+        let has_sandboxes = result.interfaces.iter().any(|it| it.sandbox.is_some());
         for interface in &mut result.interfaces {
-            let is_pod_end =
-                interface.name == call.attachment.ifname && interface.sandbox.is_some();
+            let is_pod_end = interface.name == call.attachment.ifname
+                && (interface.sandbox.is_some() || !has_sandboxes);
             let is_host_end =
                 interface.sandbox.is_none() && host_end.as_ref() == Some(&interface.name);
             if is_pod_end && let Some(mac) = conf.link.mac {
@@ -62,16 +64,15 @@ impl Plugin for Tuning {
         // If the namespace exists but cannot be opened, DEL fails before it removes the backup,
         // which a repeated DEL needs.
         let netns = pod_netns::open_if_exists(call)?;
-        let mut failures = Failures::default();
-        if let Some(netns) = netns {
-            // Retry once, because the backup is removed in any case: a failure such as ENOMEM can
-            // be temporary.
-            let restore = || restore(&backup, &netns, &call.attachment.ifname);
-            failures.record(restore().or_else(|_| restore()));
+        let restore = || restore(&backup, netns.as_ref(), &call.attachment.ifname);
+        // A failure such as ENOMEM can be temporary. A lasting one must not block the pod's
+        // deletion: the parent of a macvlan, for example, may have a smaller MTU by now.
+        if let Err(error) = restore().or_else(|_| restore()) {
+            cni::warn(format_args!(
+                "heddle: cannot restore the previous settings: {error}"
+            ));
         }
-        failures.record(link::restore_host_end(&backup));
-        failures.record(Backup::remove(&dir, &call.attachment));
-        failures.into_result()
+        Backup::remove(&dir, &call.attachment)
     }
 
     fn check(&self, call: &Call) -> Result<()> {
@@ -82,7 +83,16 @@ impl Plugin for Tuning {
         }
         let netns = pod_netns::open(call)?;
         sysctls::check(&netns, &conf.sysctls)?;
-        link::check(&netns, &call.attachment.ifname, &conf.link)
+        link::check(&netns, &call.attachment.ifname, &conf.link)?;
+        let Some(mtu) = conf.link.mtu else {
+            return Ok(());
+        };
+        // Only the backup tells whether ADD has changed the host end. The reference plugin doesn't.
+        let backup = Backup::load(&conf.data_dir, &call.attachment)?;
+        match backup.and_then(|backup| backup.host_end) {
+            Some(host_end) => link::check_host_end(&host_end, mtu),
+            None => Ok(()),
+        }
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -112,11 +122,16 @@ fn add<'a>(
     sysctls::save(netns, &conf.sysctls, &mut backup)?;
     let host_end = link::save(netns, ifname, &conf.link, &mut backup)?;
     // The backup is on disk before any change, so that DEL can also revert an interrupted ADD.
-    backup.write(&dir, &call.attachment)?;
+    match backup.write(&dir, &call.attachment) {
+        // Sysctls end with the pod's namespace, so the reference plugin doesn't save them.
+        Err(error) if conf.link == LinkConf::default() => cni::warn(format_args!(
+            "heddle: DEL will not restore the sysctls: {error}"
+        )),
+        written => written?,
+    }
     undo.push("the pod's settings", move || {
         let mut failures = Failures::default();
-        failures.record(restore(&backup, netns, ifname));
-        failures.record(link::restore_host_end(&backup));
+        failures.record(restore(&backup, Some(netns), ifname));
         failures.record(Backup::remove(&dir, &call.attachment));
         failures.into_result()
     });
@@ -125,10 +140,13 @@ fn add<'a>(
     Ok(host_end)
 }
 
-/// Restores the saved settings in the pod: those of the interface, and the sysctls.
-fn restore(backup: &Backup, netns: &Netns, ifname: &str) -> Result<()> {
+/// Restores the saved settings: those in the pod if it still exists, and the host end's MTU.
+fn restore(backup: &Backup, netns: Option<&Netns>, ifname: &str) -> Result<()> {
     let mut failures = Failures::default();
-    failures.record(link::restore(netns, ifname, backup));
-    failures.record(sysctls::restore(netns, &backup.sysctl));
+    if let Some(netns) = netns {
+        failures.record(link::restore(netns, ifname, backup));
+        failures.record(sysctls::restore(netns, &backup.sysctl));
+    }
+    failures.record(link::restore_host_end(backup));
     failures.into_result()
 }

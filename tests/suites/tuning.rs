@@ -19,6 +19,11 @@ pub fn cases() -> Vec<Case> {
         mtu_is_set_on_both_ends_of_the_veth_pair,
         mac_address_follows_the_precedence_of_its_sources,
         sysctls_change_in_the_pod_only,
+        unreadable_and_unchanged_sysctls_are_written,
+        result_without_sandboxes_gets_the_mac_address,
+        robustness::check_accepts_a_pod_of_the_reference_plugin: [Need::Reference("tuning")],
+        robustness::del_succeeds_when_the_mtu_cannot_be_restored: [Need::Link("macvlan")],
+        robustness::sysctls_need_no_backup,
         robustness::sysctls_outside_the_allowlist_are_rejected,
         robustness::invalid_configurations_are_rejected,
         robustness::check_detects_each_changed_setting,
@@ -155,5 +160,33 @@ fn sysctls_change_in_the_pod_only() -> Result {
     assert_eq!(host_value()?, before, "the sysctl of the host changed");
     chain.del(&conf, &pod)?;
     assert_eq!(sysctl(&pod, "ipv4/tcp_syncookies")?, "1");
+    Ok(())
+}
+
+fn unreadable_and_unchanged_sysctls_are_written() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    sh(
+        pod.pod.space(),
+        "sysctl -qw net.ipv6.conf.eth0.forwarding=1",
+    )?;
+    let conf = tuning(json!({"sysctl": {
+        "net.ipv4.route.flush": "1",
+        "net.ipv6.conf.IFNAME.stable_secret": "0001:0002:0003:0004:0005:0006:0007:0008",
+        // It is 0 already, but a write also changes eth0.
+        "net.ipv6.conf.all.forwarding": "0",
+    }}));
+    chain.add(&conf, &pod)?;
+    assert_eq!(sysctl(&pod, "ipv6/conf/eth0/forwarding")?, "0");
+    chain.check(&conf, &pod)?;
+    chain.del(&conf, &pod)
+}
+
+fn result_without_sandboxes_gets_the_mac_address() -> Result {
+    let chain = Chain::new()?;
+    let mut pod = chain.attach("pod")?;
+    pod.result = json!({"cniVersion": "1.1.0", "interfaces": [{"name": "eth0"}]});
+    let result = chain.add(&tuning(json!({"mac": "02:00:00:00:00:77"})), &pod)?;
+    assert_eq!(result["interfaces"][0]["mac"], "02:00:00:00:00:77");
     Ok(())
 }

@@ -74,7 +74,7 @@ impl Backup {
         let path = path(dir, attachment);
         match files::read_own(&path) {
             Ok(bytes) => Ok(Self::parse(&bytes)),
-            Err(error) if files::is_missing(&error) => Ok(None),
+            Err(error) if is_unavailable(&error) => Ok(None),
             Err(error) => Err(io_error("read", &path, &error)),
         }
     }
@@ -118,7 +118,7 @@ impl Backup {
     pub fn gc(dir: &Path, network: &str, valid: &[Attachment]) -> Result<()> {
         let entries = match fs::read_dir(dir) {
             Ok(entries) => entries,
-            Err(error) if files::is_missing(&error) => return Ok(()),
+            Err(error) if is_unavailable(&error) => return Ok(()),
             Err(error) => return Err(io_error("read", dir, &error)),
         };
         let mut failures = Failures::default();
@@ -144,7 +144,7 @@ impl Backup {
 fn remove_if_stale(path: &Path, network: &str, valid: &[Attachment]) -> Result<()> {
     let bytes = match files::read_own(path) {
         Ok(bytes) => bytes,
-        Err(error) if files::is_missing(&error) || error.kind() == io::ErrorKind::IsADirectory => {
+        Err(error) if is_unavailable(&error) || error.kind() == io::ErrorKind::IsADirectory => {
             return Ok(());
         }
         Err(error) => return Err(io_error("read", path, &error)),
@@ -164,7 +164,17 @@ fn path(dir: &Path, attachment: &Attachment) -> PathBuf {
 }
 
 fn remove(path: &Path) -> Result<()> {
-    files::remove(path).map_err(|error| io_error("remove", path, &error))
+    match files::remove(path) {
+        // A read-only file system returns its error also for a missing file.
+        Err(error) if path.exists() => Err(io_error("remove", path, &error)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a file is missing or belongs to another user, as root's do for a rootless runtime. In
+/// either case this user's ADD has not written it.
+fn is_unavailable(error: &io::Error) -> bool {
+    files::is_missing(error) || error.kind() == io::ErrorKind::PermissionDenied
 }
 
 #[cfg(test)]

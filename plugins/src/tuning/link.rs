@@ -212,14 +212,22 @@ pub fn check(netns: &Netns, ifname: &str, conf: &LinkConf) -> Result<()> {
         current.tx_queue_length.to_string(),
         conf.tx_queue_length.map(|length| length.to_string()),
     )?;
-    let Some(mtu) = conf.mtu else {
-        return Ok(());
-    };
-    compare("MTU", current.mtu.to_string(), Some(mtu.to_string()))?;
+    compare(
+        "MTU",
+        current.mtu.to_string(),
+        conf.mtu.map(|mtu| mtu.to_string()),
+    )
+}
+
+/// Checks that the host end has the configured MTU.
+///
+/// # Errors
+/// Code 999 if it has another one.
+pub fn check_host_end(end: &HostEnd, mtu: u32) -> Result<()> {
     let mut host = Handle::new().map_err(kernel)?;
-    match veth::peer(&mut pod, ifname, &mut host)? {
+    match host.link_by_index(end.index).map_err(kernel)? {
         Some(link) if link.mtu != mtu => Err(check_failed(format!(
-            "the MTU of {}, the host end of {ifname}, is {} instead of {mtu}",
+            "the MTU of {}, the host end of the pod's interface, is {} instead of {mtu}",
             link.name, link.mtu
         ))),
         _ => Ok(()),

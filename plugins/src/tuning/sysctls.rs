@@ -32,20 +32,8 @@ pub fn check_allowed(sysctls: &[Sysctl]) -> Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(io_error("read", Path::new(ALLOWLIST), &error)),
     };
-    let patterns: Vec<Regex> = list
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .map(|line| {
-            Regex::new(line).map_err(|error| {
-                Error::invalid_config(format!(
-                    "{ALLOWLIST}: invalid regular expression {line:?}: {error}"
-                ))
-            })
-        })
-        .collect::<Result<_>>()?;
     for Sysctl { key, .. } in sysctls {
-        if !patterns.iter().any(|pattern| pattern.is_match(key)) {
+        if !is_listed(key, &list)? {
             return Err(Error::invalid_config(format!(
                 "key {key:?} in \"sysctl\" is not allowed on this node: no line of {ALLOWLIST} matches it"
             )));
@@ -54,32 +42,48 @@ pub fn check_allowed(sysctls: &[Sysctl]) -> Result<()> {
     Ok(())
 }
 
+/// Whether a line of the allowlist matches the key. Lines after the first match may be invalid.
+fn is_listed(key: &str, list: &str) -> Result<bool> {
+    for line in list.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let pattern = Regex::new(line).map_err(|error| {
+            Error::invalid_config(format!(
+                "{ALLOWLIST}: invalid regular expression {line:?}: {error}"
+            ))
+        })?;
+        if pattern.is_match(key) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Adds the current values to the backup, unless it has values from an earlier ADD.
 ///
 /// # Errors
 /// Code 7 for a sysctl that does not exist.
 pub fn save(netns: &Netns, sysctls: &[Sysctl], backup: &mut Backup) -> Result<()> {
     for_each(netns, sysctls, |sysctl| {
-        let value = sysctl::get(&sysctl.path)?;
-        if !is_equal(&value, &sysctl.value) {
+        if let Some(value) = other_value(sysctl)? {
             backup.sysctl.entry(sysctl.path.clone()).or_insert(value);
         }
         Ok(())
     })
 }
 
-/// Writes the values that differ from the current ones.
+/// Writes the values, even unchanged ones: a write to `net.ipv6.conf.all.disable_ipv6`, for
+/// example, also changes each interface.
 ///
 /// # Errors
 /// If the kernel rejects a value.
 pub fn apply(netns: &Netns, sysctls: &[Sysctl]) -> Result<()> {
     for_each(netns, sysctls, |sysctl| {
-        let current = sysctl::get(&sysctl.path)?;
-        if is_equal(&current, &sysctl.value) {
-            Ok(())
-        } else {
-            sysctl::set(&sysctl.path, &sysctl.value)
+        let written = sysctl::set(&sysctl.path, &sysctl.value);
+        // A setting may be read-only.
+        let has_value = || sysctl::get(&sysctl.path).is_ok_and(|it| is_equal(&it, &sysctl.value));
+        if written.is_err() && has_value() {
+            return Ok(());
         }
+        written
     })
 }
 
@@ -108,8 +112,7 @@ pub fn restore(netns: &Netns, saved: &BTreeMap<String, String>) -> Result<()> {
 pub fn check(netns: &Netns, sysctls: &[Sysctl]) -> Result<()> {
     let mut difference = None;
     for_each(netns, sysctls, |sysctl| {
-        let value = sysctl::get(&sysctl.path)?;
-        if !is_equal(&value, &sysctl.value) {
+        if let Some(value) = other_value(sysctl)? {
             difference.get_or_insert((sysctl, value));
         }
         Ok(())
@@ -146,6 +149,23 @@ fn for_each<'a>(
         })
     };
     netns.run(run).map_err(kernel)?
+}
+
+/// The current value if it differs from the configured one. `None` also for a setting that cannot
+/// be read: one that triggers an action, such as `net.ipv4.route.flush`, or an unset
+/// `stable_secret`.
+fn other_value(sysctl: &Sysctl) -> netlink::Result<Option<String>> {
+    match sysctl::get(&sysctl.path) {
+        Ok(value) => Ok(Some(value).filter(|value| !is_equal(value, &sysctl.value))),
+        Err(error) if error.is_not_found() => Err(error),
+        Err(_) if sysctl.path.ends_with("/stable_secret") => Ok(None),
+        Err(netlink::Error::Io { source, .. })
+            if source.kind() == io::ErrorKind::PermissionDenied =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Compares values regardless of white space: the kernel separates multiple values by tabs.

@@ -1,4 +1,6 @@
 //! Invalid input, CHECK, GC, DEL in every state, concurrency and failing system calls.
+use lab::Plugins;
+
 use super::*;
 
 pub fn sysctls_outside_the_allowlist_are_rejected() -> Result {
@@ -23,7 +25,7 @@ pub fn sysctls_outside_the_allowlist_are_rejected() -> Result {
     write_allowlist("[")?;
     let (_, message) = chain.rejected_add(&conf, &pod)?;
     ensure!(message.contains("regular expression"), "{message}");
-    write_allowlist("^net\\.core\\..*$\n  ^net.ipv4.conf.IFNAME.[a-z_]*$  \n")?;
+    write_allowlist("^net\\.core\\..*$\n  ^net.ipv4.conf.IFNAME.[a-z_]*$  \n[")?;
     chain.add(&conf, &pod)?;
     chain.plugins.status(&conf)?.done()?;
     chain.del(&conf, &pod)
@@ -211,6 +213,56 @@ pub fn backup_of_the_reference_plugin_is_restored() -> Result {
             .node
             .run(|| fs::exists("/run/cni/tuning/pod_eth0.json"))?
     );
+    Ok(())
+}
+
+/// The reference plugin leaves the host end's MTU alone.
+pub fn check_accepts_a_pod_of_the_reference_plugin() -> Result {
+    let chain = Chain::new()?;
+    let mut pod = chain.attach("pod")?;
+    pod.result["cniVersion"] = "1.0.0".into();
+    let conf = conf::with(full_configuration(), json!({"cniVersion": "1.0.0"}));
+    let reference = Plugins::reference(&chain.node);
+    let added = reference.add(&with_prev(&conf, &pod.result), &pod.pod)?;
+    pod.result = added.result()?;
+    // Release 1.1.1 lacks the key txQLen.
+    sh(pod.pod.space(), "ip link set eth0 txqueuelen 77")?;
+    chain.check(&conf, &pod)?;
+    sh(pod.pod.space(), "ip link set eth0 mtu 1500")?;
+    chain.check_failure(&conf, &pod).map(drop)
+}
+
+pub fn del_succeeds_when_the_mtu_cannot_be_restored() -> Result {
+    let chain = Chain::new()?;
+    let macvlan = conf::plugin("macvlan", json!({"master": "up0"}));
+    let pod = chain.attach_to(&macvlan, "pod")?;
+    let conf = tuning(json!({"mtu": 1300, "txQLen": 77}));
+    let show_link = || ip_one(pod.pod.space(), "link show dev eth0");
+    let before = show_link()?;
+    chain.add(&conf, &pod)?;
+    sh(chain.node.space(), "ip link set up0 mtu 1400")?;
+    chain.del(&conf, &pod)?;
+    let after = show_link()?;
+    assert_eq!(after["mtu"], 1300);
+    assert_eq!(after["txqlen"], before["txqlen"]);
+    Ok(())
+}
+
+/// Link settings do, as with the reference plugin: a device can outlast the pod.
+pub fn sysctls_need_no_backup() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    sh(
+        chain.node.space(),
+        "mkdir -p /run/cni/tuning; mount -t tmpfs -o ro tmpfs /run/cni/tuning",
+    )?;
+    let conf = tuning(json!({"sysctl": {"net.ipv4.conf.IFNAME.proxy_arp": "1"}}));
+    chain.add(&conf, &pod)?;
+    assert_eq!(sysctl(&pod, "ipv4/conf/eth0/proxy_arp")?, "1");
+    chain.check(&conf, &pod)?;
+    chain.del(&conf, &pod)?;
+    let (code, message) = chain.rejected_add(&tuning(json!({"mtu": 1300})), &pod)?;
+    ensure!(code == 5, "{code}: {message}");
     Ok(())
 }
 

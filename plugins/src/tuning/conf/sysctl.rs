@@ -13,25 +13,31 @@ pub struct Sysctl {
 }
 
 impl Sysctl {
-    /// Converts a key to a path. The parts of a key are separated by dots or slashes, whichever
-    /// occurs first; `IFNAME` stands for the pod's interface.
+    /// Converts a key to a path. The parts of a key are separated by dots or slashes;
+    /// `IFNAME` stands for the pod's interface.
     ///
     /// # Errors
     /// Code 7 for a key that is not below `net`.
     pub fn new(key: &str, value: String, ifname: &str) -> Result<Self> {
-        let first_separator = key.chars().find(|letter| matches!(letter, '.' | '/'));
-        let path: String = if first_separator == Some('.') {
-            // As in sysctl(8): a slash in the dotted form stands for a dot in a file name.
-            let swap = |letter| match letter {
-                '.' => '/',
-                '/' => '.',
-                other => other,
-            };
-            key.chars().map(swap).collect()
-        } else {
-            key.to_owned()
+        let separators = ['.', '/'];
+        let parts: Vec<&str> = key
+            .trim_start_matches(separators)
+            .split(separators)
+            .collect();
+        let path = match parts.as_slice() {
+            // Only the name of an interface can contain dots.
+            [
+                net,
+                family,
+                group @ ("conf" | "neigh"),
+                interface @ ..,
+                name,
+            ] if !interface.is_empty() => {
+                format!("{net}/{family}/{group}/{}/{name}", interface.join("."))
+            }
+            parts => parts.join("/"),
         };
-        let path = path.trim_start_matches('/').replacen("IFNAME", ifname, 1);
+        let path = path.replacen("IFNAME", ifname, 1);
         if !is_pod_sysctl(&path) {
             return Err(Error::invalid_config(format!(
                 "invalid key {key:?} in \"sysctl\": only settings below net can be changed, such as net.core.somaxconn"
@@ -60,6 +66,8 @@ mod tests {
     fn keys_are_converted_to_paths() {
         for (key, path) in [
             ("net.core.somaxconn", "net/core/somaxconn"),
+            ("net.ipv4/ip_forward", "net/ipv4/ip_forward"),
+            ("net/ipv4.conf.all.rp_filter", "net/ipv4/conf/all/rp_filter"),
             (
                 "net/ipv4/conf/eth0.5/proxy_arp",
                 "net/ipv4/conf/eth0.5/proxy_arp",
@@ -91,6 +99,8 @@ mod tests {
             "net/../kernel/panic",
             "",
             "net/ipv4/",
+            "net/ipv4/conf/../../../kernel/panic/",
+            "net/ipv4/conf/../x",
         ] {
             assert!(Sysctl::new(key, String::new(), "eth0").is_err(), "{key}");
         }
