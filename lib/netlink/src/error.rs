@@ -110,6 +110,11 @@ impl Error {
         !matches!(self, Self::Io { .. }) && (self.is_busy() || self.is_not_found())
     }
 
+    /// Whether the kernel has processed the request and rejected it, so that a retry won't help.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Kernel { .. }) && !self.is_busy()
+    }
+
     pub fn is_not_netns(&self) -> bool {
         matches!(self, Self::NotNetns { .. })
     }

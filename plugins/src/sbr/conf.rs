@@ -11,7 +11,7 @@ use crate::shared::subnet::same_family;
 #[derive(Debug)]
 pub struct SbrConf {
     /// An existing routing table, whose routes sbr does not change. `None`: a separate table for
-    /// each address.
+    /// each address. For 0, the kernel selects an empty table; it accepts that only for IPv4.
     pub table: Option<u32>,
     /// Gateways that replace those of IPAM, at most one of each address family.
     gateways: Vec<IpAddr>,
@@ -34,7 +34,11 @@ impl SbrConf {
     /// # Errors
     /// Code 7 for an invalid value.
     pub fn of(call: &Call) -> Result<Self> {
-        let keys: Keys = call.conf.parse()?;
+        let mut keys: Keys = call.conf.parse()?;
+        if keys.table.is_some() {
+            // A configured table gets no default route.
+            keys.gateways.clear();
+        }
         let mut gateways: Vec<IpAddr> = Vec::new();
         for text in keys.gateways {
             let gateway = text.parse().map_err(|_| {
@@ -67,6 +71,11 @@ impl SbrConf {
         }
     }
 
+    /// Whether an address of the pod gets a rule.
+    pub fn has_rule_for(&self, ip: &IpConfig) -> bool {
+        self.table != Some(0) || ip.address.is_ipv4()
+    }
+
     /// The gateway for packets from an address of the pod.
     pub fn gateway_for(&self, ip: &IpConfig) -> Option<IpAddr> {
         let mut configured = self.gateways.iter();
@@ -76,12 +85,11 @@ impl SbrConf {
 }
 
 fn table(number: i64) -> Result<u32> {
-    match u32::try_from(number) {
-        Ok(table @ 1..) => Ok(table),
-        _ => Err(Error::invalid_value(
+    u32::try_from(number).map_err(|_| {
+        Error::invalid_value(
             "table",
             number,
-            "expected a routing table from 1 to 4294967295; remove the key for separate tables",
-        )),
-    }
+            "expected a routing table up to 4294967295; remove the key for separate tables",
+        )
+    })
 }

@@ -14,7 +14,7 @@ pub const PROTOCOL: u8 = 176;
 
 /// The first table that is used if it is free, to avoid the numbers that administrators usually
 /// assign.
-const FIRST_TABLE: u32 = 100;
+pub const FIRST_TABLE: u32 = 100;
 
 /// Metric of an IPv6 default route that takes precedence over those with the default metric
 /// (`IP6_RT_PRIO_USER`, 1024).
@@ -45,7 +45,8 @@ pub fn plan(conf: &SbrConf, ips: &[&IpConfig], pod: &PodState<'_>) -> Plan {
     let mut plan = Plan::default();
     // The routes of a configured table are left to the administrator.
     if let Some(table) = conf.table {
-        plan.rules = ips.iter().map(|ip| rule(ip, table)).collect();
+        let ips = ips.iter().filter(|ip| conf.has_rule_for(ip));
+        plan.rules = ips.map(|ip| rule(ip, table)).collect();
         return plan;
     }
     plan.moved = pod
@@ -63,17 +64,29 @@ pub fn plan(conf: &SbrConf, ips: &[&IpConfig], pod: &PodState<'_>) -> Plan {
             .extend(table_routes(conf, ip, ips, pod.dev, table, &plan.moved));
     }
     if conf.source_hints {
-        for route in &plan.moved {
-            if let Some(ip) = ips.iter().find(|ip| is_subnet_route(route, ip)) {
-                plan.routes.push(Route {
-                    src: Some(ip.address.ip()),
-                    protocol: Some(PROTOCOL),
-                    ..route.clone()
-                });
-            }
-        }
+        plan.routes.extend(source_hints(ips, &plan.moved));
     }
     plan
+}
+
+/// The routes that stay in the main table, in the order in which they can be added: those to the
+/// subnets of `ips`, and the other on-link routes, such as the one to `ptp`'s gateway.
+fn source_hints(ips: &[&IpConfig], moved: &[Route]) -> Vec<Route> {
+    let mut hints = Vec::new();
+    for route in moved {
+        let mut ips = ips.iter();
+        let own = ips.find(|ip| subnet::of(route.dst) == subnet::of(ip.address));
+        let is_on_link = route.gw.is_none() && route.dst.prefix() > 0;
+        if own.is_some() || is_on_link {
+            hints.push(Route {
+                src: own.map(|ip| ip.address.ip()).or(route.src),
+                protocol: Some(PROTOCOL),
+                ..route.clone()
+            });
+        }
+    }
+    hints.sort_by_key(|route| route.gw.is_some());
+    hints
 }
 
 fn rule(ip: &IpConfig, table: u32) -> SourceRule {
@@ -107,22 +120,24 @@ fn table_routes(
     let Some(gateway) = conf.gateway_for(ip) else {
         return routes;
     };
+    // 0.0.0.0 and :: stand for an on-link route.
+    let gateway = Some(gateway).filter(|gateway| !gateway.is_unspecified());
     let any = if ip.address.is_ipv4() { ANY_V4 } else { ANY_V6 };
     let default_gateways: Vec<_> = routes
         .iter()
         .filter(|route| route.dst == any)
         .map(|route| route.gw)
         .collect();
-    if !default_gateways.contains(&Some(gateway)) {
+    if !default_gateways.contains(&gateway) {
         routes.push(Route {
-            gw: Some(gateway),
+            gw: gateway,
             dev: Some(dev),
             table: Some(table),
             protocol: Some(PROTOCOL),
             // Of two default routes, IPv4 uses the one that was added last, but IPv6 uses both.
             priority: (!default_gateways.is_empty() && any.is_ipv6()).then_some(PREFERRED_METRIC),
             // The gateway can be outside the subnet, for example with a /32 address.
-            onlink: !ip.address.contains(gateway),
+            onlink: gateway.is_some_and(|gateway| !ip.address.contains(gateway)),
             ..Route::to(any)
         });
     }
@@ -252,6 +267,32 @@ mod tests {
             .collect();
         assert_eq!(hints, [(routes[0].dst, Some(ips[0].address.ip()))]);
         assert_eq!(plan.moved.len(), 2);
+    }
+
+    #[test]
+    fn source_hints_keep_a_subnet_route_through_a_gateway() {
+        let routes = [
+            route("10.1.0.0/24", Some("10.1.0.1")),
+            route("10.1.0.1/32", None),
+            route("0.0.0.0/0", Some("10.1.0.1")),
+        ];
+        let ips = [ip("10.1.0.5/24", Some("10.1.0.1"))];
+        let hints = source_hints(&ips.each_ref(), &routes);
+        let hints: Vec<_> = hints.iter().map(|route| (route.dst, route.src)).collect();
+        let source = Some(ips[0].address.ip());
+        assert_eq!(hints, [(routes[1].dst, None), (routes[0].dst, source)]);
+    }
+
+    #[test]
+    fn unspecified_gateway_gives_an_on_link_default_route() {
+        let ips = [ip("10.1.0.5/24", Some("0.0.0.0"))];
+        let plan = plan(
+            &SbrConf::for_tests(None, false),
+            &ips.each_ref(),
+            &pod(&[], &[]),
+        );
+        let route = &plan.routes[0];
+        assert_eq!((route.dst, route.gw, route.onlink), (ANY_V4, None, false));
     }
 
     fn ip(address: &str, gateway: Option<&str>) -> IpConfig {

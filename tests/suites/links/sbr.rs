@@ -162,7 +162,8 @@ pub fn configured_table_gets_rules_only() -> Result {
         "ip route add default via 10.88.0.1 dev eth0 table 5001",
     )?;
     let before = pod_snapshot(&pod)?;
-    let conf = sbr(json!({"table": 5001}));
+    // The gateways are not used, so they are not validated.
+    let conf = sbr(json!({"table": 5001, "gateways": ["here"]}));
     chain.add(&conf, &pod)?;
     ensure!(ip(pod.pod.space(), "rule show table 5001")?.len() == 1);
     let routes = |snapshot: &Snapshot| -> Vec<String> {
@@ -172,6 +173,13 @@ pub fn configured_table_gets_rules_only() -> Result {
     assert_eq!(routes(&pod_snapshot(&pod)?), routes(&before));
     chain.check(&conf, &pod)?;
     chain.check_failure(&sbr(json!({"table": 5002})), &pod)?;
+    chain.del(&conf, &pod)?;
+    // For table 0, the kernel selects an empty one.
+    let conf = sbr(json!({"table": 0}));
+    chain.add(&conf, &pod)?;
+    ensure!(ip(pod.pod.space(), "rule show table 1")?.len() == 1);
+    assert_eq!(routes(&pod_snapshot(&pod)?), routes(&before));
+    chain.check(&conf, &pod)?;
     chain.del(&conf, &pod)?;
     pod_snapshot(&pod)?.same_as(&before)
 }
@@ -199,6 +207,12 @@ pub fn repeated_add_and_a_second_interface_are_supported() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     let result = second_interface(&chain, &pod)?;
+    // Other plugins' rules for the same addresses stay.
+    let others = format!(
+        "ip rule add from {} table 7; ip rule add from 203.0.113.5 table 200",
+        pod.address(0)?
+    );
+    sh(pod.pod.space(), &others)?;
     let (conf, before) = (sbr(json!({})), pod_snapshot(&pod)?);
     let rules = || {
         Ok::<_, anyhow::Error>(
@@ -230,7 +244,6 @@ pub fn invalid_configurations_are_rejected() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     for (changes, part) in [
-        (json!({"table": 0}), "invalid value 0 for key \"table\""),
         (json!({"table": -1}), "invalid value -1 for key \"table\""),
         (json!({"table": "main"}), "table"),
         (
@@ -438,7 +451,15 @@ pub fn rules_migrate_from_and_to_the_reference_plugin() -> Result {
         let mut result = pod.result.clone();
         result["cniVersion"] = "1.0.0".into();
         let conf = with_prev(&reference_configuration(json!({})), &result);
+        // The reference plugin keeps this route instead of the one through the gateway.
+        sh(pod.pod.space(), "ip route replace default via 10.88.0.254")?;
         adding.add(&conf, &pod.pod)?.done()?;
+        chain
+            .plugins
+            .call("CHECK", &conf)
+            .pod(&pod.pod)
+            .send()?
+            .done()?;
         deleting.del(&conf, &pod.pod)?.done()?;
         assert_eq!(ip(pod.pod.space(), "rule show")?, initial);
     }
