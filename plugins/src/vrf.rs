@@ -72,8 +72,8 @@ impl Plugin for Vrf {
         Ok(result.clone())
     }
 
-    /// Does nothing without the namespace, which contains the VRF. Identifies the VRF by its
-    /// member.
+    /// Does nothing without the namespace, which contains the VRF. The interface leaves the
+    /// configured VRF, or one that this plugin has created.
     fn del(&self, call: &Call) -> Result<()> {
         let Some(netns) = pod_netns::open_if_exists(call)? else {
             return Ok(());
@@ -85,15 +85,18 @@ impl Plugin for Vrf {
             Some(index) => pod.link_by_index(index).map_err(kernel)?,
             None => None,
         };
-        if let (Some(eth), Some(vrf)) = (&eth, master.filter(is_vrf)) {
+        // An invalid key counts as absent: ADD rejects it, and DEL must succeed.
+        let name: String = call.conf.parse_key(&["vrfname"]).unwrap_or_default();
+        let vrf = master
+            .filter(is_vrf)
+            .filter(|vrf| vrf.name == name || is_created_by_plugin(vrf));
+        if let (Some(eth), Some(vrf)) = (&eth, vrf) {
             // The field `vrf` is the VRF's routing table. The interface leaves the VRF, and its
             // routes return to the main table.
             Member::read(&mut pod, eth, vrf.vrf)?.set_vrf(&mut pod, None)?;
             return remove_if_unused(&mut pod, &vrf.name);
         }
-        // The interface is in no VRF, but an interrupted call may have left an empty one. An
-        // invalid key counts as absent: ADD rejects it, and DEL must succeed.
-        let name: String = call.conf.parse_key(&["vrfname"]).unwrap_or_default();
+        // An interrupted call may have left an empty VRF.
         remove_if_unused(&mut pod, &name)
     }
 
@@ -251,13 +254,13 @@ fn free_table(pod: &mut Handle) -> Result<u32> {
 
 /// Deletes a VRF that this plugin created if it has no members.
 fn remove_if_unused(pod: &mut Handle, name: &str) -> Result<()> {
-    if name.is_empty() {
+    if cni::check_interface_name(name).is_err() {
         return Ok(());
     }
     let Some(vrf) = pod.link(name).map_err(kernel)? else {
         return Ok(());
     };
-    if !is_vrf(&vrf) || vrf.alias.as_deref() != Some(ALIAS) {
+    if !is_created_by_plugin(&vrf) {
         return Ok(());
     }
     let links = pod.links().map_err(kernel)?;
@@ -267,6 +270,10 @@ fn remove_if_unused(pod: &mut Handle, name: &str) -> Result<()> {
     } else {
         ignore_missing(pod.execute(vec![link::delete(vrf.index)]))
     }
+}
+
+fn is_created_by_plugin(link: &Link) -> bool {
+    is_vrf(link) && link.alias.as_deref() == Some(ALIAS)
 }
 
 fn is_vrf(link: &Link) -> bool {

@@ -63,18 +63,25 @@ impl Member {
             .iter()
             .filter(|network| !remaining.iter().any(|address| address.network == **network))
             .map(|network| address::add(self.index, *network, flags));
+        for request in addresses {
+            ignore_existing(pod.execute(vec![request]))?;
+        }
         // The field `vrf` of a VRF is its routing table.
         let table = vrf.map_or(Some(MAIN_TABLE), |vrf| vrf.vrf);
-        let routes = self.routes.iter().map(|route| {
+        for route in &self.routes {
             let route = Route {
                 table,
                 ..route.clone()
             };
-            route.add_path()
-        });
-        for request in addresses.chain(routes) {
-            // The kernel may have kept the address or the route.
-            ignore_existing(pod.execute(vec![request]))?;
+            match pod.execute(vec![route.add_path()]) {
+                // The kernel may have kept the route.
+                Err(error) if error.is_already_exists() => {}
+                // A route that only works in the VRF must not block the pod's deletion.
+                Err(error) if error.is_refusal() && vrf.is_none() => {
+                    cni::warn(format_args!("heddle: {error}"));
+                }
+                outcome => outcome.map_err(kernel)?,
+            }
         }
         Ok(())
     }

@@ -168,6 +168,11 @@ pub fn del_of_the_last_member_removes_the_vrf() -> Result {
         "{code}: {message}"
     );
     chain.add(&vrf(json!({})), &pod)?;
+    // The DEL after a rejected ADD keeps the interface in that VRF.
+    let other = vrf(json!({"vrfname": "red"}));
+    chain.rejected_add(&other, &pod)?;
+    chain.del(&other, &pod)?;
+    chain.check(&vrf(json!({})), &pod)?;
     chain.del(&vrf(json!({})), &pod)?;
     link().map(drop)
 }
