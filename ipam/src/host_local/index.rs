@@ -133,8 +133,8 @@ impl Index {
             .is_some_and(|entry| entry.boot_id != self.boot_id))
     }
 
-    /// Updates the index to match `leases`. Existing entries keep their boot id. New ones get that
-    /// of the current boot, because their pods may exist.
+    /// Updates the index to match `leases`. An entry keeps its boot id unless its owner has a new
+    /// address. All others get the current one, because their pods may exist.
     pub fn rebuild(&self, leases: &[Lease]) -> io::Result<()> {
         let mut addresses_by_owner: HashMap<&Owner, Vec<IpAddr>> = HashMap::new();
         for lease in leases {
@@ -155,6 +155,7 @@ impl Index {
             let existing = self.get(owner)?;
             let boot_id = existing
                 .as_ref()
+                .filter(|entry| addresses.iter().all(|ip| entry.addresses.contains(ip)))
                 .map_or(&self.boot_id, |entry| &entry.boot_id)
                 .clone();
             let entry = IndexEntry { boot_id, addresses };

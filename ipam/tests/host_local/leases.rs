@@ -377,6 +377,19 @@ fn container_restarted_after_a_reboot_keeps_its_address() {
 }
 
 #[test]
+fn a_new_lease_of_another_program_is_current_after_a_reboot() {
+    let data_dir = DataDir::new();
+    let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
+    add("restarted", &conf);
+    simulate_reboot(&data_dir, &["10.0.0.2"]);
+    fs::remove_file(data_dir.leases().join("10.0.0.2")).unwrap();
+    data_dir.write("10.0.0.3", "restarted\r\neth0");
+    let mut request = conf.clone();
+    request["runtimeConfig"] = json!({"ips": ["10.0.0.3"]});
+    assert_eq!(expect_error(call("ADD", "other", &request)).0, 7);
+}
+
+#[test]
 fn empty_leases_and_those_of_an_earlier_boot_are_not_current() {
     let data_dir = DataDir::new();
     let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
