@@ -96,7 +96,7 @@ produces!(Policy: Option<Enforcer>, Option<PolicyState>, notices::PolicyNotices,
 produces!(Policy: selection::SelectedPods, selection::WaitingPod);
 
 /// The length of the notifier's queues in both directions. If one is full, peers learn the
-/// addresses from the API server.
+/// addresses from a repetition or from the API server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
 
 #[derive(Debug)]
@@ -225,7 +225,8 @@ fn open_event_loop(
         ),
         ports: BridgePorts::new(config),
     };
-    Ok((EventLoop::new(config, state, table, host), learner))
+    let event_loop = EventLoop::new(config, state, table, host, enforcer.new_pods.clone());
+    Ok((event_loop, learner))
 }
 
 /// Starts the tasks that exchange the addresses of new pods with the peers. Without a key, this

@@ -35,6 +35,7 @@ use super::explanation::ExplanationRequest;
 use super::host::Host;
 use super::input::{PolicyInput, WatchEvent};
 use super::inventory::Inventory;
+use super::new_pod::NewPod;
 use super::notices::PolicyNotices;
 use super::progress::{ListOrigin, PolicyProgress};
 use super::selection::SelectedPods;
@@ -57,6 +58,8 @@ pub(super) struct EventLoop<T, H> {
     admissions: Admissions,
     writer: TableWriter<T>,
     host: H,
+    /// The notifier's queue.
+    new_pods: mpsc::Sender<NewPod>,
     book: SharedBook,
     /// See [`PolicyState::domain_problem`].
     domain_problem: Option<String>,
@@ -88,7 +91,13 @@ pub(super) struct EventLoop<T, H> {
 
 impl<T: ManagedTable, H: Host> EventLoop<T, H> {
     /// Publishes the first [`PolicyState`], which has a problem until the policies are in force.
-    pub fn new(config: &Config, state: &State, table: T, host: H) -> Self {
+    pub fn new(
+        config: &Config,
+        state: &State,
+        table: T,
+        host: H,
+        new_pods: mpsc::Sender<NewPod>,
+    ) -> Self {
         let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
         let event_loop = Self {
             inventory: Inventory::new(config, admitted),
@@ -96,6 +105,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             admissions: Admissions::default(),
             writer: TableWriter::new(table, config),
             host,
+            new_pods,
             book: state.shared(),
             domain_problem: None,
             daemon: state.clone(),
@@ -270,10 +280,14 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
     }
 
     /// The periodic work: removes pods whose end nobody reports, repeats a failed write of the
-    /// admitted pods, and maintains the bridge ports.
+    /// admitted pods and the notifications about starting pods, and maintains the bridge ports.
     fn maintain(&mut self) {
         self.inventory.remove_ended_pods();
         self.inventory.admitted.repeat_failed_write();
+        for pod in self.inventory.unpublished_pods(self.writer.pod_cidrs()) {
+            // If the queue is full, the next call tries again.
+            let _ = self.new_pods.try_send(pod);
+        }
         self.unprotected_pods = self.host.maintain();
     }
 

@@ -238,6 +238,10 @@ impl Inventory {
     /// assigned their pods to it.
     pub fn set_remote_addresses(&mut self, node: &str, pods: Vec<NewPod>) {
         for NewPod { uid, addresses } in pods {
+            let is_repeated = self.remote.addresses(&uid) == Some(&addresses[..]);
+            if is_repeated {
+                continue;
+            }
             self.hand_over_remotely(&addresses, &uid);
             let peer = self.store.peers.get(uid.as_str());
             if peer.is_some_and(|peer| **peer == *node)
@@ -248,6 +252,29 @@ impl Inventory {
                 self.compile_pod(&uid);
             }
         }
+    }
+
+    /// The admitted pods whose status has none of their addresses, so that peers can learn these
+    /// only from a notification.
+    pub fn unpublished_pods(&self, local_cidrs: &[IpNetwork]) -> Vec<NewPod> {
+        let mut unpublished = Vec::new();
+        for (uid, addresses) in &self.admitted.pods {
+            let Some(pod) = self.store.pods.get(uid.as_str()) else {
+                continue;
+            };
+            let is_published = addresses.iter().any(|it| pod.addresses.contains(it));
+            // A foreign address would make peers reject all pods in the datagram.
+            let are_own = addresses
+                .iter()
+                .all(|it| services::within(local_cidrs, *it));
+            if !pod.has_ended && !addresses.is_empty() && !is_published && are_own {
+                unpublished.push(NewPod {
+                    uid: uid.clone(),
+                    addresses: addresses.clone(),
+                });
+            }
+        }
+        unpublished
     }
 
     /// Whether the API server has assigned the pod to this node, or it is a running static pod.

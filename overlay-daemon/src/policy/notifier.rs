@@ -1,10 +1,12 @@
 //! Tells the peers the addresses of this node's new pods, and passes on their notifications.
 //!
 //! kubelet needs up to a second to report an address, during which other nodes would refuse the
-//! pod. The API server stays authoritative, so lost datagrams are not repeated. Each node signs
-//! with the key that its Node publishes: a common key would let it speak for all others. A datagram
-//! must be newer than the earlier ones, so a node whose clock was set back is ignored until it
-//! catches up.
+//! pod. It also waits for `postStart` hooks, which may need the network. So the event loop queues a
+//! pod again until its status has the address, for peers that lost the datagram or restarted.
+//!
+//! Each node signs with the key that its Node publishes: a common key would let it speak for all
+//! others. A datagram must be newer than the earlier ones, so a node whose clock was set back is
+//! ignored until it catches up.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};

@@ -54,6 +54,8 @@ struct Daemon {
     enforcer: Enforcer,
     table: FakeTable,
     host: FakeHost,
+    /// The pods that the loop has queued for the notifier.
+    repeated: mpsc::Receiver<NewPod>,
     needed_scope: watch::Receiver<Option<PodScope>>,
     context: Context,
     directory: TempDir,
@@ -73,7 +75,14 @@ impl Daemon {
         };
         let mut context = Context::new(config.clone(), &[]);
         let (table, host) = (FakeTable::new(POLICY_TABLE), FakeHost::default());
-        let event_loop = EventLoop::new(&config, &context.state, table.clone(), host.clone());
+        let (new_pods, repeated) = mpsc::channel(8);
+        let event_loop = EventLoop::new(
+            &config,
+            &context.state,
+            table.clone(),
+            host.clone(),
+            new_pods,
+        );
         let needed_scope = event_loop.needed_scope();
         let (inputs, receiver) = mpsc::unbounded_channel();
         context.spawn_endless(event_loop.run(receiver, interval(MAINTENANCE_INTERVAL)));
@@ -88,6 +97,7 @@ impl Daemon {
             enforcer,
             table,
             host,
+            repeated,
             needed_scope,
             context,
             directory,
@@ -551,4 +561,25 @@ async fn a_failed_write_of_the_admitted_pods_is_repeated_without_an_input() {
     std::fs::remove_dir(&file).unwrap();
     sleep(MAINTENANCE_INTERVAL).await;
     assert_eq!(AdmittedPods::read("", file).pods["server"], [ip(SERVER)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_notification_is_repeated_until_the_status_has_the_address() {
+    const NEW: &str = "10.0.1.3";
+    let mut daemon = Daemon::in_force().await;
+    daemon.set_pod("stray", "n1", "10.9.0.2", Some(6));
+    // The status of each pod still has the address of its previous sandbox.
+    for (uid, address) in [("server", NEW), ("stray", "10.9.0.3")] {
+        daemon.enforcer.admit(request(uid, address)).await.unwrap();
+    }
+    sleep(MAINTENANCE_INTERVAL / 2).await;
+    while daemon.repeated.try_recv().is_ok() {}
+    for _ in 0..2 {
+        sleep(MAINTENANCE_INTERVAL).await;
+        assert_eq!(daemon.repeated.try_recv(), Ok(new_pod("server", NEW)));
+        assert!(daemon.repeated.is_empty());
+    }
+    daemon.set_pod("server", "n1", NEW, Some(7));
+    sleep(MAINTENANCE_INTERVAL).await;
+    assert!(daemon.repeated.is_empty());
 }
