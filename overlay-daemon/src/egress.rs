@@ -15,10 +15,13 @@
 //!
 //! The table alone keeps a pod from using another source: it drops each packet that is not about to
 //! get the egress address, or to go to its holder. A missing or overridden route only causes loss.
+//!
+//! The loop reaches the kernel only through its managed table and the trait in `kernel`.
 
 mod connections;
 mod event_loop;
 mod inside;
+mod kernel;
 mod report;
 mod routes;
 mod rules;
@@ -26,23 +29,27 @@ mod table;
 mod watch;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
 
 use netlink::nft::Table;
 use node_api::config::Config;
 use node_api::status::{About, Status};
 use node_api::{Problem, state_files};
+use tokio::sync::Notify;
 use tracing::warn;
 
 use self::event_loop::EgressLoop;
 use self::inside::Inside;
+use self::kernel::NetlinkKernel;
 use self::report::EgressReport;
 pub use self::routes::gateway_link;
-pub use self::table::installed_treatment;
+pub use self::table::installed_handling;
 use crate::core::conditions::Conditions;
 use crate::core::events::{self, EventDetails};
-use crate::core::{Cleanup, Context, Error, Feature, State, produces};
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State, produces};
 use crate::kube;
-use crate::nft::delete_table;
+use crate::nft::{self, KernelTable, ManagedTable};
 
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("egress");
@@ -67,7 +74,7 @@ impl Feature for EgressFeature {
             }
             return Ok(());
         }
-        let event_loop = EgressLoop::new(&config, &state).map_err(Problem::from)?;
+        let event_loop = open_event_loop(&config, &state).map_err(Problem::from)?;
         context.track::<EgressReport>();
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
@@ -76,7 +83,7 @@ impl Feature for EgressFeature {
                 never = report::send_events(&client, &state) => match never {},
             }
         });
-        Ok(context.spawn_thread("egress", event_loop.run())?)
+        Ok(context.spawn_thread("egress", event_loop)?)
     }
 
     fn tables(&self) -> &'static [Table] {
@@ -91,6 +98,10 @@ impl Feature for EgressFeature {
         status.egress = report::services(state);
     }
 
+    fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {
+        report::metrics(state, metrics);
+    }
+
     fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
         events::of_warnings(old, new, &ABOUT, SUBJECT)
     }
@@ -103,18 +114,39 @@ impl Feature for EgressFeature {
     }
 }
 
+/// Opens the sockets in the caller's network namespace, and returns the egress thread's task.
+fn open_event_loop(
+    config: &Config,
+    state: &State,
+) -> netlink::Result<impl Future<Output = Infallible> + use<>> {
+    let drift = Arc::new(Notify::new());
+    let notify = Arc::clone(&drift);
+    let table = state
+        .shared::<nft::Monitor>()
+        .manage(table::TABLE, move || notify.notify_one())?;
+    let has_table = netlink::nft::Handle::new()?.has_table(table::TABLE)?;
+    let handle = netlink::Handle::new()?;
+    let monitor = netlink::Monitor::routes_and_rules()?;
+    let event_loop = EgressLoop::new(config, state, table, drift, has_table);
+    let config = config.clone();
+    Ok(async move {
+        let kernel = NetlinkKernel::start(config, handle, monitor);
+        event_loop.run(kernel).await
+    })
+}
+
 /// Deletes the table, the routing rules and the routes, and ends the connections that have depended
 /// on them. Returns whether there were any of these objects.
 fn remove(config: &Config) -> netlink::Result<bool> {
-    let mut nft = netlink::nft::Handle::new()?;
-    let pods = table::installed_pods(&mut nft)?;
+    let mut table = KernelTable::unmonitored(table::TABLE)?;
+    let pods = table::installed_pods(&mut table)?;
     let inside = Inside {
-        nodes: table::installed_nodes(&mut nft)?,
+        nodes: table::installed_nodes(&mut netlink::nft::Handle::new()?)?,
         ..Inside::new(config)
     };
-    let had_table = delete_table(table::TABLE)?;
+    let had_table = table.delete()?;
     let had_routes = routes::write(&mut netlink::Handle::new()?, config, &BTreeMap::new())?;
     let released = pods.into_iter().map(|pod| (pod, None)).collect();
-    connections::end_outdated(&released, &inside)?;
+    connections::end_outdated(config, &released, &inside)?;
     Ok(had_table || had_routes)
 }

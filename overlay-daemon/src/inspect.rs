@@ -3,14 +3,14 @@
 
 use std::net::IpAddr;
 
-pub use egress::Treatment as EgressTreatment;
+pub use egress::{EXCLUDE_ANNOTATION as EGRESS_EXCLUDE_ANNOTATION, Treatment as EgressTreatment};
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
 use procfs::net::{TcpState, tcp, tcp6};
 
 pub use crate::egress::{
-    gateway_link as egress_gateway_link, installed_treatment as egress_treatment,
+    gateway_link as egress_gateway_link, installed_handling as egress_handling,
 };
 pub use crate::membership::gossip::keys_in_force;
 pub use crate::overlay::firewall::accepted_peers;

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, table, wrapped_line};
 use diagnosis::{client, services};
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
@@ -74,6 +75,7 @@ fn add_egress(services: &mut [ListedService], egress: Vec<EgressService>) {
     for annotated in egress {
         if let Ok(index) = services.binary_search_by(|service| service.name.cmp(&annotated.name)) {
             services[index].egress_addresses = annotated.egress_addresses;
+            services[index].egress_exclude = annotated.egress_exclude;
             services[index].problems.extend(annotated.problems);
         }
     }
@@ -84,8 +86,8 @@ fn egress_text(services: &[EgressService], columns: usize) -> String {
     let mut text = String::new();
     for service in services {
         let name = escape(&service.name);
-        let addresses = service.egress_addresses.iter().map(egress_note);
-        for note in addresses.chain(service.problems.iter().map(problem_note)) {
+        let notes = egress_notes(&service.egress_addresses, &service.egress_exclude).into_iter();
+        for note in notes.chain(service.problems.iter().map(problem_note)) {
             text += &wrapped_line(columns, &format!("{name}: "), &note);
         }
     }
@@ -111,7 +113,7 @@ pub fn text(services: &[ListedService], columns: usize) -> String {
             ]
         }));
         let announced = service.external_addresses.iter().filter_map(announcement);
-        let egress = service.egress_addresses.iter().map(egress_note);
+        let egress = egress_notes(&service.egress_addresses, &service.egress_exclude);
         for note in announced.chain(egress).chain(problems(service)) {
             notes += &wrapped_line(columns, &format!("{name}: "), &note);
         }
@@ -145,8 +147,8 @@ pub fn details(service: &ListedService, columns: usize) -> String {
         let silent = || format!("{} is not announced by this node", external.address);
         line("address", &announcement(external).unwrap_or_else(silent));
     }
-    for egress in &service.egress_addresses {
-        line("egress", &egress_note(egress));
+    for note in egress_notes(&service.egress_addresses, &service.egress_exclude) {
+        line("egress", &note);
     }
     for port in &service.ports {
         line("port", port_title(port).trim_end());
@@ -224,6 +226,16 @@ fn announcement(external: &ExternalAddress) -> Option<String> {
         external.address,
         announcers.join(", and ")
     ))
+}
+
+/// A note for each egress address, and one for the excluded destinations.
+fn egress_notes(addresses: &[EgressAddress], excluded: &[IpNetwork]) -> Vec<String> {
+    let mut notes: Vec<_> = addresses.iter().map(egress_note).collect();
+    if !excluded.is_empty() {
+        let cidrs = excluded.iter().join(", ");
+        notes.push(format!("its pods reach {cidrs} without an egress address"));
+    }
+    notes
 }
 
 fn egress_note(egress: &EgressAddress) -> String {

@@ -2,7 +2,7 @@
 //! I/O.
 //!
 //! ```text
-//! ApiService ──▶ Service ──▶ Plan: a Treatment for each pod, the Gateways, and Reports
+//! ApiService ──▶ Service ──▶ Plan: a Handling for each pod, the Gateways, and Reports
 //!      selected pods, Placements ──┘
 //! ```
 //!
@@ -16,10 +16,12 @@
 //! # Layout
 //! - `plan`: [`Plan`], the entry
 //! - `treatment`: what a node does with the connections of a pod
+//! - `exclusions`: the destinations that a Service exempts with [`EXCLUDE_ANNOTATION`]
 //! - `service`: the Services, as the API server sends them and as they are used
 //! - `problem`: why a Service does not have the effect that its owner wants
 
 mod constants;
+mod exclusions;
 mod plan;
 mod problem;
 mod service;
@@ -27,8 +29,9 @@ mod service;
 mod tests;
 mod treatment;
 
-pub use constants::{ANNOTATION, MAX_SLOT};
+pub use constants::{ANNOTATION, EXCLUDE_ANNOTATION, MAX_SLOT};
+pub use exclusions::Exclusions;
 pub use plan::{Gateway, Placement, Plan, Report, Selections};
-pub use problem::EgressProblem;
+pub use problem::{EgressProblem, ExclusionError};
 pub use service::{ApiService, Service};
-pub use treatment::Treatment;
+pub use treatment::{Handling, Treatment};

@@ -2,6 +2,9 @@
 //!
 //! A selected pod of this node always has a treatment: if its Service has no usable address, its
 //! connections are refused. A pod of another node has one only on its holder.
+//!
+//! Only the pod's own node applies exclusions. The holder translates whatever reaches it, so a node
+//! that does not know an exclusion yet cannot make the pod appear from the holder's node address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,9 +13,10 @@ use base::IpFamily;
 use policy::{SelectedAddress, ServiceSelector};
 
 use crate::constants::MAX_SLOT;
+use crate::exclusions::Exclusions;
 use crate::problem::EgressProblem;
 use crate::service::Service;
-use crate::treatment::Treatment;
+use crate::treatment::{Handling, Treatment};
 
 /// The addresses of the pods that each selector selects.
 pub type Selections = BTreeMap<ServiceSelector, Vec<SelectedAddress>>;
@@ -47,13 +51,14 @@ pub struct Report {
     pub uid: String,
     /// The egress addresses, at most one of each family.
     pub addresses: Vec<IpAddr>,
+    pub exclusions: Exclusions,
     pub problems: BTreeSet<EgressProblem>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// By the address of the pod.
-    pub treatments: BTreeMap<IpAddr, Treatment>,
+    pub pods: BTreeMap<IpAddr, Handling>,
     /// The gateways of this node's pods, by egress address.
     pub gateways: BTreeMap<IpAddr, Gateway>,
     /// One for each Service, sorted by key.
@@ -93,6 +98,7 @@ impl Plan {
                 key: service.key.clone(),
                 uid: service.uid.clone(),
                 addresses: Vec::new(),
+                exclusions: Exclusions::default(),
                 problems: BTreeSet::new(),
             };
             match &service.selector {
@@ -100,11 +106,19 @@ impl Plan {
                     let place = |address| place(&selector.namespace, address);
                     let addresses = usable_addresses(service, place, &mut report.problems);
                     report.addresses = addresses.values().map(|(address, _)| *address).collect();
+                    match &service.exclusions {
+                        Ok(exclusions) => report.exclusions = exclusions.clone(),
+                        Err(error) => {
+                            let problem = EgressProblem::InvalidExclusions(error.clone());
+                            report.problems.insert(problem);
+                        }
+                    }
                     // All pods of a repeated selector are taken, and one reveals the overlap.
                     let is_new = selectors.insert(selector);
                     let limit = if is_new { usize::MAX } else { 1 };
                     for pod in selections.get(selector)?.iter().take(limit) {
-                        let problem = planner.add_pod(service, &addresses, *pod);
+                        let problem =
+                            planner.add_pod(service, &addresses, &report.exclusions, *pod);
                         report.problems.extend(problem);
                     }
                 }
@@ -158,6 +172,7 @@ impl<'a> Planner<'a> {
         &mut self,
         service: &'a Service,
         addresses: &UsableAddresses,
+        exclusions: &Exclusions,
         pod: SelectedAddress,
     ) -> Option<EgressProblem> {
         if let Some(owner) = self.owners.get(&pod.address) {
@@ -186,9 +201,19 @@ impl<'a> Planner<'a> {
             }
         };
         if pod.is_local || treatment != Treatment::Refuse {
-            self.plan.treatments.insert(pod.address, treatment);
+            let exclusions = if pod.is_local {
+                exclusions.clone()
+            } else {
+                Exclusions::default()
+            };
+            let handling = Handling {
+                treatment,
+                exclusions,
+            };
+            self.plan.pods.insert(pod.address, handling);
         }
-        problem
+        // Nothing is blocked if the whole family is exempt.
+        problem.filter(|_| !exclusions.covers(family))
     }
 
     /// The treatment for an address that this node does not hold. Adds its gateway.

@@ -3,10 +3,15 @@
 use std::net::IpAddr;
 
 use base::IpFamily;
+use ipnetwork::IpNetwork;
 
-use crate::constants::{ANNOTATION, MAX_SLOT};
+use crate::constants::{
+    ANNOTATION, EXCLUDE_ANNOTATION, MAX_EXCLUDE_LENGTH, MAX_EXCLUSIONS, MAX_SLOT,
+};
 
 const BLOCKED: &str = "cannot connect to the outside";
+/// The greatest length of a quoted value in a message, in characters.
+const MAX_QUOTED_LENGTH: usize = 50;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum EgressProblem {
@@ -14,6 +19,8 @@ pub enum EgressProblem {
     InvalidValue(String),
     #[error("the annotation {ANNOTATION} has no effect, because the Service has no selector")]
     NoSelector,
+    #[error("the annotation {EXCLUDE_ANNOTATION} exempts nothing, because {0}")]
+    InvalidExclusions(ExclusionError),
     #[error("its pods {BLOCKED}, because only a LoadBalancer Service has an egress address")]
     NoLoadBalancer,
     #[error("its pods {BLOCKED}, because the Service has no egress address yet")]
@@ -38,11 +45,25 @@ pub enum EgressProblem {
     NoSlot { node: String },
 }
 
+/// Why the value of [`EXCLUDE_ANNOTATION`] is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum ExclusionError {
+    #[error("{0:?} is not a CIDR")]
+    NoCidr(String),
+    #[error("{0} has host bits set")]
+    HostBits(IpNetwork),
+    #[error("it has more than {MAX_EXCLUSIONS} CIDRs or {MAX_EXCLUDE_LENGTH} characters")]
+    TooLarge,
+}
+
 impl EgressProblem {
     /// The `reason` of the Kubernetes Event.
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::InvalidValue(_) | Self::NoSelector | Self::Overlap(_) => "EgressIgnored",
+            Self::InvalidValue(_)
+            | Self::NoSelector
+            | Self::InvalidExclusions(_)
+            | Self::Overlap(_) => "EgressIgnored",
             _ => "EgressBlocked",
         }
     }
@@ -51,6 +72,10 @@ impl EgressProblem {
         match self {
             Self::InvalidValue(_) => r#"write "true", or remove the annotation"#,
             Self::NoSelector => "add a selector, or remove the annotation",
+            Self::InvalidExclusions(ExclusionError::TooLarge) => "list fewer, larger networks",
+            Self::InvalidExclusions(_) => {
+                r#"list networks separated by commas, such as "10.1.0.0/16,192.0.2.7/32""#
+            }
             Self::NoLoadBalancer => "set its type to LoadBalancer, or remove the annotation",
             Self::NoAddress => "if this lasts, its other Events say why",
             Self::MissingFamily(_) => {
@@ -70,4 +95,9 @@ impl EgressProblem {
     pub fn is_of_one_node(&self) -> bool {
         matches!(self, Self::OtherLan { .. } | Self::NoSlot { .. })
     }
+}
+
+/// The start of a user's value, for a message.
+pub(crate) fn excerpt(value: &str) -> String {
+    value.chars().take(MAX_QUOTED_LENGTH).collect()
 }

@@ -4,12 +4,11 @@ use std::net::IpAddr;
 
 use feature_types::kinds::{Kind, Resource};
 use policy::{Labels, ServiceSelector};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::problem::EgressProblem;
-
-/// The greatest length of the annotation's value in a message, in characters.
-const MAX_QUOTED_LENGTH: usize = 40;
+use crate::constants::MAX_EXCLUDE_LENGTH;
+use crate::exclusions::Exclusions;
+use crate::problem::{EgressProblem, ExclusionError, excerpt};
 
 /// `v1.Service`. The daemon stores the serialized form.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -38,6 +37,19 @@ struct Metadata {
 struct Annotations {
     #[serde(rename = "heddle.dev/egress")]
     egress: Option<String>,
+    #[serde(
+        rename = "heddle.dev/egress-exclude",
+        default,
+        deserialize_with = "truncated",
+        skip_serializing_if = "Option::is_none"
+    )]
+    exclude: Option<String>,
+}
+
+/// Keeps an oversized list out of every node's journal. What remains is still too long to be valid.
+fn truncated<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    let list = Option::<String>::deserialize(deserializer)?;
+    Ok(list.map(|list| list.chars().take(MAX_EXCLUDE_LENGTH + 1).collect()))
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -80,6 +92,7 @@ pub struct Service {
     pub addresses: Vec<IpAddr>,
     /// The Service's pods, or why the annotation applies to none.
     pub selector: Result<ServiceSelector, EgressProblem>,
+    pub exclusions: Result<Exclusions, ExclusionError>,
 }
 
 impl ApiService {
@@ -90,7 +103,8 @@ impl ApiService {
             spec,
             status,
         } = self;
-        let value = metadata.annotations?.egress?;
+        let annotations = metadata.annotations?;
+        let value = annotations.egress?;
         let labels = spec.selector.unwrap_or_default();
         let selector = match value.as_str() {
             "false" => return None,
@@ -99,9 +113,7 @@ impl ApiService {
                 namespace: metadata.namespace.clone(),
                 labels,
             }),
-            _ => Err(EgressProblem::InvalidValue(
-                value.chars().take(MAX_QUOTED_LENGTH).collect(),
-            )),
+            _ => Err(EgressProblem::InvalidValue(excerpt(&value))),
         };
         let is_load_balancer = spec.kind == "LoadBalancer";
         // The status can be left over from the time when the Service was a LoadBalancer.
@@ -118,6 +130,7 @@ impl ApiService {
                 .filter_map(|ingress| ingress.ip.parse().ok())
                 .collect(),
             selector,
+            exclusions: Exclusions::parse(&annotations.exclude.unwrap_or_default()),
         })
     }
 }

@@ -5,9 +5,10 @@ use policy::SelectedAddress;
 use serde_json::{Value, json};
 
 use crate::Placement::{ForeignPool, Held, NoPool, OnLink, OtherLan};
+use crate::constants::{MAX_EXCLUDE_LENGTH, MAX_EXCLUSIONS};
 use crate::{
-    ANNOTATION, ApiService, EgressProblem, MAX_SLOT, Placement, Plan, Selections, Service,
-    Treatment,
+    ANNOTATION, ApiService, EXCLUDE_ANNOTATION, EgressProblem, ExclusionError, MAX_SLOT, Placement,
+    Plan, Selections, Service, Treatment,
 };
 
 const ADDRESS: &str = "192.0.2.200";
@@ -26,6 +27,13 @@ fn object(name: &str, addresses: &[&str]) -> Value {
         "spec": {"type": "LoadBalancer", "selector": {"app": name}},
         "status": {"loadBalancer": {"ingress": ingress}},
     })
+}
+
+/// The Service `a`, with a list of exclusions.
+fn excluding(list: &str) -> Value {
+    let mut object = object("a", &[ADDRESS]);
+    object["metadata"]["annotations"][EXCLUDE_ANNOTATION] = list.into();
+    object
 }
 
 fn model(object: Value) -> Option<Service> {
@@ -89,8 +97,8 @@ fn local_pod_always_has_a_treatment_and_a_remote_one_only_on_the_holder() {
             vec![(object("a", &[ADDRESS]), vec![LOCAL, REMOTE])],
             placement,
         );
-        assert_eq!(plan.treatments[&ip(LOCAL)], local);
-        assert_eq!(plan.treatments.get(&ip(REMOTE)).copied(), remote);
+        assert_eq!(plan.pods[&ip(LOCAL)].treatment, local);
+        assert_eq!(plan.pods.get(&ip(REMOTE)).map(|pod| pod.treatment), remote);
         assert_eq!(plan.gateways.is_empty(), placement != OnLink(2));
         assert_eq!(problems(&plan), Vec::from_iter(problem));
     }
@@ -119,7 +127,7 @@ fn pods_of_a_service_without_an_address_are_refused() {
         ),
     ] {
         let plan = plan(vec![(object, vec![LOCAL])], Held);
-        assert_eq!(plan.treatments[&ip(LOCAL)], Treatment::Refuse);
+        assert_eq!(plan.pods[&ip(LOCAL)].treatment, Treatment::Refuse);
         assert_eq!(problems(&plan), [problem]);
     }
 }
@@ -159,7 +167,7 @@ fn oldest_load_balancer_applies_to_a_pod() {
     ];
     let plan = plan(objects, Held);
     assert_eq!(
-        plan.treatments[&ip(LOCAL)],
+        plan.pods[&ip(LOCAL)].treatment,
         Treatment::Translate(ip(ADDRESS))
     );
     let overlap = EgressProblem::Overlap("shop/b".into());
@@ -177,7 +185,7 @@ fn gateways_have_different_slots_until_none_is_left() {
     let mut slots: Vec<_> = plan.gateways.values().map(|gateway| gateway.slot).collect();
     slots.sort_unstable();
     assert_eq!(slots, Vec::from_iter(1..=MAX_SLOT));
-    assert_eq!(plan.treatments.len(), pods.len());
+    assert_eq!(plan.pods.len(), pods.len());
     assert_eq!(
         problems(&plan),
         [EgressProblem::NoSlot { node: "n1".into() }]
@@ -202,5 +210,59 @@ fn name_identifies_a_treatment() {
         let name = treatment.to_string();
         assert!(!name.contains(':'));
         assert_eq!(Treatment::from_name(&name), Some(treatment));
+    }
+}
+
+#[test]
+fn exclusions_apply_only_on_the_pods_own_node() {
+    let object = excluding(" fd00::/8, 172.20.0.0/24,\n172.20.0.0/24,198.51.100.7,");
+    let plan = plan(vec![(object, vec![LOCAL, REMOTE])], Held);
+    let expected = ["172.20.0.0/24", "198.51.100.7/32", "fd00::/8"].map(|it| it.parse().unwrap());
+    assert_eq!(plan.pods[&ip(LOCAL)].exclusions.cidrs(), expected);
+    assert_eq!(plan.reports[0].exclusions.cidrs(), expected);
+    assert_eq!(plan.pods[&ip(REMOTE)].exclusions.cidrs(), []);
+    assert_eq!(problems(&plan), []);
+}
+
+#[test]
+fn invalid_list_exempts_nothing_and_keeps_the_egress_address() {
+    let hosts = |count: usize| -> String { (0..count).map(|n| format!("10.0.0.{n},")).collect() };
+    let longest = model(excluding(&hosts(MAX_EXCLUSIONS))).unwrap().exclusions;
+    assert_eq!(longest.unwrap().cidrs().len(), MAX_EXCLUSIONS);
+
+    let no_cidr = |entry: &str| ExclusionError::NoCidr(entry.into());
+    let host_bits = ExclusionError::HostBits("10.0.0.5/8".parse().unwrap());
+    for (entry, error) in [
+        ("storage".into(), no_cidr("storage")),
+        ("10.0.0.0/33".into(), no_cidr("10.0.0.0/33")),
+        ("10/8".into(), no_cidr("10/8")),
+        ("::/0 0.0.0.0/0".into(), no_cidr("::/0 0.0.0.0/0")),
+        ("ü".repeat(60), no_cidr(&"ü".repeat(50))),
+        ("10.0.0.5/8".into(), host_bits),
+        (hosts(MAX_EXCLUSIONS), ExclusionError::TooLarge),
+        (" ".repeat(MAX_EXCLUDE_LENGTH), ExclusionError::TooLarge),
+    ] {
+        let object = excluding(&format!("172.20.0.0/24,{entry}"));
+        let plan = plan(vec![(object, vec![LOCAL])], Held);
+        let pod = &plan.pods[&ip(LOCAL)];
+        assert_eq!(pod.treatment, Treatment::Translate(ip(ADDRESS)));
+        assert_eq!(pod.exclusions.cidrs(), []);
+        assert_eq!(problems(&plan), [EgressProblem::InvalidExclusions(error)]);
+    }
+}
+
+#[test]
+fn journal_keeps_only_the_start_of_an_oversized_list() {
+    let object: ApiService = serde_json::from_value(excluding(&"1".repeat(250_000))).unwrap();
+    let stored = serde_json::to_string(&object).unwrap();
+    assert!(stored.len() < 2 * MAX_EXCLUDE_LENGTH);
+}
+
+#[test]
+fn exempt_family_needs_no_egress_address() {
+    let missing = EgressProblem::MissingFamily(IpFamily::Ipv6);
+    for (list, expected) in [("::/0", vec![]), ("0.0.0.0/0,::/1", vec![missing])] {
+        let plan = plan(vec![(excluding(list), vec!["fd32::2"])], Held);
+        assert_eq!(problems(&plan), expected);
     }
 }

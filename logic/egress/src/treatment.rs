@@ -3,6 +3,15 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use crate::exclusions::Exclusions;
+
+/// A pod's treatment, and the destinations to which it does not apply.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Handling {
+    pub treatment: Treatment,
+    pub exclusions: Exclusions,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Treatment {
     /// This node holds the address, and makes it their source.

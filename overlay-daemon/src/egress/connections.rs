@@ -9,57 +9,157 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
 
-use egress::Treatment;
-use netlink::conntrack;
+use egress::Handling;
+use netlink::conntrack::{self, Addresses};
+use node_api::config::Config;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_blocking;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::inside::Inside;
 
-/// The new treatments of pods; `None` for a pod that has lost its treatment.
-pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Treatment>>;
+/// The new handling of each pod; `None` for a pod that has lost its handling.
+pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Handling>>;
 
 /// Handles the changes one after the other, on a thread that no plugin waits for. Those that arrive
 /// during a walk through the conntrack table share the next one.
-pub(super) async fn run(mut changes: UnboundedReceiver<(ChangedPods, Inside)>) -> Infallible {
+pub(super) async fn run(
+    config: Config,
+    mut changes: UnboundedReceiver<(ChangedPods, Inside)>,
+) -> Infallible {
     while let Some((mut pods, mut inside)) = changes.recv().await {
         while let Ok((later_pods, later_inside)) = changes.try_recv() {
             pods.extend(later_pods);
             inside = later_inside;
         }
+        let config = config.clone();
         // The task fails only after a panic, which has been printed.
-        if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&pods, &inside)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&config, &pods, &inside)).await
+        {
             warn!(%error, "cannot end the connections that have another source than their egress address");
         }
     }
     pending().await
 }
 
-pub(super) fn end_outdated(pods: &ChangedPods, inside: &Inside) -> netlink::Result<()> {
+pub(super) fn end_outdated(
+    config: &Config,
+    pods: &ChangedPods,
+    inside: &Inside,
+) -> netlink::Result<()> {
     if pods.is_empty() {
         return Ok(());
     }
     let addresses = netlink::Handle::new()?.addresses(None)?;
-    let local: BTreeSet<IpAddr> = addresses.iter().map(|it| it.network.ip()).collect();
-    // An egress address has no subnet, so it is none of these.
-    let masquerading: BTreeSet<IpAddr> = addresses
-        .iter()
-        .filter(|it| it.permanent || it.network != it.network.ip().into())
-        .map(|it| it.network.ip())
-        .collect();
+    let node = NodeSources {
+        local: addresses.iter().map(|it| it.network.ip()).collect(),
+        // An egress address has no subnet, so it is none of these.
+        masquerading: addresses
+            .iter()
+            .filter(|it| it.permanent || it.network != it.network.ip().into())
+            .map(|it| it.network.ip())
+            .collect(),
+        masquerades: config.masquerade,
+    };
     let mut handle = conntrack::Handle::new()?;
-    let outdated = handle.entries(|entry| {
-        let Some(treatment) = pods.get(&entry.initiator) else {
+    let outdated = handle.entries(|entry| node.is_outdated(entry, pods, inside))?;
+    debug!(
+        pods = pods.len(),
+        entries = outdated.len(),
+        "deleting conntrack entries with an outdated source"
+    );
+    handle.delete_entries(outdated)
+}
+
+/// The sources that this node gives to connections without an egress address.
+struct NodeSources {
+    /// All of the node's addresses.
+    local: BTreeSet<IpAddr>,
+    /// The addresses that masquerading can choose.
+    masquerading: BTreeSet<IpAddr>,
+    /// The setting `masquerade`.
+    masquerades: bool,
+}
+
+impl NodeSources {
+    fn is_outdated(&self, entry: &Addresses, pods: &ChangedPods, inside: &Inside) -> bool {
+        let pod = entry.initiator;
+        let Some(handling) = pods.get(&pod) else {
             return false;
         };
-        if inside.contains(entry.responder) || local.contains(&entry.responder) {
+        if inside.contains(entry.responder) || self.local.contains(&entry.responder) {
             return false;
         }
-        match treatment {
-            Some(treatment) => treatment.source(entry.initiator) != Some(entry.reply_destination),
-            None => !masquerading.contains(&entry.reply_destination),
+        let source = entry.reply_destination;
+        let is_masqueraded = self.masquerading.contains(&source);
+        match handling {
+            None => !is_masqueraded,
+            // These connections must survive a failover, which changes only the treatment.
+            Some(handling) if handling.exclusions.find(entry.responder).is_some() => {
+                let is_ordinary = is_masqueraded || (!self.masquerades && source == pod);
+                !is_ordinary
+            }
+            Some(handling) => handling.treatment.source(pod) != Some(source),
         }
-    })?;
-    handle.delete_entries(outdated)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use egress::Treatment;
+
+    use super::*;
+
+    const POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 1, 2));
+    const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 11));
+    const EGRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 200));
+    const PARTNER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
+    const STORAGE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 20, 0, 5));
+
+    #[test]
+    fn only_connections_with_the_right_source_are_kept() {
+        let translate = Some(Treatment::Translate(EGRESS));
+        let forward = Some(Treatment::Forward {
+            address: EGRESS,
+            slot: 200,
+        });
+        let refuse = Some(Treatment::Refuse);
+        for (treatment, server, masquerades, expected) in [
+            (translate, PARTNER, true, vec![EGRESS]),
+            (forward, PARTNER, true, vec![POD]),
+            (refuse, PARTNER, true, vec![]),
+            (None, PARTNER, true, vec![NODE]),
+            (translate, STORAGE, true, vec![NODE]),
+            (forward, STORAGE, true, vec![NODE]),
+            (refuse, STORAGE, true, vec![NODE]),
+            (forward, STORAGE, false, vec![POD, NODE]),
+            (refuse, NODE, true, vec![POD, NODE, EGRESS]),
+        ] {
+            let node = NodeSources {
+                local: [NODE, EGRESS].into(),
+                masquerading: [NODE].into(),
+                masquerades,
+            };
+            let handling = treatment.map(|treatment| Handling {
+                treatment,
+                exclusions: [STORAGE.into()].into_iter().collect(),
+            });
+            let pods = [(POD, handling)].into();
+            let mut kept = vec![POD, NODE, EGRESS];
+            kept.retain(|source| {
+                let entry = Addresses {
+                    initiator: POD,
+                    destination: server,
+                    responder: server,
+                    reply_destination: *source,
+                    is_closed: false,
+                    is_unanswered: false,
+                };
+                !node.is_outdated(&entry, &pods, &Inside::new(&Config::default()))
+            });
+            assert_eq!(kept, expected, "{treatment:?} to {server}");
+        }
+    }
 }

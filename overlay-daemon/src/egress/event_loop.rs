@@ -12,27 +12,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use egress::{Gateway, Placement, Plan};
-use netlink::{Event, Handle, Monitor};
 use node_api::Problem;
 use node_api::config::{Announce, Config};
 use tokio::sync::watch::Receiver;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::debug;
 
-use super::connections::{self, ChangedPods};
+use super::SUBJECT;
+use super::connections::ChangedPods;
 use super::inside::Inside;
-use super::report::EgressReport;
-use super::table::{EgressTable, TABLE, TableContent};
+use super::kernel::EgressKernel;
+use super::report::{EgressReport, TreatmentCounts};
+use super::table::{EgressTable, TableContent};
 use super::watch::AnnotatedServices;
-use super::{SUBJECT, routes};
 use crate::core::{State, publish};
 use crate::kube::progress::Origin;
 use crate::load_balancer::lans::Lans;
 use crate::membership::{Membership, NodeFacts};
-use crate::nft;
+use crate::nft::ManagedTable;
 use crate::policy::selection::{SelectedPods, WaitingPod};
-use crate::system::readiness::Readiness;
 
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -42,7 +41,7 @@ const CATCH_UP: Duration = Duration::from_secs(15);
 /// Further plugins wait for room in the queue.
 const MAX_QUEUED_PODS: usize = 256;
 
-pub(super) struct EgressLoop {
+pub(super) struct EgressLoop<T> {
     config: Config,
     state: State,
     services: Receiver<AnnotatedServices>,
@@ -53,25 +52,25 @@ pub(super) struct EgressLoop {
     queue: mpsc::Receiver<WaitingPod>,
     /// The plugins that get their reply after a complete round, and since when they wait.
     waiting: Vec<(WaitingPod, Instant)>,
-    table: EgressTable,
+    table: EgressTable<T>,
     table_drift: Arc<Notify>,
     /// Whether the kernel's table may have treatments, which only a complete plan may replace.
     has_treatments: bool,
-    handle: Handle,
-    monitor: Monitor,
     /// The gateways in the kernel; `None` if they have to be read again.
     gateways: Option<BTreeMap<IpAddr, Gateway>>,
     report: EgressReport,
 }
 
-impl EgressLoop {
-    /// Opens the sockets and the queue, and publishes the first report, which has a problem.
-    pub fn new(config: &Config, state: &State) -> netlink::Result<Self> {
-        let table_drift = Arc::new(Notify::new());
-        let notify = Arc::clone(&table_drift);
-        let table = state
-            .shared::<nft::Monitor>()
-            .manage(TABLE, move || notify.notify_one())?;
+impl<T: ManagedTable> EgressLoop<T> {
+    /// Opens the queue, and publishes the first report, which has a problem. `has_table` is whether
+    /// an earlier daemon has left its table in the kernel.
+    pub fn new(
+        config: &Config,
+        state: &State,
+        table: T,
+        table_drift: Arc<Notify>,
+        has_table: bool,
+    ) -> Self {
         let mut event_loop = Self {
             config: config.clone(),
             state: state.clone(),
@@ -84,33 +83,24 @@ impl EgressLoop {
             waiting: Vec::new(),
             table: EgressTable::new(table, config),
             table_drift,
-            has_treatments: netlink::nft::Handle::new()?.has_table(TABLE)?,
-            handle: Handle::new()?,
-            monitor: Monitor::routes_and_rules()?,
+            has_treatments: has_table,
             gateways: None,
             report: EgressReport::default(),
         };
         event_loop.report.problem = Some(event_loop.missing_input());
         publish(&state.output(), event_loop.report.clone());
-        Ok(event_loop)
+        event_loop
     }
 
-    pub async fn run(mut self) -> Infallible {
-        let (changes, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(connections::run(receiver));
-        let kernel_events = Readiness::of(&self.monitor)
-            .inspect_err(
-                |error| warn!(%error, "changed routes of egress addresses are not noticed"),
-            )
-            .ok();
+    pub async fn run(mut self, mut kernel: impl EgressKernel) -> Infallible {
         loop {
-            self.round(&changes);
+            self.round(&mut kernel);
             publish(&self.state.output(), self.report.clone());
-            self.wait_for_change(kernel_events.as_ref()).await;
+            self.wait_for_change(&mut kernel).await;
         }
     }
 
-    async fn wait_for_change(&mut self, kernel_events: Option<&Readiness>) {
+    async fn wait_for_change(&mut self, kernel: &mut impl EgressKernel) {
         let has_failed = self.report.problem.is_some() || self.report.route_error.is_some();
         let must_repeat = has_failed || !self.waiting.is_empty();
         // The state has the senders of the outputs, so there are no errors.
@@ -122,14 +112,12 @@ impl EgressLoop {
             Ok(()) = self.membership.changed() => {}
             Some(pod) = self.queue.recv() => self.waiting.push((pod, Instant::now())),
             () = self.table_drift.notified() => {}
-            () = route_drift(&mut self.monitor, kernel_events, self.gateways.as_ref()) => {
-                self.gateways = None;
-            }
+            () = kernel.route_drift(self.gateways.as_ref()) => self.gateways = None,
             () = sleep(RETRY_DELAY), if must_repeat => {}
         }
     }
 
-    fn round(&mut self, changes: &mpsc::UnboundedSender<(ChangedPods, Inside)>) {
+    fn round(&mut self, kernel: &mut impl EgressKernel) {
         // `policy/` publishes a pod before its plugin enters the queue. So the inputs, which are
         // read afterwards, contain the pods of all these plugins.
         while let Ok(pod) = self.queue.try_recv() {
@@ -146,37 +134,44 @@ impl EgressLoop {
         let mut content = TableContent {
             lans: lans.link_names(),
             nodes: self.node_addresses(),
-            treatments: BTreeMap::new(),
+            pods: BTreeMap::new(),
         };
         let Some(plan) = self.plan(&lans) else {
             self.wait_for_inputs(content);
             return;
         };
         self.has_treatments = true;
-        content.treatments.clone_from(&plan.treatments);
+        content.pods.clone_from(&plan.pods);
         let inside = Inside {
             nodes: content.nodes.clone(),
             ..Inside::new(&self.config)
         };
         let written = self.table.write(content);
-        self.write_routes(plan.gateways);
+        self.write_routes(kernel, plan.gateways);
         self.report.services = plan.reports;
         let changed = match written {
             Ok(changed) => changed,
             Err(error) => {
+                debug!(%error, "cannot write the egress table");
                 self.report.problem = Some(error.into());
                 return;
             }
         };
         self.report.problem = None;
-        if !changed.is_empty() {
-            let with_treatment = |pod| (pod, plan.treatments.get(&pod).copied());
-            // The receiver ends only with this thread.
-            let _ = changes.send((changed.into_iter().map(with_treatment).collect(), inside));
+        self.report.treatments = TreatmentCounts::of(plan.pods.values());
+        let mut changed_pods = ChangedPods::new();
+        for pod in changed {
+            let handling = plan.pods.get(&pod).cloned();
+            debug!(%pod, ?handling, "wrote a pod's egress rules");
+            changed_pods.insert(pod, handling);
+        }
+        if !changed_pods.is_empty() {
+            kernel.end_connections(changed_pods, inside);
         }
         let may_start =
             |(_, since): &mut (WaitingPod, Instant)| are_current || since.elapsed() >= CATCH_UP;
-        for (WaitingPod(reply), _) in self.waiting.extract_if(.., may_start) {
+        for (WaitingPod(reply), since) in self.waiting.extract_if(.., may_start) {
+            debug!(waited = ?since.elapsed(), are_current, "egress rules are in force for a new pod");
             // A plugin that has stopped waiting needs no reply.
             let _ = reply.send(());
         }
@@ -210,6 +205,7 @@ impl EgressLoop {
     /// Handles a round without a plan. `empty` is the content without treatments. After the first
     /// plan, this happens only until `policy/` has answered for a new selector.
     fn wait_for_inputs(&mut self, empty: TableContent) {
+        debug!("egress addresses wait for the Services, pods or Nodes");
         if self.report.problem.is_some() {
             self.report.problem = Some(self.missing_input());
         }
@@ -229,11 +225,15 @@ impl EgressLoop {
     }
 
     /// A failure does not keep pods from starting, because the table drops their packets.
-    fn write_routes(&mut self, gateways: BTreeMap<IpAddr, Gateway>) {
+    fn write_routes(
+        &mut self,
+        kernel: &mut impl EgressKernel,
+        gateways: BTreeMap<IpAddr, Gateway>,
+    ) {
         if self.gateways.as_ref() == Some(&gateways) {
             return;
         }
-        let written = routes::write(&mut self.handle, &self.config, &gateways);
+        let written = kernel.write_routes(&gateways);
         self.gateways = written.is_ok().then_some(gateways);
         self.report.route_error = written.err().map(|error| error.to_string());
     }
@@ -257,39 +257,5 @@ fn placement(config: &Config, lans: &Lans, namespace: &str, address: IpAddr) -> 
     }
 }
 
-/// Returns when a rule or route of these gateways may have changed, or one of another program that
-/// affects them. Cancel-safe.
-async fn route_drift(
-    monitor: &mut Monitor,
-    events: Option<&Readiness>,
-    gateways: Option<&BTreeMap<IpAddr, Gateway>>,
-) {
-    let gateways = || gateways.into_iter().flat_map(BTreeMap::values);
-    // The kernel deletes the routes of a link that goes down without an event, but reports the
-    // link's own route when it returns.
-    let is_relevant = |event| match event {
-        Event::Route {
-            only_link: Some(link),
-            ..
-        } => gateways().any(|gateway| gateway.link == link),
-        _ => gateways().next().is_some(),
-    };
-    while let Some(events) = events
-        && events.wait().await.is_ok()
-    {
-        let mut has_events = false;
-        let mut has_drift = false;
-        let drained = monitor.drain(|event| {
-            has_events = true;
-            has_drift |= is_relevant(event);
-        });
-        // One call need not read all events, so the socket counts as readable until it has none.
-        if !has_events {
-            events.clear();
-        }
-        if has_drift || drained.is_err() {
-            return;
-        }
-    }
-    std::future::pending().await
-}
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,10 @@
-//! What operators and the owners of Services learn: conditions, the status, and Kubernetes Events.
+//! What operators and the owners of Services learn: conditions, the status, metrics and
+//! Kubernetes Events.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use egress::Report;
+use egress::{Handling, Report, Treatment};
 use k8s_client::Client;
 use node_api::status::{EgressAddress, EgressService, ListedProblem, Warning};
 use node_api::{Problem, Severity};
@@ -11,7 +12,7 @@ use tokio::sync::watch;
 
 use super::ABOUT;
 use crate::core::conditions::{Conditions, Impact};
-use crate::core::{State, publish};
+use crate::core::{Metrics, State, publish};
 use crate::kube::notices::{self, Notice};
 use crate::load_balancer::holders::Holders;
 use crate::membership::NodeFacts;
@@ -20,12 +21,49 @@ use crate::membership::NodeFacts;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct EgressReport {
     pub services: Vec<Report>,
+    pub treatments: TreatmentCounts,
     /// Why no pod can start.
     pub problem: Option<Problem>,
     /// Why a gateway has no route.
     pub route_error: Option<String>,
     /// Why the changes of Services do not arrive.
     pub watch_error: Option<String>,
+}
+
+/// How many pod addresses have each treatment in the kernel's table.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct TreatmentCounts {
+    pub translated: usize,
+    pub forwarded: usize,
+    pub refused: usize,
+}
+
+impl TreatmentCounts {
+    pub fn of<'a>(pods: impl Iterator<Item = &'a Handling>) -> Self {
+        let mut counts = Self::default();
+        for pod in pods {
+            match pod.treatment {
+                Treatment::Translate(_) => counts.translated += 1,
+                Treatment::Forward { .. } => counts.forwarded += 1,
+                Treatment::Refuse => counts.refused += 1,
+            }
+        }
+        counts
+    }
+}
+
+pub(super) fn metrics(state: &State, metrics: &mut Metrics) {
+    let counts = state.watch::<EgressReport>().borrow().treatments;
+    metrics.gauges(
+        "egress_pod_addresses",
+        "Number of selected pod addresses, by what this node does with their outbound connections",
+        ["state"],
+        [
+            (["translated"], counts.translated),
+            (["forwarded"], counts.forwarded),
+            (["refused"], counts.refused),
+        ],
+    );
 }
 
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
@@ -66,6 +104,7 @@ pub(super) fn services(state: &State) -> Vec<EgressService> {
         EgressService {
             name: report.key.clone(),
             egress_addresses: addresses.collect(),
+            egress_exclude: report.exclusions.cidrs().to_vec(),
             problems: problems.collect(),
         }
     };

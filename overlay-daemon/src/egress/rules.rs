@@ -1,14 +1,16 @@
 //! The rules of the table `inet heddle_egress`.
 //!
 //! A packet passes three [stages](Stage). Each looks up the source in a map, which leads to the
-//! chain of that stage for the pod's treatment. A chain's name determines its rules, so it never
+//! chain of that stage for the pod's [`Handling`]. A chain's name determines its rules, so it never
 //! changes. Packets between pods fail the screen of each base chain.
 
-use egress::{MAX_SLOT, Treatment};
+use egress::{Handling, MAX_SLOT, Treatment};
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction, Type};
 use node_api::config::Config;
 use node_api::names::{EGRESS_MARK_MASK, egress_mark};
+use sha2::{Digest, Sha256};
 
 use super::inside::Inside;
 use crate::overlay::firewall::overlay_ports::POD_SOURCE_PORTS;
@@ -19,8 +21,11 @@ pub(super) const LANS: &str = "lans";
 const INSIDE: &str = "inside";
 /// The packets from a LAN whose source has no treatment.
 const UNKNOWN_POD: &str = "unknown-pod";
+/// Separates the treatment from the digest of the exclusions in a chain's name.
+const EXCEPT: &str = "-except-";
 /// The slot in the mark of selected packets that need no gateway. The guard `overlay_ports` leaves
-/// the translation of all marked packets to this table.
+/// the translation of all marked packets to this table. The guide's routing rule for a second
+/// network matches this value.
 const NO_GATEWAY: u8 = MAX_SLOT + 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +55,22 @@ impl Stage {
         format!("{}{}", self.name(), family.choose(4, 6))
     }
 
-    pub fn chain(self, treatment: Treatment) -> String {
-        format!("{}-{treatment}", self.name())
+    /// The name of the chain for the pods with this handling.
+    pub fn chain(self, handling: &Handling) -> String {
+        let name = format!("{}-{}", self.name(), handling.treatment);
+        let cidrs = handling.exclusions.cidrs();
+        if cidrs.is_empty() {
+            return name;
+        }
+        // Tenants choose the CIDRs, so they must not be able to craft a collision.
+        let digest = Sha256::digest(cidrs.iter().join(","));
+        format!("{name}{EXCEPT}{:02x}", digest[..16].iter().format(""))
+    }
+
+    /// The treatment in a name from [`Self::chain`].
+    pub fn treatment_of(self, chain: &str) -> Option<Treatment> {
+        let name = chain.strip_prefix(self.name())?.strip_prefix('-')?;
+        Treatment::from_name(name.split(EXCEPT).next()?)
     }
 
     fn base_chain(self) -> (&'static str, Hook) {
@@ -118,16 +137,24 @@ impl Layout {
         }
     }
 
-    /// Adds the chain of each stage for a treatment.
-    pub fn add_treatment(&self, transaction: &mut Transaction, treatment: Treatment) {
+    /// Adds the chain of each stage for a handling. The rule for an exclusion has its CIDR as the
+    /// comment, from which `trace` reads it.
+    pub fn add_handling(&self, transaction: &mut Transaction, handling: &Handling) {
         for stage in Stage::ALL {
-            let mut rules = vec![Expr::jump(INSIDE)];
-            rules.extend(match stage {
-                Stage::Steer => steering_rules(treatment),
-                Stage::Check => checking_rules(treatment),
-                Stage::Translate => self.translating_rules(treatment),
-            });
-            add_chain(transaction, &stage.chain(treatment), rules);
+            let chain = stage.chain(handling);
+            add_chain(transaction, &chain, vec![Expr::jump(INSIDE)]);
+            for cidr in handling.exclusions.cidrs() {
+                let exempt = Expr::destination(*cidr, Op::Equal).then(Expr::accept());
+                transaction.add_rule(&chain, exempt, Some(&cidr.to_string()));
+            }
+            let rules = match stage {
+                Stage::Steer => steering_rules(handling.treatment),
+                Stage::Check => checking_rules(handling.treatment),
+                Stage::Translate => self.translating_rules(handling.treatment),
+            };
+            for rule in rules {
+                transaction.add_rule(&chain, rule, None);
+            }
         }
     }
 

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use egress::Treatment;
+use egress::Handling;
 use netlink::nft::{Element, Family, Handle, IpFamily, Key, Table, Transaction, Value};
 use node_api::config::Config;
+use tracing::debug;
 
 use super::inside::Inside;
 use super::rules::{LANS, Layout, Stage, node_set};
-use crate::nft::{KernelTable, ManagedTable};
+use crate::nft::ManagedTable;
 
 pub(super) const TABLE: Table = Table {
     family: Family::Inet,
@@ -24,19 +25,19 @@ pub(super) struct TableContent {
     /// The addresses of all nodes.
     pub nodes: BTreeSet<IpAddr>,
     /// By the address of the pod.
-    pub treatments: BTreeMap<IpAddr, Treatment>,
+    pub pods: BTreeMap<IpAddr, Handling>,
 }
 
 #[derive(Debug)]
-pub(super) struct EgressTable {
-    table: KernelTable,
+pub(super) struct EgressTable<T> {
+    table: T,
     layout: Layout,
     /// The content of the last successful write.
     written: TableContent,
 }
 
-impl EgressTable {
-    pub fn new(table: KernelTable, config: &Config) -> Self {
+impl<T: ManagedTable> EgressTable<T> {
+    pub fn new(table: T, config: &Config) -> Self {
         Self {
             table,
             layout: Layout::new(config),
@@ -44,25 +45,27 @@ impl EgressTable {
         }
     }
 
-    /// Gives the table this content. Returns the pods whose treatment in the kernel may have
+    /// Gives the table this content. Returns the pods whose handling in the kernel may have
     /// changed.
     pub fn write(&mut self, content: TableContent) -> netlink::Result<BTreeSet<IpAddr>> {
         let (layout, written) = (&self.layout, &self.written);
         let is_patched = self
             .table
             .try_patch(|transaction| change(transaction, layout, written, &content));
-        let mut pods: BTreeSet<IpAddr> = written.treatments.keys().copied().collect();
-        pods.extend(content.treatments.keys());
+        let mut pods: BTreeSet<IpAddr> = written.pods.keys().copied().collect();
+        pods.extend(content.pods.keys());
         if is_patched {
-            pods.retain(|pod| written.treatments.get(pod) != content.treatments.get(pod));
+            pods.retain(|pod| written.pods.get(pod) != content.pods.get(pod));
         } else {
             // The table can be that of an earlier daemon.
-            pods.extend(installed_pods(&mut Handle::new()?)?);
+            pods.extend(installed_pods(&mut self.table)?);
             let is_replaced = self.table.verify_or_replace(|transaction| {
                 layout.add_frame(transaction);
                 change(transaction, layout, &TableContent::default(), &content);
             })?;
-            if !is_replaced {
+            if is_replaced {
+                debug!(pods = content.pods.len(), "replaced the egress table");
+            } else {
                 pods.clear();
             }
         }
@@ -79,10 +82,10 @@ fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, ne
     transaction.delete_elements(LANS, &removed_lans);
     transaction.add_elements(LANS, &added_lans);
 
-    let old_treatments: BTreeSet<_> = old.treatments.values().copied().collect();
-    let new_treatments: BTreeSet<_> = new.treatments.values().copied().collect();
-    for treatment in new_treatments.difference(&old_treatments) {
-        layout.add_treatment(transaction, *treatment);
+    let old_handlings: BTreeSet<_> = old.pods.values().collect();
+    let new_handlings: BTreeSet<_> = new.pods.values().collect();
+    for handling in new_handlings.difference(&old_handlings) {
+        layout.add_handling(transaction, handling);
     }
     for family in IpFamily::ALL {
         transaction.delete_elements(node_set(family), &extra_nodes(family, old, new));
@@ -90,17 +93,17 @@ fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, ne
         for stage in Stage::ALL {
             let keys = extra_pods(family, old, new).map(|(pod, _)| Key::from(pod).into());
             transaction.delete_elements(&stage.map(family), &keys.collect::<Vec<_>>());
-            let entries = extra_pods(family, new, old).map(|(pod, treatment)| Element {
+            let entries = extra_pods(family, new, old).map(|(pod, handling)| Element {
                 key: pod.into(),
-                value: Some(Value::Jump(stage.chain(treatment))),
+                value: Some(Value::Jump(stage.chain(handling))),
                 comment: None,
             });
             transaction.add_elements(&stage.map(family), &entries.collect::<Vec<_>>());
         }
     }
-    for treatment in old_treatments.difference(&new_treatments) {
+    for handling in old_handlings.difference(&new_handlings) {
         for stage in Stage::ALL {
-            transaction.delete_chain(&stage.chain(*treatment));
+            transaction.delete_chain(&stage.chain(handling));
         }
     }
 }
@@ -115,27 +118,27 @@ fn extra_nodes(family: IpFamily, content: &TableContent, other: &TableContent) -
         .collect()
 }
 
-/// The pods of `content` that have no treatment in `other`, or another one.
-fn extra_pods(
+/// The pods of `content` that have no handling in `other`, or another one.
+fn extra_pods<'a>(
     family: IpFamily,
-    content: &TableContent,
+    content: &'a TableContent,
     other: &TableContent,
-) -> impl Iterator<Item = (IpAddr, Treatment)> {
+) -> impl Iterator<Item = (IpAddr, &'a Handling)> {
     content
-        .treatments
+        .pods
         .iter()
         .filter(move |(pod, _)| IpFamily::of(**pod) == family)
-        .filter(|(pod, treatment)| other.treatments.get(*pod) != Some(*treatment))
-        .map(|(pod, treatment)| (*pod, *treatment))
+        .filter(|(pod, handling)| other.pods.get(*pod) != Some(*handling))
+        .map(|(pod, handling)| (*pod, handling))
 }
 
-/// The treatment that the kernel's table has for a connection of a pod; `None` if the connection
-/// does not use an egress address.
-pub fn installed_treatment(
+/// The pod's handling in the kernel's table; `None` if the pod is not selected, or if no pod uses
+/// an egress address for this destination.
+pub fn installed_handling(
     nft: &mut Handle,
     config: &Config,
     [pod, destination]: [IpAddr; 2],
-) -> netlink::Result<Option<Treatment>> {
+) -> netlink::Result<Option<Handling>> {
     let stage = Stage::Check;
     let element = nft.element(TABLE, &stage.map(IpFamily::of(pod)), &pod.into())?;
     let Some(Value::Jump(chain)) = element.and_then(|element| element.value) else {
@@ -148,28 +151,32 @@ pub fn installed_treatment(
     if inside.contains(destination) {
         return Ok(None);
     }
-    let name = chain.strip_prefix(&format!("{}-", stage.name()));
-    Ok(name.and_then(Treatment::from_name))
+    let rules = nft.rule_handles(TABLE, &chain)?.into_iter();
+    let exclusions = rules
+        .filter_map(|rule| rule.comment?.parse().ok())
+        .collect();
+    Ok(stage.treatment_of(&chain).map(|treatment| Handling {
+        treatment,
+        exclusions,
+    }))
 }
 
-/// The pods that have a treatment in the kernel's table.
-pub(super) fn installed_pods(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
-    addresses_in(nft, |family| Stage::Check.map(family))
+/// The pods that have a handling in the kernel's table.
+pub(super) fn installed_pods(table: &mut impl ManagedTable) -> netlink::Result<BTreeSet<IpAddr>> {
+    let mut pods = BTreeSet::new();
+    for family in IpFamily::ALL {
+        let keys = table.keys(&Stage::Check.map(family))?;
+        pods.extend(keys.iter().filter_map(Key::address));
+    }
+    Ok(pods)
 }
 
 /// The addresses of the nodes in the kernel's table.
 pub(super) fn installed_nodes(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
-    addresses_in(nft, |family| node_set(family).to_owned())
-}
-
-fn addresses_in(
-    nft: &mut Handle,
-    set: impl Fn(IpFamily) -> String,
-) -> netlink::Result<BTreeSet<IpAddr>> {
-    let mut addresses = BTreeSet::new();
+    let mut nodes = BTreeSet::new();
     for family in IpFamily::ALL {
-        let elements = nft.elements(TABLE, &set(family))?;
-        addresses.extend(elements.iter().filter_map(|element| element.key.address()));
+        let elements = nft.elements(TABLE, node_set(family))?;
+        nodes.extend(elements.iter().filter_map(|element| element.key.address()));
     }
-    Ok(addresses)
+    Ok(nodes)
 }

@@ -27,3 +27,22 @@ impl Lans {
         Some(self.interfaces[position].index)
     }
 }
+
+#[cfg(test)]
+impl Lans {
+    /// A node with a single link, to the LAN `network`.
+    pub fn on_link(index: u32, network: ipnetwork::IpNetwork, held: &[IpAddr]) -> Self {
+        let interface = SegmentInterface {
+            index,
+            name: "eth0".into(),
+            mac: netlink::Mac::default(),
+            addresses: vec![network.ip()],
+            on_link: vec![network],
+            routers: BTreeSet::new(),
+        };
+        Self {
+            interfaces: vec![interface],
+            held: held.iter().copied().collect(),
+        }
+    }
+}

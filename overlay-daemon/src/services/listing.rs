@@ -121,6 +121,7 @@ fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> Lis
         external_addresses: external.map(|address| announcers.of(*address)).collect(),
         // The command adds them from the status, as it does beside kube-proxy.
         egress_addresses: Vec::new(),
+        egress_exclude: Vec::new(),
         ports,
         is_truncated,
         problems: problems.collect(),

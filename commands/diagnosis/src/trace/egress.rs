@@ -22,18 +22,28 @@ impl Tracer<'_> {
             return Step::Continue(EgressRoute::Ordinary);
         }
         let mut nft = self.require("node", "nftables", nft::Handle::new())?;
-        let treatment = inspect::egress_treatment(&mut nft, self.config, [self.src, dst]);
-        match self.require("node", "nftables", treatment)? {
-            None => Step::Continue(EgressRoute::Ordinary),
-            Some(EgressTreatment::Translate(address)) => {
+        let handling = inspect::egress_handling(&mut nft, self.config, [self.src, dst]);
+        let Some(handling) = self.require("node", "nftables", handling)? else {
+            return Step::Continue(EgressRoute::Ordinary);
+        };
+        if let Some(cidr) = handling.exclusions.find(dst) {
+            let effect = format!(
+                "is not used: {} lists {cidr}",
+                inspect::EGRESS_EXCLUDE_ANNOTATION
+            );
+            self.pass(Hop::new("node", "egress address", effect).of_heddle())?;
+            return Step::Continue(EgressRoute::Ordinary);
+        }
+        match handling.treatment {
+            EgressTreatment::Translate(address) => {
                 self.pass(self.egress_hop(address, "becomes the source: this node holds it"))?;
                 Step::Continue(EgressRoute::Ordinary)
             }
-            Some(EgressTreatment::Forward { address, slot }) => {
+            EgressTreatment::Forward { address, slot } => {
                 self.pass_to_holder(address, slot)?;
                 Step::Continue(EgressRoute::ToHolder)
             }
-            Some(EgressTreatment::Refuse) => {
+            EgressTreatment::Refuse => {
                 let hop = Hop::new("node", "egress address", "").of_heddle();
                 self.end_at(hop.lost(
                     "a Service selects the pod for an egress address, but has none that this node can use",

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::ListedProblem;
@@ -14,6 +15,10 @@ pub struct EgressService {
     pub name: String,
     /// The addresses from which its pods connect to the outside, at most one of each family.
     pub egress_addresses: Vec<EgressAddress>,
+    /// The CIDRs that its pods reach without an egress address; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub egress_exclude: Vec<IpNetwork>,
     /// Why pods do not use them.
     pub problems: Vec<ListedProblem>,
 }

@@ -78,6 +78,10 @@ pub struct ListedService {
     /// The addresses from which its pods connect to the outside; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub egress_addresses: Vec<EgressAddress>,
+    /// The CIDRs that its pods reach without an egress address; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub egress_exclude: Vec<IpNetwork>,
     /// The Service's ports.
     pub ports: Vec<ListedPort>,
     /// Whether it is so large that further ports or endpoints are not listed.
