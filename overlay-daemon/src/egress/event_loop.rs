@@ -219,7 +219,7 @@ impl<T: ManagedTable> EgressLoop<T> {
     fn missing_input(&self) -> Problem {
         let cause = match &self.report.watch_error {
             Some(error) => error,
-            None => "the API server has not sent all Services, pods and Nodes yet",
+            None => "waiting for the overlay and for all Services, pods and Nodes",
         };
         Problem::new(SUBJECT, cause)
     }

@@ -1,8 +1,8 @@
 //! The rules of the table `inet heddle_egress`.
 //!
 //! A packet passes three [stages](Stage). Each looks up the source in a map, which leads to the
-//! chain of that stage for the pod's [`Handling`]. A chain's name determines its rules, so it never
-//! changes. Packets between pods fail the screen of each base chain.
+//! chain of that stage for the pod's [`Handling`]. A chain's name determines its rules, so they
+//! change only with the release. Packets between pods fail the screen of each base chain.
 
 use egress::{Handling, MAX_SLOT, Treatment};
 use ipnetwork::IpNetwork;
@@ -149,7 +149,7 @@ impl Layout {
             }
             let rules = match stage {
                 Stage::Steer => steering_rules(handling.treatment),
-                Stage::Check => checking_rules(handling.treatment),
+                Stage::Check => self.checking_rules(handling.treatment),
                 Stage::Translate => self.translating_rules(handling.treatment),
             };
             for rule in rules {
@@ -183,6 +183,35 @@ impl Layout {
         rules
     }
 
+    /// NAT decides once for each connection, and skips invalid packets. So these rules examine each
+    /// packet: its connection may be older than the treatment.
+    fn checking_rules(&self, treatment: Treatment) -> Vec<Expr> {
+        match treatment {
+            Treatment::Translate(address) => vec![
+                Expr::ct_status_unconfirmed().then(Expr::accept()),
+                Expr::ct_translated_source(address).then(Expr::accept()),
+                counted_drop(),
+            ],
+            Treatment::Forward { address, .. } => vec![
+                self.has_foreign_source(IpFamily::of(address))
+                    .then(counted_drop()),
+                Expr::next_hop(address).then(Expr::accept()),
+                counted_drop(),
+            ],
+            Treatment::Refuse => vec![Expr::default().counted().then(Expr::reject_prohibited())],
+        }
+    }
+
+    /// Matches the connections whose source address was translated. The SNAT status alone does not
+    /// show that, because a changed source port sets it too.
+    fn has_foreign_source(&self, family: IpFamily) -> Expr {
+        self.cluster_cidrs
+            .iter()
+            .filter(|cidr| IpFamily::of(cidr.ip()) == family)
+            .map(|cidr| Expr::ct_translated_source_outside(*cidr))
+            .fold(Expr::ct_status_snat(), Expr::then)
+    }
+
     /// With IPVS, the packets to a Service do not pass [`Stage::Check`], so these rules repeat its
     /// decision.
     fn translating_rules(&self, treatment: Treatment) -> Vec<Expr> {
@@ -212,24 +241,6 @@ fn steering_rules(treatment: Treatment) -> Vec<Expr> {
         Treatment::Translate(_) | Treatment::Refuse => NO_GATEWAY,
     };
     vec![Expr::replace_mark_bits(EGRESS_MARK_MASK, egress_mark(slot))]
-}
-
-/// NAT decides once for each connection, and skips invalid packets. So these rules examine each
-/// packet: its connection may be older than the treatment.
-fn checking_rules(treatment: Treatment) -> Vec<Expr> {
-    match treatment {
-        Treatment::Translate(address) => vec![
-            Expr::ct_status_unconfirmed().then(Expr::accept()),
-            Expr::ct_translated_source(address).then(Expr::accept()),
-            counted_drop(),
-        ],
-        Treatment::Forward { address, .. } => vec![
-            Expr::ct_status_snat().then(counted_drop()),
-            Expr::next_hop(address).then(Expr::accept()),
-            counted_drop(),
-        ],
-        Treatment::Refuse => vec![Expr::default().counted().then(Expr::reject_prohibited())],
-    }
 }
 
 fn counted_drop() -> Expr {

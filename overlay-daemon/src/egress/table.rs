@@ -59,18 +59,46 @@ impl<T: ManagedTable> EgressTable<T> {
         } else {
             // The table can be that of an earlier daemon.
             pods.extend(installed_pods(&mut self.table)?);
-            let is_replaced = self.table.verify_or_replace(|transaction| {
-                layout.add_frame(transaction);
-                change(transaction, layout, &TableContent::default(), &content);
-            })?;
-            if is_replaced {
-                debug!(pods = content.pods.len(), "replaced the egress table");
-            } else {
+            let has_changed = self.restore(&content)?;
+            if !has_changed {
                 pods.clear();
             }
         }
         self.written = content;
         Ok(pods)
+    }
+
+    /// Gives a table in an unknown state this content. Returns whether it had another.
+    fn restore(&mut self, content: &TableContent) -> netlink::Result<bool> {
+        let layout = &self.layout;
+        let fill = |transaction: &mut Transaction| {
+            layout.add_frame(transaction);
+            change(transaction, layout, &TableContent::default(), content);
+        };
+        if self.table.verify(fill)? {
+            return Ok(false);
+        }
+        // After an upgrade, only the rules differ. They are rewritten in place, because a packet
+        // that arrives during a replacement can miss both the old base chain and the new one.
+        let handlings: BTreeSet<_> = content.pods.values().collect();
+        let rewritten = self.table.patch(|transaction| {
+            for handling in handlings {
+                for stage in Stage::ALL {
+                    transaction.flush_chain(&stage.chain(handling));
+                }
+                layout.add_handling(transaction, handling);
+            }
+        });
+        if let Err(error) = rewritten {
+            debug!(%error, "cannot rewrite the egress chains in place");
+        }
+        let is_replaced = self.table.verify_or_replace(fill)?;
+        debug!(
+            is_replaced,
+            pods = content.pods.len(),
+            "restored the egress table"
+        );
+        Ok(true)
     }
 }
 

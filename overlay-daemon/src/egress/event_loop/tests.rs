@@ -243,7 +243,8 @@ async fn changed_exclusions_are_patched_and_leave_nothing_behind() {
 async fn new_pod_waits_until_a_failed_write_is_repeated() {
     let node = Node::in_force().await;
     node.table.drift();
-    node.table.fail_writes(1);
+    // Both the rewrite in place and the replacement fail.
+    node.table.fail_writes(2);
     let mut reply = node.add_pod().await;
     assert!(reply.try_recv().is_err());
     assert!(node.report().problem.is_some());

@@ -4,13 +4,14 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use base::IpFamily;
+use ipnetwork::IpNetwork;
 use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::load_reply;
 use super::{
     AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, NFT_REG_1, NFTA_NAT_FAMILY,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, compare, encode_step,
-    load_constant, nfproto, octets,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Op, compare, compare_with,
+    encode_step, load_constant, mask, nfproto, octets,
 };
 
 impl Expr {
@@ -40,8 +41,20 @@ impl Expr {
         ]))
     }
 
-    /// `snat ip to ip saddr`, or the same for IPv6: changes nothing, but keeps all later NAT chains
-    /// from translating the connection.
+    /// `ct reply ip daddr != NETWORK`, or `ip6 daddr`: matches the connections whose source after
+    /// NAT is outside this network.
+    pub fn ct_translated_source_outside(network: IpNetwork) -> Self {
+        let family = IpFamily::of(network.ip());
+        let key = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
+        Self::of_family(family).then(Self(vec![
+            load_reply(key, NFT_REG_1),
+            mask(octets(network.mask())),
+            compare_with(octets(network.network()), Op::NotEqual),
+        ]))
+    }
+
+    /// `snat ip to ip saddr`, or the same for IPv6: keeps all later NAT chains from translating
+    /// the connection. The kernel still changes the source port if it clashes.
     pub fn keep_source(family: IpFamily) -> Self {
         let fields = [
             (NFTA_NAT_TYPE, NFT_NAT_SNAT),
