@@ -8,14 +8,18 @@ use lab::overlay::{NODES, Placed};
 use lab::probe::LossMeter;
 use serde_json::json;
 
-use super::testbed::{MAIL, PORT, SERVER, SHOP, Testbed, node_addresses, service};
+use super::testbed::{MAIL, PORT, Pair, Recorder, SERVER, SHOP, Testbed, node_addresses, service};
 use crate::services::testbed::at;
 
 /// A UDP flow of each family from each pod. It keeps its ports, and so its conntrack entry.
 pub fn start_flows(pods: &[Placed]) -> Result<Vec<LossMeter>> {
+    start_flows_to(pods, SERVER)
+}
+
+pub fn start_flows_to(pods: &[Placed], servers: Pair) -> Result<Vec<LossMeter>> {
     let mut flows = Vec::new();
     for pod in pods {
-        for server in SERVER {
+        for server in servers {
             let interval = Duration::from_millis(20);
             flows.push(LossMeter::start_at(
                 interval,
@@ -89,17 +93,11 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
     let bed = Testbed::new("")?;
     bed.add_service("mail", MAIL)?;
     let pods = bed.add_pods("mail")?;
-    let set_cordon = |node: usize, is_cordoned: bool| {
-        let (name, endpoints, number) = NODES[node];
-        let (name, mut node) = lab::kubernetes::new_node(name, &endpoints.join(","), number);
-        node["spec"]["unschedulable"] = is_cordoned.into();
-        bed.server.update_nodes(vec![(name, node)]);
-    };
     bed.expect_only(&MAIL, || {
         let mut flows = start_flows(&pods)?;
         let first = bed.holder(MAIL[0])?;
         let second = 1 - first;
-        set_cordon(first, true);
+        bed.set_cordon(first, true);
         bed.until("the handover", || {
             ensure!(bed.holder(MAIL[0])? == second);
             Ok(())
@@ -107,7 +105,7 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
         bed.wait_for_source(&pods, MAIL)?;
         wait_for_echoes(&mut flows)?;
 
-        set_cordon(first, false);
+        bed.set_cordon(first, false);
         let port = NODES[second].0;
         sh(bed.router(), &format!("ip link set {port} nomaster"))?;
         bed.wait_for_source(&pods[first..=first], MAIL)?;
@@ -116,4 +114,46 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
         bed.wait_for_source(&pods, MAIL)?;
         wait_for_echoes(&mut flows)
     })
+}
+
+/// The guide's two statements about a daemon that stays down.
+pub fn stopped_daemon_needs_a_cordon_and_never_causes_another_source() -> Result {
+    let mut bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    let recorder = Recorder::start(bed.router())?;
+    let first = bed.holder(MAIL[0])?;
+    let second = 1 - first;
+    bed.set_cordon(first, true);
+    bed.until("the routes of the former holder", || {
+        sh(
+            bed.node(first),
+            "ip rule | grep 17800 && ip -6 rule | grep 17800",
+        )
+    })?;
+    bed.wait_for_source(&pods, MAIL)?;
+    bed.cluster.members[first].stop(true)?;
+    bed.wait_for_source(&pods, MAIL)?;
+    bed.set_cordon(first, false);
+    bed.cluster.members[first].start()?;
+    bed.cluster.ready()?;
+
+    // Without a cordon, the addresses expire. Deleting them saves the wait.
+    let mut flows = start_flows(&pods[second..=second])?;
+    bed.cluster.members[second].stop(true)?;
+    sh(
+        bed.node(second),
+        &format!(
+            "ip address flush to {}; ip address flush to {}",
+            MAIL[0], MAIL[1]
+        ),
+    )?;
+    bed.wait_for_source(&pods[first..=first], MAIL)?;
+    for flow in &mut flows {
+        flow.wait_for_datagrams(10)?;
+    }
+    bed.cluster.members[second].start()?;
+    bed.wait_for_source(&pods, MAIL)?;
+    wait_for_echoes(&mut flows)?;
+    recorder.expect_only(&MAIL)
 }

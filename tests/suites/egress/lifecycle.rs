@@ -6,10 +6,15 @@ use lab::inspect::{monitor, ruleset, sh};
 use lab::kubernetes::ApiResponse;
 use lab::overlay::Member;
 use lab::probe::{echo_byte, open_echo};
+use lab::releases::PREVIOUS;
 use lab::{Result, Space};
 
 use super::changes::{start_flows, wait_for_echoes};
-use super::testbed::{EGRESS, MAIL, PORT, Recorder, SERVER, Testbed, node_addresses, service};
+use super::testbed::{
+    EGRESS, LAN_CIDRS, LAN_SERVER, MAIL, PORT, Recorder, SERVER, Testbed, ensure_source, excluding,
+    node_addresses, service,
+};
+use crate::compatibility::programs::Programs;
 use crate::services::testbed::at;
 
 const JOURNAL: &str = "/var/lib/heddle/egress-services.jsonl";
@@ -85,6 +90,92 @@ pub fn restart_writes_nothing_and_a_reboot_needs_no_api_server() -> Result {
         bed.cluster.members[node].start()?;
     }
     bed.wait_for_source(&pods, MAIL)
+}
+
+/// The holder can learn the pod's addresses only from the pod's node.
+pub fn starting_pod_connects_after_a_restart_of_the_holder() -> Result {
+    let mut bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let holder = bed.holder(MAIL[0])?;
+    let recorder = Recorder::start(bed.router())?;
+    let before = bed.add_sandbox(1 - holder, "before", "mail")?;
+    bed.until("the source", || ensure_source(&before, SERVER, MAIL))?;
+    bed.cluster.members[holder].stop(false)?;
+    let during = bed.add_sandbox(1 - holder, "during", "mail")?;
+    bed.cluster.members[holder].start()?;
+    bed.cluster.ready()?;
+    bed.wait_for_source(&[during, before], MAIL)?;
+    recorder.expect_only(&MAIL)
+}
+
+/// Each version takes over the other's table and journal, and works beside it as holder and sender.
+pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
+    let mut bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    bed.objects.set("services", excluding(&MAIL, LAN_CIDRS));
+    bed.wait_for_exclusion(&pods)?;
+    for node in 0..2 {
+        bed.until("the journal", || {
+            sh(bed.node(node), &format!("grep egress-exclude {JOURNAL}"))
+        })?;
+    }
+    let holder = bed.holder(MAIL[0])?;
+    let sender = 1 - holder;
+    let recorder = Recorder::start(bed.router())?;
+    let mut flows = start_flows(&pods)?;
+    let (previous, current) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
+    for (node, is_return) in [
+        (sender, true),
+        (holder, true),
+        (sender, false),
+        (holder, false),
+    ] {
+        let programs = if is_return { &previous } else { &current };
+        // Only the journal has the Services.
+        bed.objects.hold_lists("services");
+        let member = &mut bed.cluster.members[node];
+        member.stop(false)?;
+        programs.install(member)?;
+        member.start()?;
+        member.wait_for("the stored Service", |status| {
+            status["egress"][0]["name"] == "default/mail"
+        })?;
+        bed.objects.release("services");
+        bed.cluster.ready()?;
+        bed.wait_for_source(&pods, MAIL)?;
+        wait_for_echoes(&mut flows)?;
+        if is_return {
+            // The holder does not masquerade what an older node sends to it.
+            ensure_source(&pods[node], LAN_SERVER, MAIL)?;
+        }
+    }
+    recorder.expect_only(&MAIL)?;
+    bed.wait_for_exclusion(&pods)
+}
+
+/// A packet could slip through while the whole table is replaced.
+pub fn upgrade_keeps_the_table() -> Result {
+    let mut bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    bed.wait_for_source(&pods, MAIL)?;
+    let sender = 1 - bed.holder(MAIL[0])?;
+    let mut handles = Vec::new();
+    for programs in [Programs::of_release(PREVIOUS)?, Programs::current()?] {
+        let member = &mut bed.cluster.members[sender];
+        member.stop(false)?;
+        programs.install(member)?;
+        member.start()?;
+        bed.cluster.ready()?;
+        bed.wait_for_source(&pods, MAIL)?;
+        handles.push(sh(
+            bed.node(sender),
+            "nft --handle list table inet heddle_egress | grep ^table",
+        )?);
+    }
+    assert_eq!(handles[0], handles[1]);
+    Ok(())
 }
 
 /// After an outage of the API server, the watch of the pods can return before that of the Services.

@@ -9,7 +9,7 @@ use lab::{Result, wait};
 use serde_json::json;
 
 use super::testbed::{
-    LAN_SERVER, MAIL, PORT, SERVER, SHOP, Testbed, ensure_source, node_addresses,
+    LAN_SERVER, MAIL, PORT, Pair, SERVER, SHOP, Testbed, ensure_source, node_addresses,
 };
 use crate::network_policy::testbed::policy;
 use crate::services::testbed::at;
@@ -34,6 +34,35 @@ for ip in 'ip -4' 'ip -6'; do
     $ip rule add pref 98 table main suppress_prefixlength 0
 done
 sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.all.src_valid_mark=1";
+
+const SECOND_PORT: &str = "
+nft -f - <<'END'
+table inet ports {
+    chain services {
+        type nat hook prerouting priority dstnat
+        ip daddr 192.0.2.1 udp dport 7001 dnat ip to 192.0.2.1:7000
+        ip6 daddr fd00:2::1 udp dport 7001 dnat ip6 to [fd00:2::1]:7000
+    }
+}
+END";
+
+const SECOND_POOL: Pair = ["192.0.9.200", "fd00:9::c8"];
+const SOURCE_CHECK: &str = "
+nft -f - <<'END'
+table inet sources {
+    chain check {
+        type filter hook input priority filter
+        iifname sw1 ip saddr 192.0.9.0/24 drop
+        iifname sw1 ip6 saddr fd00:9::/64 drop
+    }
+}
+END";
+/// The commands from the guide, for both families.
+const SECOND_GATEWAY: &str = "
+ip route add default via 192.0.9.1 table 100
+ip rule add fwmark 0xff000000/0xff000000 lookup 100 priority 1000
+ip -6 route add default via fd00:9::1 table 100
+ip -6 rule add fwmark 0xff000000/0xff000000 lookup 100 priority 1000";
 
 pub fn only_connections_of_selected_pods_to_the_outside_change() -> Result {
     let bed = Testbed::new("services = true")?;
@@ -176,9 +205,57 @@ pub fn first_packets_have_the_address_beside_other_programs() -> Result {
     Ok(())
 }
 
+/// As with two Services that share an external endpoint, the node must change a source port.
+pub fn connections_that_clash_after_dnat_both_work() -> Result {
+    let bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    bed.wait_for_source(&pods, MAIL)?;
+    for (node, pod) in pods.iter().enumerate() {
+        sh(bed.node(node), SECOND_PORT)?;
+        for (server, any) in SERVER.into_iter().zip(["0.0.0.0", "::"]) {
+            let client = pod.pod.space().run(|| UdpSocket::bind(at(any, 0)))?;
+            client.set_read_timeout(Some(wait::TIMEOUT))?;
+            // Only a connection's later packets show that it is translated.
+            for port in [PORT, PORT + 1, PORT + 1] {
+                client.send_to(b"x", at(server, port))?;
+                let (_, sender) = client.recv_from(&mut [0; 256])?;
+                assert_eq!(sender, at(server, port));
+            }
+        }
+    }
+    Ok(())
+}
+
 pub fn pool_on_a_second_interface_works() -> Result {
-    const ADDRESSES: [&str; 2] = ["192.0.9.200", "fd00:9::c8"];
-    const SERVERS: [&str; 2] = ["192.0.9.1", "fd00:9::1"];
+    const SERVERS: Pair = ["192.0.9.1", "fd00:9::1"];
+    let bed = with_second_network()?;
+    let _servers = [
+        TcpEcho::start(bed.router(), at(SERVERS[0], PORT))?,
+        TcpEcho::start(bed.router(), at(SERVERS[1], PORT))?,
+    ];
+    for pod in bed.add_pods("mail")? {
+        bed.until("the source", || ensure_source(&pod, SERVERS, SECOND_POOL))?;
+    }
+    Ok(())
+}
+
+/// The router accepts the second network's addresses only from that network.
+pub fn guides_routing_rule_selects_the_second_gateway() -> Result {
+    let bed = with_second_network()?;
+    sh(bed.router(), SOURCE_CHECK)?;
+    for node in 0..2 {
+        sh(bed.node(node), SECOND_GATEWAY)?;
+    }
+    bed.wait_for_source(&bed.add_pods("mail")?, SECOND_POOL)?;
+    for (node, pod) in bed.add_pods("web")?.iter().enumerate() {
+        ensure_source(pod, SERVER, node_addresses(node))?;
+    }
+    Ok(())
+}
+
+/// n1 and n2 with a second interface, in whose LAN the Service `mail` has its addresses.
+fn with_second_network() -> Result<Testbed> {
     let bed = Testbed::new("")?;
     bed.cluster.fabric.switch(9)?;
     for node in 0..2 {
@@ -193,13 +270,6 @@ pub fn pool_on_a_second_interface_works() -> Result {
             ],
         )?;
     }
-    let _servers = [
-        TcpEcho::start(bed.router(), at(SERVERS[0], PORT))?,
-        TcpEcho::start(bed.router(), at(SERVERS[1], PORT))?,
-    ];
-    bed.add_service("mail", ADDRESSES)?;
-    for pod in bed.add_pods("mail")? {
-        bed.until("the source", || ensure_source(&pod, SERVERS, ADDRESSES))?;
-    }
-    Ok(())
+    bed.add_service("mail", SECOND_POOL)?;
+    Ok(bed)
 }

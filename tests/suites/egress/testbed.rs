@@ -24,6 +24,8 @@ pub const RESERVED: Pair = ["192.0.1.208", "fd00:1::d0"];
 /// The router's addresses outside the LAN of the pools, and in it.
 pub const SERVER: Pair = ["192.0.2.1", "fd00:2::1"];
 pub const LAN_SERVER: Pair = ["192.0.1.1", "fd00:1::1"];
+/// A list of exclusions that contains [`LAN_SERVER`], but not [`SERVER`].
+pub const LAN_CIDRS: &str = "192.0.1.0/24, fd00:1::/64";
 pub const PORT: u16 = 7000;
 pub const EGRESS: &str = "egress = true";
 const POOLS: &str = r#"pools = [
@@ -49,6 +51,20 @@ pub fn service(name: &str, addresses: &[&str]) -> Value {
             "clusterIPs": [format!("10.96.0.{number}"), format!("fd96::{number}")],
         },
         "status": {"loadBalancer": {"ingress": ingress}},
+    })
+}
+
+/// The Service `mail`, with a list of excluded destinations.
+pub fn excluding(addresses: &[&str], list: &str) -> Value {
+    let mut service = service("mail", addresses);
+    service["metadata"]["annotations"]["heddle.dev/egress-exclude"] = list.into();
+    service
+}
+
+fn pod_object(node: usize, name: &str, app: &str) -> Value {
+    json!({
+        "metadata": {"namespace": "default", "name": name, "uid": name, "labels": {"app": app}},
+        "spec": {"nodeName": NODES[node].0},
     })
 }
 
@@ -119,17 +135,26 @@ impl Testbed {
 
     /// Starts a pod with the label `app`, as kubelet does: its status has addresses only after ADD.
     pub fn add_pod(&self, node: usize, name: &str, app: &str) -> Result<Placed> {
-        let mut object = json!({
-            "metadata": {"namespace": "default", "name": name, "uid": name, "labels": {"app": app}},
-            "spec": {"nodeName": NODES[node].0},
-        });
-        self.objects.set("pods", object.clone());
-        let args = format!("IgnoreUnknown=1;K8S_POD_UID={name}");
-        let pod = self.cluster.members[node].add_pod_with_args(name, &args)?;
+        let pod = self.add_sandbox(node, name, app)?;
         let addresses: Vec<_> = pod.addresses.iter().map(|ip| json!({"ip": ip})).collect();
+        let mut object = pod_object(node, name, app);
         object["status"] = json!({"phase": "Running", "podIPs": addresses});
         self.objects.set("pods", object);
         Ok(pod)
+    }
+
+    /// Starts a pod whose status has no addresses, as during a `postStart` hook.
+    pub fn add_sandbox(&self, node: usize, name: &str, app: &str) -> Result<Placed> {
+        self.objects.set("pods", pod_object(node, name, app));
+        let args = format!("IgnoreUnknown=1;K8S_POD_UID={name}");
+        self.cluster.members[node].add_pod_with_args(name, &args)
+    }
+
+    pub fn set_cordon(&self, node: usize, is_cordoned: bool) {
+        let (name, endpoints, number) = NODES[node];
+        let (name, mut node) = lab::kubernetes::new_node(name, &endpoints.join(","), number);
+        node["spec"]["unschedulable"] = is_cordoned.into();
+        self.server.update_nodes(vec![(name, node)]);
     }
 
     /// A pod with the label `app` on each node of the LAN. One of them runs on the holder.
@@ -183,6 +208,16 @@ impl Testbed {
     pub fn wait_for_source(&self, pods: &[Placed], sources: Pair) -> Result {
         for pod in pods {
             self.until("the source", || ensure_source(pod, SERVER, sources))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the pod of each node in the LAN reaches [`LAN_SERVER`] from its node's address.
+    pub fn wait_for_exclusion(&self, pods: &[Placed; 2]) -> Result {
+        for (node, pod) in pods.iter().enumerate() {
+            self.until("the node's address", || {
+                ensure_source(pod, LAN_SERVER, node_addresses(node))
+            })?;
         }
         Ok(())
     }
