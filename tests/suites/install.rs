@@ -62,6 +62,7 @@ pub fn cases() -> Vec<Case> {
         detection::directories_of_each_runtime_are_used,
         detection::two_runtimes_get_separate_installations,
         detection::plugins_later_in_the_search_path_stay_in_use,
+        detection::default_search_path_of_nomad_is_known,
         detection::loopback_is_hidden_only_for_containerd,
         detection::nomad_is_served_beside_another_runtime,
         detection::installation_for_k3s_with_flannel_is_removed,

@@ -49,6 +49,8 @@ const K3S_WITH_FLANNEL: [&str; 2] = [
 const NOMAD: &str = "/etc/nomad.d";
 /// The default of Nomad's `cni_config_dir`.
 const NOMAD_CONF: &str = "/opt/cni/config";
+/// The default of Nomad's `cni_path` since 1.11.2. Earlier versions search only the first directory.
+const NOMAD_PATH: [&str; 2] = [DEFAULT_BIN, "/usr/libexec/cni"];
 const MICROK8S: &str = "/var/snap/microk8s/current";
 /// podman searches these directories before [`DEFAULT_BIN`].
 const PODMAN: [&str; 4] = [
@@ -286,6 +288,9 @@ fn nomad() -> Result<Option<FoundRuntime>> {
         return Ok(None);
     }
     let mut dirs = conf::nomad(Path::new(NOMAD))?;
+    if dirs.search_path.is_empty() {
+        dirs.search_path = NOMAD_PATH.map(PathBuf::from).into();
+    }
     dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
     Ok(Some(FoundRuntime {
         reason: "Nomad",

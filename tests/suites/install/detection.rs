@@ -196,6 +196,22 @@ pub fn plugins_later_in_the_search_path_stay_in_use() -> Result {
     Ok(())
 }
 
+/// Fedora's package puts the reference plugins into the second directory of Nomad's default path.
+pub fn default_search_path_of_nomad_is_known() -> Result {
+    let node = new_machine()?;
+    // The machine may lack that directory, and the node shares `/usr` with it.
+    mount_tmpfs(&node, "/usr/libexec", "mode=755")?;
+    write(&node, "/etc/nomad.d/nomad.hcl", "client {}")?;
+    write(&node, "/usr/libexec/cni/bridge", "#!/bin/sh\n")?;
+    let output = run_ok(&node, "")?;
+    ensure!(
+        output.contains("skipped: /usr/libexec/cni/bridge"),
+        "{output}"
+    );
+    ensure!(!is_linked(&node, "bridge") && is_linked(&node, "heddle-bridge"));
+    Ok(())
+}
+
 /// containerd needs a `loopback` in its own directory, even if that hides Nomad's.
 pub fn loopback_is_hidden_only_for_containerd() -> Result {
     let node = new_machine()?;
