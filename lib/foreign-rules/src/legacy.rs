@@ -59,7 +59,7 @@ pub struct LegacyTable {
     /// The program that shows the table.
     pub(super) program: &'static str,
     /// `NFPROTO_…`.
-    family: u8,
+    pub(super) family: u8,
     pub(super) base_chains: Vec<BaseChain>,
     pub(super) chains: BTreeMap<String, Arc<[DecodedRule]>>,
 }

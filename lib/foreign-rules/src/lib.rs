@@ -5,6 +5,7 @@
 //! - `refusal`: Does a chain refuse a new connection? See [`refusing_chains`],
 //!   [`LegacyTable::refusal`].
 //! - `nat`: Where are connections translated to? See [`nat_rules`], [`LegacyTable::nat_rules`].
+//! - `port_forwards`: Which ports of the host are forwarded? See [`port_forwards()`].
 //! - `exemptions`: Which packets are exempt from source NAT? See [`nat_exemptions`].
 //!
 //! These modules share the following ones:
@@ -39,6 +40,7 @@ mod nat;
 mod nftables;
 mod passage;
 mod per_packet;
+mod port_forwards;
 mod refusal;
 mod sets;
 mod steps;
@@ -53,9 +55,10 @@ use netlink::raw::{NETLINK_NETFILTER, Socket};
 pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
 pub use self::legacy::LegacyTable;
-pub use self::nat::{NatRule, nat_rules};
+pub use self::nat::{NatRule, nat_rules, reachable_chains};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};
+pub use self::port_forwards::{PortForward, port_forwards};
 pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
 use self::steps::DecodedRule;

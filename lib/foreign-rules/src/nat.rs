@@ -1,13 +1,14 @@
 //! The destination NAT of other programs, such as kube-proxy.
 
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use netlink::Result;
-use netlink::nft::{Handle, Table};
+use netlink::nft::{Handle, IpFamily, Table};
 use netlink::raw::ip;
 
 use super::nftables;
-use super::passage::IPV6;
+use super::passage::{INET, IPV4, IPV6};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 
 /// The parts of a rule that decide where a connection is translated to.
@@ -39,14 +40,27 @@ pub fn nat_rules(nft: &mut Handle, table: Table) -> Result<Vec<NatRule>> {
     Ok(rules.into_iter().map(summary).collect())
 }
 
+/// The chains that a packet can reach from the chain `start`, including that one. `rules` are those
+/// of one table.
+pub fn reachable_chains<'a>(rules: &'a [NatRule], start: &'a str) -> HashSet<&'a str> {
+    let mut targets: HashMap<&str, Vec<&str>> = HashMap::new();
+    for rule in rules {
+        let of_chain = targets.entry(&rule.chain).or_default();
+        of_chain.extend(rule.targets.iter().map(String::as_str));
+    }
+    let mut reached = HashSet::new();
+    let mut pending = vec![start];
+    while let Some(chain) = pending.pop() {
+        reached.insert(chain);
+        pending.extend(targets.remove(chain).unwrap_or_default());
+    }
+    reached
+}
+
 impl NatRule {
     /// Summarises a rule of `chain` in a table of `family` (`NFPROTO_…`).
     pub(crate) fn of(family: u8, chain: String, rule: &DecodedRule) -> Self {
-        let header = if family == IPV6 {
-            IpHeader::IPV6
-        } else {
-            IpHeader::IPV4
-        };
+        let header = ip_family(family, rule).map_or(IpHeader::IPV4, IpHeader::of);
         // A rule can read the protocol as a property of the packet, or from the IP header.
         let protocol_in_header = Field::Header(Header::Network, header.protocol, 1);
         let protocol = required_value(rule, &Field::Protocol)
@@ -91,6 +105,19 @@ impl NatRule {
         if let Verdict::Jump(chain) | Verdict::Goto(chain) = verdict {
             self.targets.push(chain.clone());
         }
+    }
+}
+
+/// The address family of a rule in a table of `family` (`NFPROTO_…`); `None` for both.
+pub(super) fn ip_family(family: u8, rule: &DecodedRule) -> Option<IpFamily> {
+    let number = match family {
+        INET => *required_value(rule, &Field::Family)?.first()?,
+        other => other,
+    };
+    match number {
+        IPV4 => Some(IpFamily::Ipv4),
+        IPV6 => Some(IpFamily::Ipv6),
+        _ => None,
     }
 }
 

@@ -19,7 +19,7 @@ use netlink_packet_core::DefaultNla;
 use super::evaluate::REGISTERS_LENGTH;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
-use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6};
+use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6, PREROUTING};
 use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
 /// The name that `nft` gives to a set in braces. Its elements cannot change.
@@ -33,6 +33,8 @@ const NFPROTO_UNSPEC: u8 = 0;
 const VERDICT_REGISTER: Register = 0;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const NF_DROP: i32 = 0;
+const NFTA_CHAIN_HOOK: u16 = 4;
+const NFTA_CHAIN_TYPE: u16 = 7;
 
 /// An element of a set or map.
 #[derive(Clone)]
@@ -68,22 +70,38 @@ pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     })
 }
 
-/// Parses a base chain; `None` for a regular chain, which has no hook, and for a NAT chain, which
-/// sees only the first packet of a connection.
+/// The NAT chains of all families at the prerouting hook that run after `priority`.
+pub(super) fn prerouting_nat_chains(socket: &mut Socket, priority: i32) -> Result<Vec<BaseChain>> {
+    const NFTA_HOOK_PRIORITY: u16 = 2;
+    let query = query(NFPROTO_UNSPEC, &[]);
+    socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
+        let hook = Attributes(body(payload)).nested(NFTA_CHAIN_HOOK);
+        let own = hook.number(NFTA_HOOK_PRIORITY).map(u32::cast_signed);
+        let is_wanted = is_nat_chain(payload) && own > Some(priority);
+        Ok(parse_base_chain(payload).filter(|base| is_wanted && base.hook == PREROUTING))
+    })
+}
+
+/// Parses a base chain; `None` for a regular chain, and for a NAT chain, which sees only the first
+/// packet of a connection.
 pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
+    parse_base_chain(payload).filter(|_| !is_nat_chain(payload))
+}
+
+fn is_nat_chain(payload: &[u8]) -> bool {
+    Attributes(body(payload)).text(NFTA_CHAIN_TYPE) == "nat"
+}
+
+/// `None` for a regular chain, which has no hook.
+fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_CHAIN_TABLE: u16 = 1;
     const NFTA_CHAIN_NAME: u16 = 3;
-    const NFTA_CHAIN_HOOK: u16 = 4;
     const NFTA_CHAIN_POLICY: u16 = 5;
-    const NFTA_CHAIN_TYPE: u16 = 7;
     const NFTA_HOOK_HOOKNUM: u16 = 1;
     const NFTA_HOOK_DEV: u16 = 3;
     const NFTA_HOOK_DEVS: u16 = 4;
     let chain = Attributes(body(payload));
     let hook = chain.get(NFTA_CHAIN_HOOK)?;
-    if chain.text(NFTA_CHAIN_TYPE) == "nat" {
-        return None;
-    }
     // The kernel reports the devices of a hook as a list, as a single name, or as both.
     let listed_devices = hook.nested(NFTA_HOOK_DEVS).all().map(|(_, name)| name);
     let devices = listed_devices.chain(hook.get(NFTA_HOOK_DEV));
