@@ -6,6 +6,7 @@
 //! pod's own link, so that the reply returns through the host. With other than the default
 //! settings, a chain of the pod, its *policy*, decides that instead. A mapping is *on standby*,
 //! under a key that no packet matches, while another network of the same container holds its port.
+//! Two kinds of ports need more: [`early`] ones, and those that pods share ([`sharing`]).
 
 mod add;
 mod check;
@@ -13,12 +14,13 @@ mod condition;
 mod conf;
 mod conntrack;
 mod description;
+mod early;
 mod ipvs;
 mod localhost;
-mod order;
 mod plan;
 mod reference;
 mod remove;
+mod sharing;
 mod table;
 
 use cni::{AddResult, Call, Code, Plugin, Result};
@@ -27,6 +29,7 @@ use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 pub use self::description::describe;
 pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
+pub use self::table::delete_retired_chains;
 use crate::shared::error::Failures;
 use crate::shared::features;
 use crate::shared::lock::Lock;
@@ -45,9 +48,10 @@ impl Plugin for Portmap {
     fn add(&self, call: &Call) -> Result<AddResult> {
         let previous = call.require_prev_result()?;
         if let Some(plan) = Plan::of(call, previous)? {
+            let recorded = early::for_record(call);
             undo::on_failure(|undo| {
                 // The record lets a repair restore the rules, and must exist before they do.
-                records::save(call, RulePlugin::Portmap, previous, undo);
+                records::save(&recorded, RulePlugin::Portmap, previous, undo);
                 add(call, &plan, undo)
             })?;
         }
@@ -61,17 +65,23 @@ impl Plugin for Portmap {
         failures.record(records::remove(call, RulePlugin::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::remove(&mut nft, call);
-        failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
+        failures.record(removed.map(|removed| conntrack::delete_removed(&removed)));
         // The reference plugin may have attached the pod.
         failures.record(reference::remove(&mut nft, call));
         failures.into_result()
     }
 
     fn check(&self, call: &Call) -> Result<()> {
-        match Plan::of(call, call.require_prev_result()?)? {
+        let previous = call.require_prev_result()?;
+        let checked = Plan::of(call, previous).and_then(|plan| match plan {
             Some(plan) => check::check(&plan).and_then(|()| localhost::check(&plan)),
             None => Ok(()),
+        });
+        // The reference plugin may have attached the pod, even with conditions that we reject.
+        if checked.is_err() && reference::check(call, previous)? {
+            return Ok(());
         }
+        checked
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -82,7 +92,7 @@ impl Plugin for Portmap {
         failures.record(records::gc(call, RulePlugin::Portmap));
         let mut nft = rules::open()?;
         let removed = remove::gc(&mut nft, call);
-        failures.record(removed.and_then(|removed| conntrack::delete_removed(&removed)));
+        failures.record(removed.map(|removed| conntrack::delete_removed(&removed)));
         failures.record(reference::gc(&mut nft, call));
         failures.into_result()
     }
@@ -113,5 +123,6 @@ fn add<'a>(call: &'a Call, plan: &Plan, undo: &mut Undo<'a>) -> Result<()> {
         localhost::enable(link)?;
     }
     drop(lock);
-    conntrack::delete_conflicting(plan)
+    conntrack::delete_conflicting(plan);
+    Ok(())
 }

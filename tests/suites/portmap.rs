@@ -1,21 +1,27 @@
 //! `portmap`: from where a pod is reachable through a port of the host, and the removal of all
 //! rules.
 mod networks;
+mod order;
+mod reference;
 mod robustness;
 mod sctp;
 mod services;
+mod sharing;
 mod traffic;
 mod vanished;
 
 use std::net::{IpAddr, SocketAddr};
 
-use lab::chain::Attached;
+use lab::chain::{Attached, Chain};
+use lab::inspect::sh;
 use lab::probe::{TcpEcho, exchange};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, Space, cases, conf};
 use serde_json::{Value, json};
 
 pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
+    let iptables = ["iptables-nft", "iptables-legacy"].map(Need::Program);
     cases![
         needs;
         traffic::host_port_is_reachable_from_everywhere,
@@ -31,11 +37,17 @@ pub fn cases() -> Vec<Case> {
         traffic::udp_flows_follow_a_changed_mapping,
         traffic::sctp_ports_are_mapped,
         services::translated_ones_come_first,
-        services::those_of_iptables_come_first: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
-        services::rule_of_a_runtime_comes_last,
-        services::podman_keeps_ipv6,
+        services::those_of_iptables_come_first: iptables,
         services::address_of_kube_ipvs0_is_exempt,
         services::those_of_ipvs_come_first: lab::ipvs::NEEDS,
+        order::only_ports_of_the_drivers_precede_other_rules,
+        order::podman_gateways_keep_their_dns_port,
+        order::previous_order_lasts_until_a_repair: [Need::Release(PREVIOUS)],
+        sharing::disjoint_conditions_share_a_port,
+        reference::first_mapping_of_a_port_wins,
+        reference::unused_conditions_are_not_parsed,
+        reference::check_knows_the_rules_of_the_installed_release: iptables.into_iter().chain([Need::Reference("portmap")]),
+        reference::check_knows_the_rules_of_the_latest_release: iptables.into_iter().chain([Need::Reference("portmap")]),
         vanished::next_owner_of_the_address_inherits_nothing,
         vanished::port_is_free_for_a_new_pod,
         vanished::pod_of_another_plugin_is_noticed: [Need::Reference("bridge")],
@@ -48,6 +60,7 @@ pub fn cases() -> Vec<Case> {
         robustness::portmap_and_masquerading_share_a_table,
         robustness::del_succeeds_in_every_netns_state,
         robustness::add_is_undone_when_a_system_call_fails: [Need::Program("strace")],
+        robustness::failed_conntrack_cleanup_is_a_warning: [Need::Program("strace")],
         robustness::cost_of_add_does_not_depend_on_the_number_of_ports: [Need::Program("strace")],
     ]
 }
@@ -74,6 +87,20 @@ fn socket_address(ip: &str, port: u16) -> Result<SocketAddr> {
 /// The source address that the server behind `to` sees for a connection from `from`.
 fn source_seen(from: &Space, to: SocketAddr) -> Result<IpAddr> {
     Ok(exchange(from, to, b"hello")?.seen.ip())
+}
+
+/// Whether a connection to `to` ends at port 80 of this pod, which has a server only meanwhile.
+fn reaches(from: &Space, to: SocketAddr, pod: &Attached) -> Result<bool> {
+    let is_answered = || exchange(from, to, b"hello").is_ok();
+    if is_answered() {
+        return Ok(false);
+    }
+    let _servers = serve(pod, 80)?;
+    Ok(is_answered())
+}
+
+fn repair(chain: &Chain) -> Result<String> {
+    sh(chain.node.space(), "/opt/cni/bin/heddle-cni repair")
 }
 
 fn serve(pod: &Attached, port: u16) -> Result<[TcpEcho; 2]> {

@@ -6,6 +6,7 @@
 //! are cached as by a CNI runtime, so GC and `heddle pods` see the containers.
 
 mod network;
+mod precedence;
 mod request;
 mod siblings;
 
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::network::create;
 pub use self::network::{DRIVER, network_file};
+pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS, early_ports};
 pub(crate) use self::request::Request;
 
 use crate::files::{self, Limit};
@@ -87,6 +89,7 @@ fn setup(request: &Request) -> Result<Value> {
     let list = load(&request.conflist)?;
     let runtime = runtime();
     let mut conf = request.runtime_conf(&list.name)?;
+    precedence::mark(&mut conf);
     siblings::adapt(&runtime, &list, &mut conf);
     delete_previous_attachment(&runtime, &list, &conf)?;
     let mut result = add_despite_orphans(&runtime, &list, &conf)?;

@@ -86,6 +86,9 @@ pub fn tables() -> Result<Outcome> {
                 .push(format!("nftables table {family} {}", table.name));
         }
     }
+    if portmap::delete_retired_chains(&mut nft).map_err(kernel)? {
+        outcome.restored.push("the order of the host ports".into());
+    }
     exempt_ipvs_services()?;
     Ok(outcome)
 }

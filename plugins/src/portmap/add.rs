@@ -1,15 +1,16 @@
 //! Adds the host ports of an attachment to the table.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use cni::{Call, Code, Error, Result, identity};
 use netlink::nft::{ChainInfo, Element, Expr, Handle, Key, Transaction, Value};
 
-use super::order::Order;
+use super::early::EarlyPorts;
 use super::plan::{HostPort, Plan};
-use super::remove::remove_owned;
-use super::table::{self, Location, MASQUERADE, PORT_MAPS, PREROUTING};
-use super::{ipvs, localhost};
+use super::remove::{remove_orphaned_early_ports, remove_owned};
+use super::sharing::{self, Rivals};
+use super::table::{self, Location, MASQUERADE, PREROUTING};
+use super::{early, ipvs, localhost};
 use crate::shared::error::kernel;
 use crate::shared::shared_table::TABLE;
 use crate::shared::{records, rules};
@@ -26,25 +27,26 @@ const MAX_REPLACEMENTS: usize = 20;
 /// attachment interfere.
 pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()> {
     let mut nft = rules::open()?;
-    let order = Order::choose(call, &mut nft).map_err(kernel)?;
-    let mut standby = Vec::new();
+    let _lock = sharing::lock(plan)?;
+    reject_ports_of_guests(&mut nft, plan)?;
+    let mut displaced = Displaced::default();
     for _ in 0..MAX_REPLACEMENTS {
         let added = nft.commit_with_retry(TABLE, |nft, transaction| {
-            fill(nft, transaction, plan, order, localhost_link, &standby)
+            fill(nft, transaction, plan, localhost_link, &displaced)
         });
         match added {
-            // Only this order gives Services precedence.
-            Ok(FillOutcome::Added) if order == Order::Last => {
-                return ipvs::exempt_after_add(&mut nft);
+            Ok(FillOutcome::Added) => {
+                ipvs::exempt_after_add(&mut nft);
+                return Ok(());
             }
-            Ok(FillOutcome::Added) => return Ok(()),
             Ok(FillOutcome::Exists) => {}
             // A host port is taken: by a container that is gone, by another network of this
             // container, by an earlier ADD of this attachment, or by another container, for which
-            // `standby_entries` fails.
+            // `find_displaced` fails unless their conditions are disjoint.
             Err(error) if error.is_already_exists() => {
                 remove_unknown_holders(&mut nft, plan)?;
-                standby = standby_entries(&mut nft, plan)?;
+                remove_orphaned_early_ports(&mut nft).map_err(kernel)?;
+                displaced = find_displaced(&mut nft, plan)?;
             }
             Err(error) => return Err(kernel(error)),
         }
@@ -60,15 +62,36 @@ pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()>
     ))
 }
 
+/// The entries of a plan whose host port another attachment holds.
+#[derive(Debug, Default)]
+pub struct Displaced<'a> {
+    pub standby: Vec<&'a HostPort>,
+    /// Those on standby that get packets nevertheless: see [`sharing`].
+    pub guests: Vec<&'a HostPort>,
+}
+
+/// Fails with code 7 if another container would get some of the plan's packets as a guest.
+fn reject_ports_of_guests(nft: &mut Handle, plan: &Plan) -> Result<()> {
+    let mut rivals = Rivals::default();
+    for guest in sharing::guests(nft).map_err(kernel)? {
+        if identity::same_container(&guest, &plan.owner) {
+            continue;
+        }
+        if records::is_known(&guest)? {
+            rivals.reject_overlap(&guest, plan)?;
+        } else {
+            remove_owned(nft, |label| label == guest)?;
+        }
+    }
+    Ok(())
+}
+
 /// Removes the mappings of containers that have one of the host ports, but do not exist: they have
 /// ended without DEL, or a saved ruleset has brought their mappings back.
 fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut known = HashSet::new();
     for entry in &plan.entries {
-        let existing = nft
-            .element(TABLE, entry.active.maps.targets, &entry.active.key)
-            .map_err(kernel)?;
-        let Some(holder) = existing.and_then(|element| element.comment) else {
+        let Some(holder) = holder(nft, entry)? else {
             continue;
         };
         let may_exist =
@@ -89,14 +112,12 @@ enum FillOutcome {
 }
 
 /// Fills the transaction with the plan, and with the shared objects that are missing or outdated.
-/// The entries in `standby` are added on standby.
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
     plan: &Plan,
-    order: Order,
     localhost_link: Option<&str>,
-    standby: &[&HostPort],
+    displaced: &Displaced,
 ) -> netlink::Result<FillOutcome> {
     // If this chain exists, so do all shared objects.
     let prerouting = find_shared_chain(nft, transaction, PREROUTING)?;
@@ -108,18 +129,24 @@ fn fill(
             }
         }
         if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
-            table::upgrade(transaction, &prerouting, &output, order);
+            table::upgrade(transaction, &prerouting, &output);
         }
-        let ipv4_chain = nft.chain(TABLE, table::IPV4_PREROUTING)?;
-        table::update_ipv4_chains(transaction, ipv4_chain.as_ref(), order);
     } else {
-        table::create(transaction, order);
+        table::create(transaction);
     }
-    if let Some(bit) = plan.mark_bit {
-        let name = table::masquerade_chain(bit);
-        if !is_created || find_shared_chain(nft, transaction, &name)?.is_none() {
-            add_masquerade_chain(transaction, bit);
-        }
+    let mut is_missing = |transaction: &mut Transaction, chain: &str| -> netlink::Result<bool> {
+        Ok(!is_created || find_shared_chain(nft, transaction, chain)?.is_none())
+    };
+    if plan.early != EarlyPorts::None && is_missing(transaction, early::PREROUTING)? {
+        early::create(transaction);
+    }
+    if !displaced.guests.is_empty() && is_missing(transaction, sharing::GUESTS)? {
+        sharing::create(transaction);
+    }
+    if let Some(bit) = plan.mark_bit
+        && is_missing(transaction, &table::masquerade_chain(bit))?
+    {
+        add_masquerade_chain(transaction, bit);
     }
     for policy in &plan.policies {
         add_chain(transaction, &policy.chain, policy.rules.clone());
@@ -127,7 +154,9 @@ fn fill(
     if let Some(link) = localhost_link {
         localhost::guard(nft, link, transaction)?;
     }
-    for (set, elements) in elements(plan, &plan.entries.iter().collect::<Vec<_>>(), standby) {
+    sharing::add_rules(transaction, plan, &displaced.guests);
+    let entries: Vec<_> = plan.entries.iter().collect();
+    for (set, elements) in elements(plan, &entries, &displaced.standby) {
         transaction.add_elements(set, &elements);
     }
     Ok(FillOutcome::Added)
@@ -170,7 +199,7 @@ pub fn elements(
     plan: &Plan,
     entries: &[&HostPort],
     standby: &[&HostPort],
-) -> Vec<(&'static str, Vec<Element>)> {
+) -> BTreeMap<&'static str, Vec<Element>> {
     let mut located: Vec<_> = entries
         .iter()
         .map(|entry| (location(entry, standby), *entry))
@@ -179,45 +208,42 @@ pub fn elements(
     // kept.
     let mut seen = HashSet::new();
     located.retain(|&(location, _)| seen.insert((location.maps.targets, &location.key)));
-    let element = |key: Key, value: Option<Value>| Element {
-        key,
-        value,
-        comment: Some(plan.owner.clone()),
+    let mut by_set: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut add = |set: &'static str, key: Key, value: Option<Value>| {
+        let comment = Some(plan.owner.clone());
+        by_set.entry(set).or_default().push(Element {
+            key,
+            value,
+            comment,
+        });
     };
-    let mut by_set = Vec::new();
-    for maps in &PORT_MAPS {
-        let policy = plan.policy(maps);
-        let mut targets = Vec::new();
-        let mut policies = Vec::new();
-        let mut hairpins = Vec::new();
-        for (location, entry) in located.iter().filter(|(location, _)| location.maps == maps) {
-            let key = &location.key;
-            let (address, port) = entry.target;
-            targets.push(element(
+    for (location, entry) in located {
+        let Location { maps, key } = location;
+        let (address, port) = entry.target;
+        add(
+            maps.targets,
+            key.clone(),
+            Some(Value::AddressPort(address, port)),
+        );
+        if let Some(policy) = plan.policy(maps) {
+            add(
+                maps.policies,
                 key.clone(),
-                Some(Value::AddressPort(address, port)),
-            ));
-            if let Some(policy) = policy {
-                policies.push(element(
-                    key.clone(),
-                    Some(Value::Jump(policy.chain.clone())),
-                ));
-            }
-            if let Some(link) = &entry.hairpin_link {
-                hairpins.push(element(key.with_interface(link), None));
-            }
+                Some(Value::Jump(policy.chain.clone())),
+            );
         }
-        by_set.extend([
-            (maps.targets, targets),
-            (maps.policies, policies),
-            (maps.hairpins, hairpins),
-        ]);
+        if let Some(link) = &entry.hairpin_link {
+            add(maps.hairpins, key.with_interface(link), None);
+        }
+        for set in plan.early.sets(location) {
+            add(set, key.clone(), None);
+        }
     }
     by_set
 }
 
 /// Maps and key of an entry, depending on whether it is on standby.
-pub fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
+fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
     // `standby` refers to entries of the same plan, so they are compared by identity.
     let is_on_standby = standby.iter().any(|other| std::ptr::eq(*other, entry));
     if is_on_standby {
@@ -227,35 +253,47 @@ pub fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location 
     }
 }
 
-/// The entries with a host port that another network of the same container has.
+/// Finds the entries whose host port belongs to another network of the same container, or to an
+/// attachment with disjoint conditions.
 ///
 /// # Errors
-/// Code 7 if another container has one of the host ports.
-pub fn standby_entries<'a>(nft: &mut Handle, plan: &'a Plan) -> Result<Vec<&'a HostPort>> {
-    let mut standby = Vec::new();
+/// Code 7 if any other container has one of the host ports.
+fn find_displaced<'a>(nft: &mut Handle, plan: &'a Plan) -> Result<Displaced<'a>> {
+    let mut displaced = Displaced::default();
+    let mut rivals = Rivals::default();
     for entry in &plan.entries {
-        let existing = nft
-            .element(TABLE, entry.active.maps.targets, &entry.active.key)
-            .map_err(kernel)?;
-        let Some(owner) = existing.and_then(|element| element.comment) else {
+        let Some(holder) = holder(nft, entry)?.filter(|holder| *holder != plan.owner) else {
             continue;
         };
-        if owner == plan.owner {
-            continue;
+        if !displaced.add(plan, entry, &holder, &mut rivals) {
+            return Err(sharing::port_in_use(entry, &holder));
         }
-        if !identity::same_container(&owner, &plan.owner) {
-            let owner = match identity::parse_label(&owner) {
-                Some((network, attachment)) => {
-                    format!("container {} on network {network}", attachment.container_id)
-                }
-                None => owner,
-            };
-            return Err(Error::invalid_config(format!(
-                "host port {} is in use by {owner}: use another hostPort, or delete that container",
-                entry.name
-            )));
-        }
-        standby.push(entry);
     }
-    Ok(standby)
+    Ok(displaced)
+}
+
+/// The label of the attachment that holds the entry's host port.
+pub fn holder(nft: &mut Handle, entry: &HostPort) -> Result<Option<String>> {
+    let Location { maps, key } = &entry.active;
+    let existing = nft.element(TABLE, maps.targets, key).map_err(kernel)?;
+    Ok(existing.and_then(|element| element.comment))
+}
+
+impl<'a> Displaced<'a> {
+    /// Adds an entry whose host port the attachment `holder` has. Returns false if the two conflict.
+    pub fn add(
+        &mut self,
+        plan: &Plan,
+        entry: &'a HostPort,
+        holder: &str,
+        rivals: &mut Rivals,
+    ) -> bool {
+        if rivals.is_disjoint(holder, plan, entry) {
+            self.guests.push(entry);
+        } else if !identity::same_container(holder, &plan.owner) {
+            return false;
+        }
+        self.standby.push(entry);
+        true
+    }
 }

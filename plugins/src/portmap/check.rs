@@ -1,11 +1,11 @@
 //! Compares the table with the host ports of an attachment.
 
-use cni::{Error, Result};
+use cni::{Error, Result, identity};
 use netlink::nft::{Element, Handle, Value};
 
-use super::add::{location, standby_entries};
-use super::order::Order;
+use super::add::holder;
 use super::plan::{HostPort, Plan};
+use super::sharing;
 use super::table::{self, Location, MASQUERADE};
 use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
@@ -18,21 +18,28 @@ use crate::shared::shared_table::{NAME, TABLE};
 /// Code 999 for the first element or rule that is missing or differs.
 pub fn check(plan: &Plan) -> Result<()> {
     let mut nft = rules::open()?;
-    let standby = standby_entries(&mut nft, plan)?;
+    let is_guest = sharing::guests(&mut nft)
+        .map_err(kernel)?
+        .contains(&plan.owner);
     for entry in &plan.entries {
-        check_entry(&mut nft, plan, entry, &standby)?;
+        let is_on_standby = match holder(&mut nft, entry)? {
+            Some(holder) if holder == plan.owner => false,
+            Some(holder) => is_guest || identity::same_container(&holder, &plan.owner),
+            None => is_guest,
+        };
+        let location = if is_on_standby {
+            &entry.standby
+        } else {
+            &entry.active
+        };
+        check_entry(&mut nft, plan, entry, location)?;
     }
     check_chains(&mut nft, plan)
 }
 
 /// Checks the target, the policy and the hairpin of one host port.
-fn check_entry(
-    nft: &mut Handle,
-    plan: &Plan,
-    entry: &HostPort,
-    standby: &[&HostPort],
-) -> Result<()> {
-    let Location { maps, key } = location(entry, standby);
+fn check_entry(nft: &mut Handle, plan: &Plan, entry: &HostPort, location: &Location) -> Result<()> {
+    let Location { maps, key } = location;
     let (address, port) = entry.target;
     let target = Some(Value::AddressPort(address, port));
     let is_expected = |element: Element| {
@@ -74,8 +81,7 @@ fn check_entry(
 /// Checks that each chain which the plan needs has at least the expected number of rules.
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut expected = Vec::new();
-    // The order changes only the hooks.
-    for (name, _, rules) in table::fixed_chains(Order::Last) {
+    for (name, _, rules) in table::fixed_chains() {
         expected.push((name.to_owned(), table::least_rules(name, rules.len())));
     }
     let policies = plan.policies.iter();

@@ -1,10 +1,14 @@
 //! Parser for `conditionsV4` and `conditionsV6`: further conditions for packets to host ports, in
 //! the syntax of `nft` or, where the meaning is the same, of `iptables`.
 
+mod clause;
+
 use base::IpFamily;
 use cni::{Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Op};
+
+use self::clause::{Clause, Term};
 
 /// Each value of a set becomes a rule, and several sets multiply.
 const MAX_RULES: usize = 256;
@@ -14,6 +18,31 @@ const MAX_RULES: usize = 256;
 pub struct Conditions {
     pub exclusions: Vec<Expr>,
     pub alternatives: Vec<Expr>,
+    /// The same conditions as they were written. A packet must match all of them.
+    clauses: Vec<Clause>,
+}
+
+impl Conditions {
+    /// Whether no packet can meet both these conditions and the other ones.
+    pub fn is_disjoint_from(&self, other: &Self) -> bool {
+        let rules_out = |own: &Clause| other.clauses.iter().any(|it| own.is_disjoint_from(it));
+        self.clauses.iter().any(rules_out)
+    }
+
+    /// The alternatives, each followed by the negation of all exclusions.
+    pub fn matches(&self) -> impl Iterator<Item = Expr> {
+        let exclusions = self.clauses.iter().filter(|clause| is_exclusion(clause));
+        let is_not_excluded = exclusions
+            .flat_map(|clause| &clause.terms)
+            .map(|term| term.expression(Op::NotEqual))
+            .fold(Expr::default(), Expr::then);
+        let alternatives = self.alternatives.iter().cloned();
+        alternatives.map(move |alternative| alternative.then(is_not_excluded.clone()))
+    }
+}
+
+fn is_exclusion(clause: &Clause) -> bool {
+    clause.op == Op::NotEqual && clause.terms.len() > 1
 }
 
 /// Parses the conditions of one address family. `None` if there are none.
@@ -30,11 +59,18 @@ pub fn parse(key: &str, arguments: &[String], family: IpFamily) -> Result<Option
     let mut conditions = Conditions {
         exclusions: Vec::new(),
         alternatives: vec![Expr::default()],
+        clauses: Vec::new(),
     };
     while let Some(token) = tokens.next() {
         let (field, op, first) = parser.condition(token, &mut tokens)?;
         let values = parser.values(first, &mut tokens)?;
-        parser.add(&mut conditions, field, op, &values)?;
+        let terms = values.iter().map(|value| parser.term(field, value));
+        let clause = Clause {
+            op,
+            terms: terms.collect::<Result<_>>()?,
+        };
+        parser.add_expressions(&mut conditions, &clause)?;
+        conditions.clauses.push(clause);
     }
     Ok(Some(conditions))
 }
@@ -84,23 +120,19 @@ impl Parser<'_> {
         }
     }
 
-    fn add(&self, conditions: &mut Conditions, field: &str, op: Op, values: &[&str]) -> Result<()> {
-        if op == Op::NotEqual && values.len() > 1 {
-            self.limit(conditions.exclusions.len() + values.len())?;
-            for value in values {
-                conditions
-                    .exclusions
-                    .push(self.expression(field, Op::Equal, value)?);
-            }
+    fn add_expressions(&self, conditions: &mut Conditions, clause: &Clause) -> Result<()> {
+        let Clause { op, terms } = clause;
+        if is_exclusion(clause) {
+            self.limit(conditions.exclusions.len() + terms.len())?;
+            let exclusions = terms.iter().map(|term| term.expression(Op::Equal));
+            conditions.exclusions.extend(exclusions);
             return Ok(());
         }
-        self.limit(conditions.alternatives.len() * values.len())?;
+        self.limit(conditions.alternatives.len() * terms.len())?;
         for earlier in std::mem::take(&mut conditions.alternatives) {
-            for value in values {
-                let comparison = self.expression(field, op, value)?;
-                conditions
-                    .alternatives
-                    .push(earlier.clone().then(comparison));
+            for term in terms {
+                let alternative = earlier.clone().then(term.expression(*op));
+                conditions.alternatives.push(alternative);
             }
         }
         Ok(())
@@ -154,8 +186,8 @@ impl Parser<'_> {
         rest.next().ok_or_else(|| self.error("the end"))
     }
 
-    /// The expression that compares a field, by its name in nft, with `value`.
-    fn expression(&self, field: &str, op: Op, value: &str) -> Result<Expr> {
+    /// Parses the value of a field, which has its name in nft.
+    fn term(&self, field: &str, value: &str) -> Result<Term> {
         let error = || self.error(value);
 
         match field {
@@ -165,20 +197,20 @@ impl Parser<'_> {
                     return Err(error());
                 }
                 Ok(match field {
-                    "saddr" => Expr::source(network, op),
-                    _ => Expr::destination(network, op),
+                    "saddr" => Term::Source(network),
+                    _ => Term::Destination(network),
                 })
             }
             "sport" => {
                 let port = value.parse().map_err(|_| error())?;
-                Ok(Expr::source_port(port, op))
+                Ok(Term::SourcePort(port))
             }
             "mark" => {
                 let mark = match value.strip_prefix("0x") {
                     Some(digits) => u32::from_str_radix(digits, 16),
                     None => value.parse(),
                 };
-                Ok(Expr::mark(mark.map_err(|_| error())?, op))
+                Ok(Term::Mark(mark.map_err(|_| error())?))
             }
             // The only other field is `iifname`.
             _ => {
@@ -187,8 +219,8 @@ impl Parser<'_> {
                 let prefix = name.strip_suffix(['*', '+']);
                 cni::check_interface_name(prefix.unwrap_or(name)).map_err(|_| error())?;
                 Ok(match prefix {
-                    Some(prefix) => Expr::input_interface_prefix(prefix, op),
-                    None => Expr::input_interface(name, op),
+                    Some(prefix) => Term::InterfacePrefix(prefix.to_owned()),
+                    None => Term::Interface(name.to_owned()),
                 })
             }
         }
@@ -282,6 +314,33 @@ mod tests {
         );
         let error = parse_text(&"mark { 1, 2 } ".repeat(64), IpFamily::Ipv4).unwrap_err();
         assert!(error.msg.contains("at most 256"), "{error}");
+    }
+
+    #[test]
+    fn conditions_are_disjoint_only_if_no_packet_meets_both() {
+        for (one, other, expected) in [
+            ("-i eth0", "iifname eth1", true),
+            ("-i eth0", "! -i eth+", true),
+            ("-i wan+", "-i lan+", true),
+            ("-s 10.0.0.0/8", "-s 192.0.2.0/24,172.16.0.1", true),
+            (
+                "-s 10.1.0.0/16",
+                "ip saddr != { 10.0.0.0/8, 192.0.2.1 }",
+                true,
+            ),
+            ("-s 10.0.0.0/8 mark 1", "-s 10.0.0.0/8 mark 2", true),
+            ("-i eth0", "-i eth+", false),
+            ("-i eth+", "! -i eth0", false),
+            ("-s 10.0.0.0/8", "-s 192.0.2.0/24,10.1.0.0/16", false),
+            ("-s 10.0.0.0/8", "! -s 10.0.0.0/16", false),
+            ("-s 10.0.0.0/8", "-d 192.0.2.1", false),
+            ("-s 10.0.0.1", "! -d 10.0.0.1", false),
+            ("! -i eth0", "! -i eth1", false),
+        ] {
+            let [a, b] = [one, other].map(|it| parse_text(it, IpFamily::Ipv4).unwrap().unwrap());
+            assert_eq!(a.is_disjoint_from(&b), expected, "{one} and {other}");
+            assert_eq!(b.is_disjoint_from(&a), expected, "{other} and {one}");
+        }
     }
 
     fn parse_text(text: &str, family: IpFamily) -> Result<Option<Conditions>> {

@@ -22,8 +22,8 @@ pub struct PortmapConf {
     pub mark_bit: u8,
     /// Ports that the node itself uses, such as those of the daemon.
     pub reserved_ports: Vec<(Protocol, u16)>,
-    /// Conditions for packets to which the mappings apply, for IPv4 and IPv6.
-    conditions: [Option<Conditions>; 2],
+    /// The conditions for IPv4 and IPv6. Only a call that maps a port parses them.
+    conditions: [Vec<String>; 2],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,24 +96,36 @@ impl PortmapConf {
                 .iter()
                 .map(|text| reserved_port(text))
                 .collect::<Result<_>>()?,
-            conditions: [
-                condition::parse("conditionsV4", &keys.conditions_v4, IpFamily::Ipv4)?,
-                condition::parse("conditionsV6", &keys.conditions_v6, IpFamily::Ipv6)?,
-            ],
+            conditions: [keys.conditions_v4, keys.conditions_v6],
         })
     }
 
     /// The conditions for the packets of an address family; `None` if the mappings apply to all of
     /// them.
-    pub fn conditions(&self, family: IpFamily) -> Option<&Conditions> {
+    ///
+    /// # Errors
+    /// Code 7 if they cannot be translated.
+    pub fn conditions(&self, family: IpFamily) -> Result<Option<Conditions>> {
         let [ipv4, ipv6] = &self.conditions;
-        family.choose(ipv4, ipv6).as_ref()
+        let key = family.choose("conditionsV4", "conditionsV6");
+        condition::parse(key, family.choose(ipv4, ipv6), family)
     }
 
-    /// Whether an address family has the default settings, for which a pod needs no policy.
-    pub fn is_default(&self, family: IpFamily) -> bool {
-        let conditions = self.conditions(family);
-        self.snat && !self.masq_all && self.mark_bit == DEFAULT_MARK_BIT && conditions.is_none()
+    /// Whether masquerading has the default settings.
+    pub fn has_default_snat(&self) -> bool {
+        self.snat && !self.masq_all && self.mark_bit == DEFAULT_MARK_BIT
+    }
+}
+
+impl Mapping {
+    /// False if the host address is of the other family.
+    pub fn applies_to(&self, family: IpFamily) -> bool {
+        self.host_ip.is_none_or(|ip| IpFamily::of(ip) == family)
+    }
+
+    /// The host address, except for `0.0.0.0` and `::`, which mean all addresses of their family.
+    pub fn specific_host_ip(&self) -> Option<IpAddr> {
+        self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 }
 

@@ -2,17 +2,16 @@
 //! flows are not looked up in the NAT table again, so they would go on to their old destination.
 //!
 //! TCP and SCTP do not need this: a new connection is looked up, and an old one ends with its pod.
+//! As with the reference plugin, a failure is only a warning: the mappings work for new flows.
 
 use std::net::IpAddr;
 
 use base::{IpFamily, Protocol};
-use cni::Result;
 use netlink::conntrack::{Connection, Handle};
 use netlink::nft::Key;
 
 use super::plan::Plan;
 use super::remove::Removed;
-use crate::shared::error::kernel;
 
 struct UdpMapping {
     /// The host's address; `None` for all.
@@ -24,7 +23,11 @@ struct UdpMapping {
 
 /// Deletes flows to the new host ports that have another destination: another pod, or the host
 /// itself.
-pub fn delete_conflicting(plan: &Plan) -> Result<()> {
+pub fn delete_conflicting(plan: &Plan) {
+    warn_on_failure(try_delete_conflicting(plan));
+}
+
+fn try_delete_conflicting(plan: &Plan) -> netlink::Result<()> {
     let mappings = udp_mappings(
         plan.entries
             .iter()
@@ -33,9 +36,7 @@ pub fn delete_conflicting(plan: &Plan) -> Result<()> {
     if mappings.is_empty() {
         return Ok(());
     }
-    let addresses = netlink::Handle::new()
-        .and_then(|mut host| host.addresses(None))
-        .map_err(kernel)?;
+    let addresses = netlink::Handle::new()?.addresses(None)?;
     let is_local =
         |ip: IpAddr| ip.is_loopback() || addresses.iter().any(|address| address.network.ip() == ip);
     // A mapping without a host address applies to all addresses of the host, but not to flows to
@@ -47,11 +48,23 @@ pub fn delete_conflicting(plan: &Plan) -> Result<()> {
 }
 
 /// Deletes flows to the pods of removed mappings.
-pub fn delete_removed(removed: &[Removed]) -> Result<()> {
-    let mappings = udp_mappings(removed.iter().map(|(key, target)| (key, *target)));
-    delete(&mappings, |mapping, flow| {
+pub fn delete_removed(removed: &[Removed]) {
+    let mut mappings = udp_mappings(removed.iter().map(|(key, target)| (key, *target)));
+    for mapping in &mut mappings {
+        // A guest's key has the pod's address in place of the host's.
+        mapping.host = mapping.host.filter(|host| *host != mapping.target.0);
+    }
+    warn_on_failure(delete(&mappings, |mapping, flow| {
         destination(flow) == mapping.target
-    })
+    }));
+}
+
+fn warn_on_failure(deleted: netlink::Result<()>) {
+    if let Err(error) = deleted {
+        cni::warn(format_args!(
+            "portmap: existing UDP flows may keep their old destination: {error}"
+        ));
+    }
 }
 
 /// The UDP mappings among pairs of a host port's key and its target.
@@ -77,7 +90,7 @@ fn destination(flow: &Connection) -> (IpAddr, u16) {
 fn delete(
     mappings: &[UdpMapping],
     is_invalid: impl Fn(&UdpMapping, &Connection) -> bool,
-) -> Result<()> {
+) -> netlink::Result<()> {
     for family in IpFamily::ALL {
         let mappings: Vec<_> = mappings
             .iter()
@@ -89,11 +102,11 @@ fn delete(
         // The kernel can filter by one port. With several, all UDP flows are listed.
         let is_single_port = mappings.iter().all(|mapping| mapping.port == first.port);
         let port = is_single_port.then_some(first.port);
-        let mut handle = Handle::new().map_err(kernel)?;
+        let mut handle = Handle::new()?;
         let flows = match handle.connections(family, Protocol::Udp.number(), port) {
             // The kernel has no connection tracking, or does not support this request.
             Err(error) if error.is_unsupported() => return Ok(()),
-            flows => flows.map_err(kernel)?,
+            flows => flows?,
         };
         let is_affected = |flow: &Connection| {
             mappings.iter().any(|mapping| {
@@ -104,7 +117,7 @@ fn delete(
             })
         };
         let invalid: Vec<_> = flows.into_iter().filter(is_affected).collect();
-        handle.delete(&invalid).map_err(kernel)?;
+        handle.delete(&invalid)?;
     }
     Ok(())
 }

@@ -13,12 +13,13 @@ use base::{IpFamily, Protocol};
 use cni::{Result, files};
 use netlink::nft::{Element, Handle, Key};
 
-use super::order::{IPVS_LINK, Order};
 use super::table::{self, IPVS_SERVICES, PORT_MAPS, PREROUTING};
 use crate::shared::error::{io_error, kernel};
 use crate::shared::rules;
 use crate::shared::shared_table::TABLE;
 
+/// The link that has the addresses of the Services.
+const IPVS_LINK: &str = "kube-ipvs0";
 const IPVS_TABLE: &str = "/proc/thread-self/net/ip_vs";
 
 /// The number of a protocol, and a port.
@@ -31,18 +32,25 @@ pub fn exempt_ipvs_services() -> Result<()> {
     update_sets(&mut rules::open()?, &addresses)
 }
 
-/// The same for ADD, which on a node without IPVS need not look for former Services.
-pub(super) fn exempt_after_add(nft: &mut Handle) -> Result<()> {
-    let addresses = service_addresses().map_err(kernel)?;
-    if addresses.is_empty() {
-        return Ok(());
+/// The same for ADD, which on a node without IPVS need not look for former Services. The pod's
+/// ports work in any case, so a failure is only a warning.
+pub(super) fn exempt_after_add(nft: &mut Handle) {
+    let exempted = match service_addresses() {
+        Ok(addresses) if addresses.is_empty() => Ok(()),
+        Ok(addresses) => update_sets(nft, &addresses),
+        Err(error) => Err(kernel(error)),
+    };
+    if let Err(error) = exempted {
+        cni::warn(format_args!(
+            "portmap: host ports may take the connections of Services: {error}"
+        ));
     }
-    update_sets(nft, &addresses)
 }
 
 fn update_sets(nft: &mut Handle, addresses: &[IpAddr]) -> Result<()> {
     let prerouting = nft.chain(TABLE, PREROUTING).map_err(kernel)?;
-    if !prerouting.is_some_and(|chain| table::has_order(&chain, Order::Last)) {
+    // With another priority, the table is an earlier release's, which may lack the sets.
+    if !prerouting.is_some_and(|chain| table::is_late(&chain)) {
         return Ok(());
     }
     let listed = if addresses.is_empty() {

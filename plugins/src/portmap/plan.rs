@@ -1,6 +1,6 @@
 //! Converts the port mappings of an attachment to the elements and chains that it has in the table.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use base::IpFamily;
@@ -9,7 +9,9 @@ use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Op};
 use netlink::{Handle, Link};
 
+use super::condition::Conditions;
 use super::conf::{Mapping, PortmapConf, mappings};
+use super::early::EarlyPorts;
 use super::table::{self, Location, PortMaps};
 use crate::shared::error::kernel;
 use crate::shared::interface::check::attachment_ips;
@@ -28,6 +30,7 @@ pub struct Plan {
     pub mark_bit: Option<u8>,
     /// The link through which the host reaches the pod, if host ports on 127.0.0.1 are enabled.
     pub localhost_link: Option<String>,
+    pub early: EarlyPorts,
 }
 
 #[derive(Debug)]
@@ -52,6 +55,9 @@ pub struct Policy {
     pub family: IpFamily,
     pub chain: String,
     pub rules: Vec<Expr>,
+    pub conditions: Option<Conditions>,
+    /// Marks the packets that are to be masqueraded.
+    pub mark_rule: Option<Expr>,
 }
 
 impl Plan {
@@ -67,37 +73,35 @@ impl Plan {
         }
         reject_reserved(&conf, &mappings)?;
         let owner = rules::owner_comment(call);
-        // The first address of each family, and the link to it. In both arrays, IPv4 comes first.
-        let addresses = IpFamily::ALL.map(|family| {
-            let mut addresses = attachment_ips(call, previous).map(|ip| ip.address);
-            addresses.find(|address| IpFamily::of(address.ip()) == family)
-        });
+        let addresses = pod_addresses(call, previous);
         let links = if conf.snat {
             links_to(addresses)?
         } else {
             [None, None]
         };
         let mut entries = Vec::new();
-        for mapping in &mappings {
-            for (address, link) in addresses.iter().zip(&links) {
-                let Some(mut entry) = address.and_then(|address| entry(mapping, address)) else {
-                    continue;
-                };
-                if conf.is_default(entry.active.maps.service.family) {
-                    entry.hairpin_link.clone_from(link);
-                }
-                entries.push(entry);
+        let mut policies = Vec::new();
+        for (address, link) in addresses.iter().zip(&links) {
+            let Some(address) = address else { continue };
+            let family = IpFamily::of(address.ip());
+            if !mappings.iter().any(|mapping| mapping.applies_to(family)) {
+                continue;
+            }
+            let conditions = conf.conditions(family)?;
+            let is_default = conf.has_default_snat() && conditions.is_none();
+            for mapping in mappings.iter().filter(|it| it.applies_to(family)) {
+                let hairpin_link = link.clone().filter(|_| is_default);
+                entries.push(entry(mapping, address.ip(), hairpin_link));
+            }
+            if !is_default {
+                let mark_rule = mark_rule(&conf, link.as_deref());
+                policies.extend(policy(&owner, family, conditions, mark_rule));
             }
         }
-        remove_duplicates(&mut entries)?;
+        remove_duplicates(&mut entries);
         if entries.is_empty() {
             return Ok(None);
         }
-        let policies = addresses
-            .iter()
-            .zip(&links)
-            .filter_map(|(address, link)| policy(&conf, &owner, (*address)?, link.as_deref()))
-            .collect();
         // Only IPv4 can route packets of the loopback address to another link.
         let [localhost_link, _] = links;
         Ok(Some(Self {
@@ -106,6 +110,7 @@ impl Plan {
             policies,
             mark_bit: conf.snat.then_some(conf.mark_bit),
             localhost_link,
+            early: EarlyPorts::of(call),
         }))
     }
 
@@ -114,6 +119,19 @@ impl Plan {
         let mut policies = self.policies.iter();
         policies.find(|policy| policy.family == maps.service.family)
     }
+
+    /// The conditions for the address family of `entry`.
+    pub fn conditions(&self, entry: &HostPort) -> Option<&Conditions> {
+        self.policy(entry.active.maps)?.conditions.as_ref()
+    }
+}
+
+/// The pod's first IPv4 address and its first IPv6 address.
+pub fn pod_addresses(call: &Call, previous: &AddResult) -> [Option<IpNetwork>; 2] {
+    IpFamily::ALL.map(|family| {
+        let mut addresses = attachment_ips(call, previous).map(|ip| ip.address);
+        addresses.find(|address| IpFamily::of(address.ip()) == family)
+    })
 }
 
 /// Fails with code 7 if a mapping has a host port that the node itself uses.
@@ -156,79 +174,57 @@ fn links_to(addresses: [Option<IpNetwork>; 2]) -> Result<[Option<String>; 2]> {
     Ok(links)
 }
 
-/// The entry for one address of the pod; `None` if the mapping's host address is of the other
-/// family.
-fn entry(mapping: &Mapping, address: IpNetwork) -> Option<HostPort> {
+/// The entry for one address of the pod.
+fn entry(mapping: &Mapping, address: IpAddr, hairpin_link: Option<String>) -> HostPort {
     let protocol = mapping.protocol;
     let port = mapping.host_port;
-    let family = IpFamily::of(address.ip());
-    if mapping.host_ip.is_some_and(|ip| IpFamily::of(ip) != family) {
-        return None;
-    }
-    // `0.0.0.0` and `::` mean all addresses of their family.
-    let host_ip = mapping.host_ip.filter(|ip| !ip.is_unspecified());
+    let host_ip = mapping.specific_host_ip();
     let name = format!("{port}/{}", protocol.keyword());
-    Some(HostPort {
+    HostPort {
         active: match host_ip {
-            None => Location::on_all_addresses(family, protocol.number(), port),
+            None => Location::on_all_addresses(IpFamily::of(address), protocol.number(), port),
             Some(ip) => Location::on_address(ip, protocol.number(), port),
         },
-        standby: Location::standby(address.ip(), protocol.number(), port),
-        target: (address.ip(), mapping.container_port),
-        hairpin_link: None,
+        standby: Location::standby(address, protocol.number(), port),
+        target: (address, mapping.container_port),
+        hairpin_link,
         name: match host_ip {
             None => name,
             Some(ip) => format!("{name} of {ip}"),
         },
-    })
-}
-
-/// Keeps the first entry for each host port; code 7 if two entries of a host port have different
-/// targets.
-fn remove_duplicates(entries: &mut Vec<HostPort>) -> Result<()> {
-    let mut seen = HashMap::new();
-    let mut conflict = None;
-    entries.retain(|entry| {
-        let earlier = seen.insert(
-            (entry.active.maps.targets, entry.active.key.clone()),
-            entry.target,
-        );
-        if earlier.is_some_and(|earlier| earlier != entry.target) {
-            conflict = Some(entry.name.clone());
-        }
-        earlier.is_none()
-    });
-    match conflict {
-        None => Ok(()),
-        Some(name) => Err(Error::invalid_config(format!(
-            "\"portMappings\" maps host port {name} to two container ports: remove one of them"
-        ))),
     }
 }
 
-/// The policy for one address of the pod; `None` with the default settings. The policy marks
-/// packets for masquerading, and accepts packets that do not match the conditions, so that no
-/// mapping applies to them.
-fn policy(
-    conf: &PortmapConf,
-    owner: &str,
-    address: IpNetwork,
-    link: Option<&str>,
-) -> Option<Policy> {
-    let family = IpFamily::of(address.ip());
-    if conf.is_default(family) {
-        return None;
-    }
-    let mark = || Expr::set_mark_bits(1 << conf.mark_bit);
-    let mark_rule = if !conf.snat {
+/// Keeps the first entry for each host port, which is also the one that wins with the reference
+/// plugin.
+fn remove_duplicates(entries: &mut Vec<HostPort>) {
+    let mut seen = HashSet::new();
+    entries.retain(|entry| seen.insert((entry.active.maps.targets, entry.active.key.clone())));
+}
+
+/// The rule that marks packets for masquerading; `link` leads to the pod.
+fn mark_rule(conf: &PortmapConf, link: Option<&str>) -> Option<Expr> {
+    let mark = Expr::set_mark_bits(1 << conf.mark_bit);
+    if !conf.snat {
         None
     } else if conf.masq_all {
-        Some(mark())
+        Some(mark)
     } else {
-        link.map(|link| Expr::input_interface(link, Op::Equal).then(mark()))
-    };
+        link.map(|link| Expr::input_interface(link, Op::Equal).then(mark))
+    }
+}
+
+/// The policy for one address family; `None` if it would be empty. The policy marks packets for
+/// masquerading, and accepts packets that do not match the conditions, so that no mapping applies
+/// to them.
+fn policy(
+    owner: &str,
+    family: IpFamily,
+    conditions: Option<Conditions>,
+    mark_rule: Option<Expr>,
+) -> Option<Policy> {
     let mut rules = Vec::new();
-    if let Some(conditions) = conf.conditions(family) {
+    if let Some(conditions) = &conditions {
         // `accept` ends the base chain before the translation, and a return continues with it.
         for exclusion in &conditions.exclusions {
             rules.push(exclusion.clone().then(Expr::accept()));
@@ -241,12 +237,13 @@ fn policy(
         }
         rules.push(Expr::accept());
     } else {
-        // Without conditions and without a mark, the chain would be empty.
-        rules.push(mark_rule?);
+        rules.push(mark_rule.clone()?);
     }
     Some(Policy {
         family,
         chain: table::policy_chain(&identity::digest(owner, 16), family),
         rules,
+        conditions,
+        mark_rule,
     })
 }

@@ -3,11 +3,13 @@
 //! its nftables backend, the comment of each rule is the container's id. Objects that all pods
 //! share remain.
 
+mod check;
+
 use cni::{Attachment, Call, Result};
 use netlink::nft::{Handle, RuleHandle, Table};
 
-use super::order::is_for_kubernetes;
-use crate::shared::error::Failures;
+pub use self::check::check;
+use crate::shared::error::{Failures, kernel};
 use crate::shared::reference;
 
 /// The chain of the table `nat` that jumps to the containers' chains.
@@ -15,7 +17,8 @@ const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 const CHAIN_PREFIX: &str = "CNI-DN-";
 const CHAIN_DIGITS: usize = 21;
 /// The chains of the table `cni_hostport` that contain rules of containers.
-const HOSTPORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
+const HOSTPORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", MASQUERADE_CHAIN];
+const MASQUERADE_CHAIN: &str = "masquerading";
 
 /// Removes the mappings of the attachment's container in this network, or in all networks if it
 /// [ends](ends_pod). It is not an error if there are no mappings.
@@ -29,14 +32,16 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
             .is_some_and(|comment| comment.ends_with(&id_comment));
         rule.jump.as_ref() == Some(&chain) || (has_id && ends_pod(call))
     };
+    let candidates = ["nat", "cni_hostport"].map(reference::tables);
     let mut failures = Failures::default();
-    for table in reference::tables("nat") {
-        failures.record(reference::delete_rules_and_chains(
-            nft, table, DNAT_CHAIN, is_own,
-        ));
-    }
-    for table in reference::tables("cni_hostport") {
-        failures.record(remove_hostport_rules(nft, table, call));
+    for table in nft
+        .tables_among(candidates.as_flattened())
+        .map_err(kernel)?
+    {
+        failures.record(match table.name {
+            "nat" => reference::delete_rules_and_chains(nft, table, DNAT_CHAIN, is_own),
+            _ => remove_hostport_rules(nft, table, call),
+        });
     }
     failures.into_result()
 }
@@ -70,7 +75,9 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
 /// Whether this DEL ends a Kubernetes pod. containerd sends it to the current network, even if a
 /// former one attached the pod. After any other DEL, the container may live on in other networks.
 fn ends_pod(call: &Call) -> bool {
-    is_for_kubernetes(call) && call.attachment.ifname == "eth0"
+    // cri-dockerd passes no UID, and podman passes `K8S_POD_NAME` too.
+    let mut keys = ["K8S_POD_UID", "K8S_POD_NAMESPACE"].iter();
+    keys.any(|key| call.args.value(key).is_some()) && call.attachment.ifname == "eth0"
 }
 
 fn chain_name(network: &str, attachment: &Attachment) -> String {

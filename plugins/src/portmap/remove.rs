@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use cni::{Call, Result, identity};
 use netlink::nft::{Element, Handle, Key, Transaction, Value};
 
-use super::localhost;
 use super::table::{self, LOOKUPS, Location, PORT_MAPS, PortMaps};
+use super::{early, localhost, sharing};
 use crate::shared::error::kernel;
 use crate::shared::lock::Lock;
 use crate::shared::rules;
@@ -17,6 +17,14 @@ use crate::shared::stale;
 
 /// A removed mapping: its key and its target.
 pub type Removed = (Key, (IpAddr, u16));
+
+/// The outcome of [`remove_owned`].
+#[derive(Debug, Default)]
+pub struct Removal {
+    removed: Vec<Removed>,
+    /// One of the mappings that remained.
+    survivor: Option<Location>,
+}
 
 /// Removes the host ports of the attachment and returns them.
 /// It is not an error if the attachment has no host ports.
@@ -32,14 +40,25 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
 
 /// [`remove_owned`], and then the table's part for host ports if no mapping remains.
 fn remove_and_clean_up(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
-    let removed = remove_owned(nft, is_owned)?;
+    let Removal { removed, survivor } = remove_owned(nft, is_owned)?;
     // The test follows the removal's transaction: within it, two concurrent calls each see the
-    // elements of the other. The chain `LOOKUPS` exists exactly if the shared objects do.
-    let has_part = nft.chain(TABLE, LOOKUPS).map_err(kernel)?.is_some();
-    if has_part && is_empty(nft).map_err(kernel)? {
+    // elements of the other.
+    if is_unused(nft, survivor).map_err(kernel)? {
         delete_shared_objects(nft)?;
     }
     Ok(removed)
+}
+
+/// Whether the shared objects exist without any mapping. Looking up the `survivor` usually saves
+/// listing all maps again.
+fn is_unused(nft: &mut Handle, survivor: Option<Location>) -> netlink::Result<bool> {
+    if let Some(Location { maps, key }) = survivor
+        && nft.element(TABLE, maps.targets, &key)?.is_some()
+    {
+        return Ok(false);
+    }
+    // The chain `LOOKUPS` exists exactly if the shared objects do.
+    Ok(nft.chain(TABLE, LOOKUPS)?.is_some() && is_empty(nft)?)
 }
 
 /// Whether no host port is mapped.
@@ -60,9 +79,14 @@ fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
     if !is_empty(nft).map_err(kernel)? {
         return Ok(());
     }
-    // Not in the transaction below, whose errors are ignored if a concurrent call makes the same
-    // change.
-    localhost::disable_all(nft).map_err(kernel)?;
+    // The pod's ports are gone, so DEL succeeds even if /proc/sys is read-only. The guard must stay
+    // while the sysctl is enabled.
+    if let Err(error) = localhost::disable_all(nft) {
+        cni::warn(format_args!(
+            "portmap: route_localnet stays enabled: {error}"
+        ));
+        return Ok(());
+    }
     let deleted = nft.commit_with_retry(TABLE, |nft, transaction| {
         transaction.require_generation(nft.generation()?);
         if is_empty(nft)? {
@@ -77,12 +101,12 @@ fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
     }
 }
 
-/// Removes the elements and chains of the owners for which `is_owned` is true, and returns the
-/// mappings. A mapping on standby for one of the host ports replaces it.
-pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
+/// Removes the elements, rules and chains of the owners for which `is_owned` is true. A mapping on
+/// standby for one of the host ports replaces it.
+pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Removal> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         if nft.chain(TABLE, LOOKUPS)?.is_none() {
-            return Ok(Vec::new());
+            return Ok(Removal::default());
         }
         let (owned, others): (Vec<_>, Vec<_>) = elements(nft)?
             .into_iter()
@@ -107,9 +131,42 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
         for chain in &chains {
             transaction.delete_chain(chain);
         }
-        Ok(removed)
+        // Only a pod with a policy can be a guest.
+        if !chains.is_empty() {
+            sharing::remove(nft, transaction, &is_owned)?;
+        }
+        let survivor = others.into_iter().find(SetElement::is_target);
+        let survivor = survivor.map(|item| Location {
+            maps: item.maps,
+            key: item.element.key,
+        });
+        Ok(Removal { removed, survivor })
     })
     .map_err(kernel)
+}
+
+/// Removes the early ports that have no mapping. Before 0.6.0, DEL didn't know their sets, so a
+/// temporary return to such a release leaves them behind.
+pub fn remove_orphaned_early_ports(nft: &mut Handle) -> netlink::Result<()> {
+    nft.commit_with_retry(TABLE, |nft, transaction| {
+        let generation = nft.generation()?;
+        let early = early_elements(nft)?;
+        if early.is_empty() {
+            return Ok(());
+        }
+        let mut mapped = HashSet::new();
+        for maps in &PORT_MAPS {
+            let targets = nft.elements(TABLE, maps.targets)?.into_iter();
+            mapped.extend(targets.map(|target| (maps.targets, target.key, target.comment)));
+        }
+        for SetElement { maps, set, element } in early {
+            if !mapped.contains(&(maps.targets, element.key.clone(), element.comment)) {
+                transaction.delete_elements(set, &[element.key.into()]);
+            }
+        }
+        transaction.require_generation(generation);
+        Ok(())
+    })
 }
 
 /// An element with the set or map that contains it.
@@ -119,20 +176,38 @@ struct SetElement {
     element: Element,
 }
 
-/// All targets, policies and hairpins in the table.
+/// All targets, policies, hairpins and early ports in the table.
 fn elements(nft: &mut Handle) -> netlink::Result<Vec<SetElement>> {
-    let mut items = Vec::new();
+    let mut items = early_elements(nft)?;
     for maps in &PORT_MAPS {
         for set in [maps.targets, maps.policies, maps.hairpins] {
-            let elements = nft.elements(TABLE, set)?;
-            items.extend(
-                elements
-                    .into_iter()
-                    .map(|element| SetElement { maps, set, element }),
-            );
+            items.extend(list(nft, maps, set)?);
         }
     }
     Ok(items)
+}
+
+fn early_elements(nft: &mut Handle) -> netlink::Result<Vec<SetElement>> {
+    if nft.chain(TABLE, early::PREROUTING)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let [_, all_ipv4_addresses, ..] = &PORT_MAPS;
+    let mut items = list(nft, all_ipv4_addresses, early::PODMAN_DNS)?;
+    for maps in &PORT_MAPS {
+        items.extend(list(nft, maps, maps.early)?);
+    }
+    Ok(items)
+}
+
+fn list(
+    nft: &mut Handle,
+    maps: &'static PortMaps,
+    set: &'static str,
+) -> netlink::Result<Vec<SetElement>> {
+    let elements = nft.elements(TABLE, set)?.into_iter();
+    Ok(elements
+        .map(|element| SetElement { maps, set, element })
+        .collect())
 }
 
 /// For each removed host port, moves the elements of a mapping that is on standby for it to that
@@ -141,7 +216,7 @@ fn activate_standby(transaction: &mut Transaction, removed: &[SetElement], other
     let mut moved = HashSet::new();
     let targets = removed
         .iter()
-        .filter(|item| item.set == item.maps.targets && !item.is_standby());
+        .filter(|item| item.is_target() && !item.is_standby());
     for target in targets {
         let Some(successor) = others.iter().find(|other| other.is_standby_for(target)) else {
             continue;
@@ -166,6 +241,10 @@ fn activate_standby(transaction: &mut Transaction, removed: &[SetElement], other
 }
 
 impl SetElement {
+    fn is_target(&self) -> bool {
+        self.set == self.maps.targets
+    }
+
     /// Splits the key of a hairpin into the host port and the link; `None` for other elements.
     fn split_link(&self) -> Option<(Key, String)> {
         if self.set != self.maps.hairpins {
@@ -188,7 +267,8 @@ impl SetElement {
         let key = &target.element.key;
         match self.split_link() {
             Some((_, link)) => (maps.hairpins, key.with_interface(&link)),
-            None if self.set == self.maps.targets => (maps.targets, key.clone()),
+            None if self.is_target() => (maps.targets, key.clone()),
+            None if self.set == self.maps.early => (maps.early, key.clone()),
             None => (maps.policies, key.clone()),
         }
     }

@@ -18,20 +18,25 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::IpFamily;
-use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
+use netlink::nft::{
+    Chain, ChainInfo, DataMap, Expr, Handle, Hook, Key, Op, ServiceKey, Transaction, Type,
+};
 
 use super::conf::DEFAULT_MARK_BIT;
-use super::order::Order;
-use crate::shared::shared_table::TablePart;
+use super::{early, sharing};
+use crate::shared::shared_table::{TABLE, TablePart};
 use crate::shared::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "hostports_prerouting";
 /// Base chain for packets of the host itself.
 pub const OUTPUT: &str = "hostports_output";
-/// The two base chains that precede these with [`Order::Ipv4First`].
-pub const IPV4_PREROUTING: &str = "portmap-ipv4-prerouting";
-const IPV4_OUTPUT: &str = "portmap-ipv4-output";
+/// The base chains with which 0.5.0 put all IPv4 ports first on podman hosts.
+const RETIRED_CHAINS: [&str; 2] = ["portmap-ipv4-prerouting", "portmap-ipv4-output"];
+/// The base chains follow the NAT rules of other programs. With the standard priority, the newer
+/// chain would win.
+const PREROUTING_HOOK: Hook = Hook::DNAT_PREROUTING.shifted(1);
+const OUTPUT_HOOK: Hook = Hook::DNAT_OUTPUT.shifted(1);
 /// The number of rules that older releases have written to [`OUTPUT`], and at least to
 /// [`PREROUTING`].
 const EARLIER_RULES: usize = 1;
@@ -59,6 +64,19 @@ pub struct PortMaps {
     pub policies: &'static str,
     /// Set of host ports with the link on which their pod is.
     pub hairpins: &'static str,
+    /// Set of the [`early`] ports. The first one creates it.
+    pub early: &'static str,
+}
+
+impl PortMaps {
+    pub fn key_type(&self) -> Type {
+        let ServiceKey { family, by_address } = self.service;
+        if by_address {
+            family.choose(Type::Ipv4Service, Type::Ipv6Service)
+        } else {
+            Type::Service
+        }
+    }
 }
 
 /// All maps in the order of the lookups.
@@ -71,6 +89,7 @@ pub const PORT_MAPS: [PortMaps; 4] = [
         targets: "hostip_ports4",
         policies: "hostip_policies4",
         hairpins: "hostip_returns4",
+        early: "hostip_early4",
     },
     PortMaps {
         service: ServiceKey {
@@ -80,6 +99,7 @@ pub const PORT_MAPS: [PortMaps; 4] = [
         targets: "hostports4",
         policies: "hostport_policies4",
         hairpins: "hostport_returns4",
+        early: "hostport_early4",
     },
     PortMaps {
         service: ServiceKey {
@@ -89,6 +109,7 @@ pub const PORT_MAPS: [PortMaps; 4] = [
         targets: "hostip_ports6",
         policies: "hostip_policies6",
         hairpins: "hostip_returns6",
+        early: "hostip_early6",
     },
     PortMaps {
         service: ServiceKey {
@@ -98,11 +119,12 @@ pub const PORT_MAPS: [PortMaps; 4] = [
         targets: "hostports6",
         policies: "hostport_policies6",
         hairpins: "hostport_returns6",
+        early: "hostport_early6",
     },
 ];
 
 /// The maps and the key of a host port.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Location {
     pub maps: &'static PortMaps,
     pub key: Key,
@@ -156,15 +178,11 @@ pub fn masquerade_rules(bit: u8) -> Vec<Expr> {
 }
 
 /// Creates the table with all sets, maps and fixed chains.
-pub fn create(transaction: &mut Transaction, order: Order) {
+pub fn create(transaction: &mut Transaction) {
     transaction.add_table();
     for maps in &PORT_MAPS {
         let ServiceKey { family, by_address } = maps.service;
-        let key = if by_address {
-            family.choose(Type::Ipv4Service, Type::Ipv6Service)
-        } else {
-            Type::Service
-        };
+        let key = maps.key_type();
         let key_with_link = if by_address {
             family.choose(Type::Ipv4ServiceInterface, Type::Ipv6ServiceInterface)
         } else {
@@ -180,49 +198,11 @@ pub fn create(transaction: &mut Transaction, order: Order) {
     }
     transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
     add_ipvs_sets(transaction);
-    for (name, hook, rules) in fixed_chains(order) {
+    for (name, hook, rules) in fixed_chains() {
         transaction.add_chain(&Chain { name, hook });
         for rule in rules {
             transaction.add_rule(name, rule, None);
         }
-    }
-    if order == Order::Ipv4First {
-        add_ipv4_chains(transaction);
-    }
-}
-
-/// Adds the base chains that translate IPv4 packets before the rules of other programs do.
-fn add_ipv4_chains(transaction: &mut Transaction) {
-    for (name, hook, rules) in [
-        (IPV4_PREROUTING, Hook::DNAT_PREROUTING, prerouting_rules()),
-        (IPV4_OUTPUT, Hook::DNAT_OUTPUT, output_rules()),
-    ] {
-        transaction.add_base_chain(name, Order::First.of(hook));
-        // A concurrent ADD may have added the chain.
-        transaction.flush_chain(name);
-        let skip_ipv6 = Expr::of_family(IpFamily::Ipv6).then(Expr::accept());
-        transaction.add_rule(name, skip_ipv6, None);
-        for rule in rules {
-            transaction.add_rule(name, rule, None);
-        }
-    }
-}
-
-/// Adds or deletes the chains for IPv4 in an existing table, as `order` requires.
-pub fn update_ipv4_chains(
-    transaction: &mut Transaction,
-    existing: Option<&ChainInfo>,
-    order: Order,
-) {
-    let is_wanted = order == Order::Ipv4First;
-    if is_wanted && existing.is_none() {
-        add_ipv4_chains(transaction);
-    }
-    if !is_wanted && existing.is_some() {
-        // They are added first, because the deletion of a missing one would fail.
-        add_ipv4_chains(transaction);
-        transaction.delete_chain(IPV4_PREROUTING);
-        transaction.delete_chain(IPV4_OUTPUT);
     }
 }
 
@@ -232,38 +212,41 @@ fn add_ipvs_sets(transaction: &mut Transaction) {
     transaction.add_set(ipv6, Type::Ipv6Service);
 }
 
-/// Rewrites the chains if they lack rules, or have another priority, which the kernel cannot
-/// change.
-pub fn upgrade(
-    transaction: &mut Transaction,
-    prerouting: &ChainInfo,
-    output: &ChainInfo,
-    order: Order,
-) {
+/// Rewrites the chains if they lack rules. Their priority stays: only a repair changes it, because
+/// only a repair knows which ports of the running containers are early.
+pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
     // The use count of a base chain is the number of its rules.
-    let has_rules = prerouting.uses.min(output.uses) as usize > EARLIER_RULES;
-    if has_rules && has_order(prerouting, order) {
+    if prerouting.uses.min(output.uses) as usize > EARLIER_RULES {
         return;
     }
     add_ipvs_sets(transaction);
-    for (name, hook, rules) in fixed_chains(order) {
+    for (name, _, rules) in fixed_chains() {
         if ![LOOKUPS, PREROUTING, OUTPUT].contains(&name) {
             continue;
         }
         transaction.flush_chain(name);
-        if hook.is_some() {
-            transaction.delete_chain(name);
-            transaction.add_chain(&Chain { name, hook });
-        }
         for rule in rules {
             transaction.add_rule(name, rule, None);
         }
     }
 }
 
-/// Whether the chain [`PREROUTING`] has the priority for `order`.
-pub fn has_order(prerouting: &ChainInfo, order: Order) -> bool {
-    prerouting.priority == order.of(Hook::DNAT_PREROUTING).priority()
+/// Whether the chain [`PREROUTING`] follows the NAT rules of other programs.
+pub fn is_late(prerouting: &ChainInfo) -> bool {
+    prerouting.priority == PREROUTING_HOOK.priority()
+}
+
+/// Deletes the base chains of 0.5.0 that [`early`] ports replace, and returns whether there were
+/// any. A repair must have added those ports first.
+pub fn delete_retired_chains(nft: &mut Handle) -> netlink::Result<bool> {
+    nft.commit_with_retry(TABLE, |nft, transaction| {
+        for name in RETIRED_CHAINS {
+            if nft.chain(TABLE, name)?.is_some() {
+                transaction.delete_chain(name);
+            }
+        }
+        Ok(!transaction.is_empty())
+    })
 }
 
 /// The number of rules that a fixed chain has with every release, if it has `current` ones today.
@@ -288,10 +271,19 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         add_ipvs_sets(transaction);
     }
     sets.extend(IPVS_SERVICES);
+    if chains.iter().any(|chain| chain.name == early::PREROUTING) {
+        sets.extend(PORT_MAPS.iter().map(|maps| maps.early));
+        sets.push(early::PODMAN_DNS);
+    }
+    let [retired_prerouting, retired_output] = RETIRED_CHAINS;
     let part = TablePart {
         chains: &[
-            IPV4_PREROUTING,
-            IPV4_OUTPUT,
+            retired_prerouting,
+            retired_output,
+            early::PREROUTING,
+            early::OUTPUT,
+            sharing::PREROUTING,
+            sharing::OUTPUT,
             PREROUTING,
             OUTPUT,
             MASQUERADE,
@@ -306,7 +298,7 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
 }
 
 /// The chains that do not depend on the mappings: name, hook and rules.
-pub fn fixed_chains(order: Order) -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
+pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     let services = IpFamily::ALL
         .into_iter()
         .zip(IPVS_SERVICES)
@@ -335,10 +327,14 @@ pub fn fixed_chains(order: Order) -> [(&'static str, Option<Hook>, Vec<Expr>); 5
         (LOOKUPS, None, services.chain(lookups).collect()),
         (
             PREROUTING,
-            Some(order.of(Hook::DNAT_PREROUTING)),
-            prerouting_rules(),
+            Some(PREROUTING_HOOK),
+            vec![skip_incoming_loopback(), local_packets()],
         ),
-        (OUTPUT, Some(order.of(Hook::DNAT_OUTPUT)), output_rules()),
+        (
+            OUTPUT,
+            Some(OUTPUT_HOOK),
+            vec![skip_outgoing_loopback(), local_packets()],
+        ),
         (
             MASQUERADE,
             Some(Hook::EARLY_SNAT_POSTROUTING),
@@ -348,26 +344,24 @@ pub fn fixed_chains(order: Order) -> [(&'static str, Option<Hook>, Vec<Expr>); 5
     ]
 }
 
-/// The rules of [`PREROUTING`], which translate no packet for a loopback address.
+/// The first rule at the prerouting hook: no packet for a loopback address is translated.
 ///
 /// Another machine can send packets for 127.0.0.0/8, which the kernel drops only after this hook,
 /// and only if they are not translated. The kernel drops packets for ::1 earlier (`ip6_rcv_core`,
 /// net/ipv6/ip6_input.c).
-fn prerouting_rules() -> Vec<Expr> {
-    let to_loopback = Expr::destination(LOOPBACK_V4, Op::Equal);
-    vec![to_loopback.then(Expr::accept()), local_packets()]
+pub fn skip_incoming_loopback() -> Expr {
+    Expr::destination(LOOPBACK_V4, Op::Equal).then(Expr::accept())
 }
 
-/// The rules of [`OUTPUT`], which translate no packet for ::1.
+/// The first rule at the output hook: no packet for ::1 is translated.
 ///
 /// IPv6 has no `route_localnet`, so a translated connection to ::1 would hang. Untranslated, it is
 /// refused, and the client tries 127.0.0.1.
-fn output_rules() -> Vec<Expr> {
-    let to_loopback = Expr::destination(IpAddr::from(Ipv6Addr::LOCALHOST).into(), Op::Equal);
-    vec![to_loopback.then(Expr::accept()), local_packets()]
+pub fn skip_outgoing_loopback() -> Expr {
+    Expr::destination(IpAddr::from(Ipv6Addr::LOCALHOST).into(), Op::Equal).then(Expr::accept())
 }
 
 /// The rule that sends packets for the host's addresses to the lookups.
-fn local_packets() -> Expr {
+pub fn local_packets() -> Expr {
     Expr::destination_is_local().then(Expr::jump(LOOKUPS))
 }

@@ -64,10 +64,6 @@ pub fn invalid_configurations_are_rejected() -> Result {
             "ip saddr [!=] ADDRESS",
         ),
         (
-            portmap(&[(80, 80, "tcp", ""), (80, 81, "tcp", "")], json!({})),
-            "80/tcp",
-        ),
-        (
             portmap(
                 &[],
                 json!({"runtimeConfig": {"portMappings": [{"hostPort": 70000, "containerPort": 1}]}}),
@@ -236,6 +232,31 @@ pub fn del_succeeds_in_every_netns_state() -> Result {
 
 pub fn add_is_undone_when_a_system_call_fails() -> Result {
     Chain::new()?.ensure_failed_add_is_undone(&full_configuration())
+}
+
+/// The last socket of ADD is the one that deletes UDP flows.
+pub fn failed_conntrack_cleanup_is_a_warning() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let conf = with_prev(
+        &portmap(&[(53, 53, "udp", "0.0.0.0")], json!({})),
+        &pod.result,
+    );
+    let call = chain.plugins.call("ADD", &conf).pod(&pod.pod);
+    // The first record of a node takes further sockets.
+    call.send()?.done()?;
+    chain.del(&conf, &pod)?;
+    let trace = call.clone().traced().send()?.trace;
+    chain.del(&conf, &pod)?;
+    let fault = trace.faults(&[("socket", "EMFILE")]).pop();
+    let reply = call.fault(fault.context("no socket")?).send()?;
+    reply.done()?;
+    ensure!(
+        reply.output.stderr.contains("UDP flows"),
+        "{:?}",
+        reply.output
+    );
+    chain.check(&conf, &pod)
 }
 
 pub fn cost_of_add_does_not_depend_on_the_number_of_ports() -> Result {

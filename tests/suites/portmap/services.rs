@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use lab::chain::Chain;
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
-use lab::probe::TcpEcho;
 use lab::{Result, ipvs};
 use serde_json::json;
 
@@ -46,59 +45,6 @@ pub fn those_of_iptables_come_first() -> Result {
         chain.add(&portmap(&[(443, 80, "tcp", "")], json!({})), &pod)?;
         source_seen(chain.world.space(), socket_address("192.0.2.1", 443)?)?;
     }
-    Ok(())
-}
-
-/// podman and Docker publish the same port through another interface of the container.
-pub fn rule_of_a_runtime_comes_last() -> Result {
-    let chain = Chain::new()?;
-    let pod = chain.attach("pod")?;
-    let _servers = serve(&pod, 80)?;
-    sh(
-        chain.node.space(),
-        "nft 'table ip netavark { chain c { type nat hook prerouting priority -100; tcp dport 443 dnat to 10.89.0.2; }; }'",
-    )?;
-    chain.add(&portmap(&[(443, 80, "tcp", "")], json!({})), &pod)?;
-    source_seen(chain.world.space(), socket_address("192.0.2.1", 443)?).map(drop)
-}
-
-/// The container's IPv6 replies leave through podman's bridge, which `bridged` stands for.
-pub fn podman_keeps_ipv6() -> Result {
-    let chain = Chain::new()?;
-    let (older, pod, bridged) = (
-        chain.attach("older")?,
-        chain.attach("pod")?,
-        chain.attach("bridged")?,
-    );
-    let _ipv4 = TcpEcho::start(pod.pod.space(), socket_address("0.0.0.0", 80)?)?;
-    let _ipv6 = serve(&bridged, 8443)?;
-    let older_conf = portmap(&[(444, 80, "tcp", "")], json!({}));
-    chain.add(&older_conf, &older)?;
-
-    let node = chain.node.space();
-    sh(node, "mkdir -p /run/containers/networks")?;
-    let rules = format!(
-        "tcp dport 443 dnat ip to 10.89.0.2; tcp dport 443 dnat ip6 to [{}]:8443",
-        bridged.address(1)?
-    );
-    for hook in ["prerouting", "output"] {
-        sh(
-            node,
-            &format!(
-                "nft 'table inet netavark {{ chain {hook} {{ type nat hook {hook} priority -100; {rules}; }}; }}'"
-            ),
-        )?;
-    }
-    let conf = portmap(&[(443, 80, "tcp", "")], json!({}));
-    chain.add(&conf, &pod)?;
-    for client in [chain.world.space(), node] {
-        source_seen(client, socket_address("192.0.2.1", 443)?)?;
-        source_seen(client, socket_address("2001:db8::1", 443)?)?;
-    }
-
-    chain.del(&conf, &pod)?;
-    chain.del(&older_conf, &older)?;
-    assert!(!sh(node, "nft list ruleset")?.contains("portmap-"));
     Ok(())
 }
 

@@ -288,7 +288,7 @@ pub fn connection_to_the_ipv6_loopback_address_is_refused() -> Result {
     let loopback = socket_address("::1", 8080)?;
     ensure_fails(source_seen(node, loopback), Failure::Refused)?;
 
-    // The chain of 0.2.0 passes CHECK, and the next ADD replaces it.
+    // The chain of 0.2.0 passes CHECK, and the next ADD completes it.
     let name = "inet heddle_cni hostports_output";
     let script = format!(
         "nft 'flush chain {name}; delete chain {name}'
@@ -297,16 +297,7 @@ pub fn connection_to_the_ipv6_loopback_address_is_refused() -> Result {
     sh(node, &script)?;
     chain.check(&conf, &pod)?;
     chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
-    ensure_fails(source_seen(node, loopback), Failure::Refused)?;
-
-    // A later chain of Docker does not take the port.
-    sh(node, "ip link add docker_gwbridge type bridge")?;
-    chain.add(&conf, &pod)?;
-    let script =
-        "nft 'add table ip other; add chain ip other output { type nat hook output priority -100; }
-         add rule ip other output tcp dport 8080 redirect to :9'";
-    sh(node, script)?;
-    source_seen(node, socket_address("127.0.0.1", 8080)?).map(drop)
+    ensure_fails(source_seen(node, loopback), Failure::Refused)
 }
 
 /// One client keeps its source port and keeps sending while the mapping is added, removed and added

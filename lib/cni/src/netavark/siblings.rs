@@ -7,6 +7,7 @@
 //!
 //! The siblings are read from the runtime's cache, which has the arguments of each ADD.
 
+use super::precedence;
 use super::request::PORTS;
 use crate::Result;
 use crate::networks::{self, NAME_SERVERS, Networks};
@@ -73,6 +74,8 @@ pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf
     };
     // The cache gets the ports, too: that is where later calls see which attachment publishes them.
     heir.capability_args.insert(PORTS.to_owned(), ports.clone());
+    // An earlier release may have added the sibling.
+    precedence::mark(&mut heir);
     runtime.update_cache(list, &heir, &result)?;
     runtime.apply_capability(list, &heir, PORTS)
 }

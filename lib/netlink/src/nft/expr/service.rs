@@ -5,9 +5,10 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_NAT_DNAT, NFTA_NAT_FAMILY,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, PORT_LENGTH, Step,
-    TRANSPORT_HEADER, encode_step, is_in_set, load_meta_into, load_payload_into, look_up, nfproto,
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_NAT_DNAT, NFTA_FIB_F_DADDR, NFTA_NAT_FAMILY,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Op, PORT_LENGTH, RTN_LOCAL, Step,
+    TRANSPORT_HEADER, compare, encode_step, is_in_set, load_meta, load_meta_into,
+    load_payload_into, look_up, nfproto,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,25 @@ impl Expr {
         Self::of_family(service.family)
             .then(Self(service.load()))
             .then(Self(vec![look_up(map, Register::Verdict)]))
+    }
+
+    /// `meta l4proto . th dport @SET`.
+    pub fn service_key_in_set(service: ServiceKey, set: &str) -> Self {
+        Self::of_family(service.family)
+            .then(Self(service.load()))
+            .then(Self(vec![is_in_set(set)]))
+    }
+
+    /// `meta l4proto PROTOCOL th dport PORT`.
+    pub fn service_port(protocol: u8, port: u16) -> Self {
+        Self(vec![load_meta(MetaKey::L4Proto), compare(vec![protocol])])
+            .then(Self::destination_port(port))
+    }
+
+    /// `fib daddr . iif type local`: matches packets to an address of their input interface.
+    pub fn destination_is_on_input_interface() -> Self {
+        const NFTA_FIB_F_IIF: u32 = 8;
+        Self::address_type(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, RTN_LOCAL, Op::Equal)
     }
 
     /// `meta l4proto . th dport . iifname @SET`.
