@@ -44,6 +44,7 @@ pub fn cases() -> Vec<Case> {
         neighbours::virtual_machines_and_moved_default_routes_are_healthy: [Need::Link("macvtap"), Need::Program("tc")],
         other_rules::forward_policy_is_found_without_a_daemon,
         other_rules::remedy_frees_a_captured_host_port: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
+        other_rules::overridden_port_forward_is_reported: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
         other_rules::only_the_end_of_a_pod_removes_its_former_host_port: [Need::Program("iptables-nft")],
         other_rules::container_with_two_name_servers_is_reported,
         sick_machine::hung_daemon_and_unwritable_disks_are_reported,

@@ -266,7 +266,7 @@ const LEASES: Check = Check {
 const HOST_PORTS: Check = Check {
     name: "host ports",
     run: host_ports::check,
-    ok_text: "no stale rule captures them",
+    ok_text: "no other NAT rule competes with them",
 };
 const DISKS: Check = Check {
     name: "disks",

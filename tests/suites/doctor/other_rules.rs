@@ -69,7 +69,6 @@ pub fn remedy_frees_a_captured_host_port() -> Result {
     start(&mut cluster)?;
     let member = &cluster.members[0];
     let node = member.node.space();
-    sh(node, "nft add table ip kube-proxy")?;
     let web = publishing_pod(member, "web", 8080)?;
     let _server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;
     let connect = || exchange(cluster.fabric.space(), "192.0.1.11:8080".parse()?, b"x");
@@ -91,6 +90,60 @@ pub fn remedy_frees_a_captured_host_port() -> Result {
         finding(&doctor(member, "")?.1, "host ports")?["verdict"],
         "good"
     );
+    Ok(())
+}
+
+pub fn overridden_port_forward_is_reported() -> Result {
+    let mut cluster = single_node("")?;
+    start(&mut cluster)?;
+    let member = &cluster.members[0];
+    let node = member.node.space();
+    let _late = publishing_pod(member, "late", 81)?;
+    let early = member.node.pod("early")?;
+    let ports = json!({"portMappings": [{"hostPort": 80, "containerPort": 80, "protocol": "tcp"}]});
+    let mut add = early.cnitool("add", "heddle");
+    add.env("CNI_ARGS", "IgnoreUnknown=1;HEDDLE_EARLY_PORTS=ipv4");
+    add.env("CAP_ARGS", ports.to_string()).ok()?;
+    let nft = |chain: &str, rule: &str| {
+        format!(
+            "nft 'table inet own {{ chain {chain} {{ type nat hook prerouting priority -100; {rule}; }}; }}'"
+        )
+    };
+    let append = "-t nat -A PREROUTING -p tcp";
+    let harmless = format!(
+        "ip address add 192.0.1.21/32 dev lo
+        iptables-nft {append} -m multiport --dports 81,443 -j DNAT --to 198.51.100.1
+        iptables-nft {append} -d 198.51.100.0/24 --dport 80 -j REDIRECT --to-ports 3128
+        iptables-nft {append} -d 198.51.100.7 -j DNAT --to 198.51.100.1
+        iptables-nft -t nat -N DOCKER; iptables-nft {append} -j DOCKER
+        iptables-nft -t nat -A DOCKER -p tcp --dport 80 -j DNAT --to 172.17.0.2:80
+        {}",
+        nft(
+            "harmless",
+            "tcp dport 80 dnat ip6 to fd00::1; udp dport 80 redirect; tcp dport 20-30 redirect"
+        )
+    );
+    sh(node, &harmless)?;
+    let report = || -> Result<Value> { Ok(finding(&doctor(member, "")?.1, "host ports")?.clone()) };
+    assert_eq!(report()?["verdict"], "good", "{}", report()?);
+    for (script, expected) in [
+        (
+            format!("iptables-nft {append} -d 192.0.1.21 --dport 80 -j DNAT --to 198.51.100.1"),
+            "for 192.0.1.21 in the chain ip nat PREROUTING",
+        ),
+        (
+            format!("iptables-legacy {append} -d 192.0.1.21 -j DNAT --to 198.51.100.1"),
+            "PREROUTING (iptables-legacy -t nat)",
+        ),
+        (
+            nft("web", "tcp dport 70-90 redirect to :9090"),
+            "inet own web",
+        ),
+    ] {
+        sh(node, &script)?;
+        let findings = json!(doctor(member, "")?.1).to_string();
+        ensure!(findings.contains(expected), "{script}: {findings}");
+    }
     Ok(())
 }
 

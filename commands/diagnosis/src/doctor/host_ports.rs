@@ -1,11 +1,15 @@
-//! Rules of the reference `portmap` that capture the host port of one of our pods. A former pod
-//! network leaves them behind if a pod ends without DEL, or if they are in iptables-legacy.
+//! NAT rules that compete with the host port of one of our pods.
+//!
+//! Rules of the reference `portmap` capture such a port. A former pod network leaves them behind if
+//! a pod ends without DEL, or if they are in iptables-legacy. Conversely, the *early* ports of
+//! Docker's and podman's containers override the administrator's port forwards.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use base::IpFamily;
-use foreign_rules::{LegacyTable, NatRule, nat_rules};
-use netlink::nft::{self, Family, Hook, Table};
+use foreign_rules::{LegacyTable, NatRule, PortForward, nat_rules, port_forwards};
+use netlink::nft::{self, Family, Hook, Key, Table};
 use node_host::port_mapping::PortMapping;
 use node_host::runtime;
 
@@ -19,8 +23,16 @@ const PLUGINS_TABLE: Table = Table {
 };
 /// The base chain of our host ports.
 const OWN_CHAIN: &str = "hostports_prerouting";
-/// With this chain, our IPv4 ports come first whatever the priority of [`OWN_CHAIN`].
-const OWN_IPV4_CHAIN: &str = "portmap-ipv4-prerouting";
+/// The sets of the early IPv4 and IPv6 ports, for all host addresses and for a given one.
+const EARLY_SETS: [[&str; 2]; 2] = [
+    ["hostport_early4", "hostip_early4"],
+    ["hostport_early6", "hostip_early6"],
+];
+const EARLY_PRIORITY: i32 = Hook::DNAT_PREROUTING.priority() - 1;
+/// How the tables and chains of container runtimes and pod networks begin, in lower case.
+const CONTAINER_RULES: [&str; 7] = [
+    "cni-", "cni_", "docker", "heddle", "kube-", "netavark", "nv_",
+];
 /// The chain of the reference plugin that jumps to one chain for each container.
 const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 
@@ -32,35 +44,129 @@ struct ReferenceRule {
     removal: String,
 }
 
-/// `None` unless there are host ports, and other NAT rules take precedence over them.
+/// A mapping for one address of a pod.
+struct PodPort {
+    mapping: PortMapping,
+    pod: IpAddr,
+}
+
+/// `None` unless there are host ports.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     // The checks `forwarding` and `leases` report these failures.
     let own_chain = context.nft.chain(PLUGINS_TABLE, OWN_CHAIN).ok()??;
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
-    if own_chain.priority < Hook::DNAT_PREROUTING.priority() {
-        return None;
-    }
-    let ipv4_chain = context.nft.chain(PLUGINS_TABLE, OWN_IPV4_CHAIN).ok()?;
-    let rules = match reference_rules(&mut context.nft) {
-        Ok(rules) => rules,
-        Err(error) => return Some(vec![NodeProblem::unknown("host ports", error)]),
-    };
-    let mut problems = Vec::new();
-    for pod in runtime::local().attachments(&context.config.network) {
-        for address in inventory.addresses_of(&pod.attachment) {
-            if address.is_ipv4() && ipv4_chain.is_some() {
-                continue;
-            }
-            for mapping in PortMapping::all_of(&pod) {
-                problems.extend(
-                    rules
-                        .iter()
-                        .filter_map(|rule| rule.capture(&mapping, address)),
-                );
-            }
+    let mut ports = Vec::new();
+    for attached in runtime::local().attachments(&context.config.network) {
+        for pod in inventory.addresses_of(&attached.attachment) {
+            let mappings = PortMapping::all_of(&attached).into_iter();
+            ports.extend(mappings.map(|mapping| PodPort { mapping, pod }));
         }
     }
-    Some(problems)
+    ports.retain(PodPort::has_one_family);
+    let problems = find_problems(context, &ports, own_chain.priority);
+    Some(problems.unwrap_or_else(|error| vec![NodeProblem::unknown("host ports", error)]))
+}
+
+/// `priority` is that of [`OWN_CHAIN`]. An earlier release may have made all ports early.
+fn find_problems(
+    context: &mut Context,
+    ports: &[PodPort],
+    priority: i32,
+) -> netlink::Result<Vec<NodeProblem>> {
+    let mut early_elements = HashSet::new();
+    for set in EARLY_SETS.into_iter().flatten() {
+        let elements = context.nft.elements(PLUGINS_TABLE, set)?;
+        early_elements.extend(elements.into_iter().map(|element| (set, element.key)));
+    }
+    let (early, late): (Vec<_>, Vec<_>) = ports.iter().partition(|port| {
+        priority == EARLY_PRIORITY || early_elements.contains(&port.early_element())
+    });
+    let mut problems = Vec::new();
+    let rules = reference_rules(&mut context.nft)?;
+    for PodPort { mapping, pod } in late {
+        problems.extend(rules.iter().filter_map(|rule| rule.capture(mapping, *pod)));
+    }
+    if early.is_empty() {
+        return Ok(problems);
+    }
+    let addresses = context.route.addresses(None)?;
+    let is_local = |ip| addresses.iter().any(|address| address.network.ip() == ip);
+    let mut forwards = port_forwards(&mut context.nft, EARLY_PRIORITY, is_for_containers)?;
+    forwards.retain(|forward| forward.destination.is_none_or(is_local));
+    for forward in &forwards {
+        // One overridden port is enough to name a rule.
+        problems.extend(early.iter().find_map(|port| port.overrides(forward)));
+    }
+    Ok(problems)
+}
+
+fn is_for_containers(table_or_chain: &str) -> bool {
+    let name = table_or_chain.to_ascii_lowercase();
+    CONTAINER_RULES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
+}
+
+impl PodPort {
+    /// False if the mapping is for a host address of the other family.
+    fn has_one_family(&self) -> bool {
+        self.mapping
+            .host_ip
+            .is_none_or(|ip| ip.is_ipv4() == self.pod.is_ipv4())
+    }
+
+    /// The host address; `None` for all.
+    fn host_ip(&self) -> Option<IpAddr> {
+        self.mapping.host_ip.filter(|ip| !ip.is_unspecified())
+    }
+
+    /// The set and the key that the port has if it is early.
+    fn early_element(&self) -> (&'static str, Key) {
+        let [ipv4, ipv6] = EARLY_SETS;
+        let [on_all, on_one] = IpFamily::of(self.pod).choose(ipv4, ipv6);
+        let (protocol, port) = (self.mapping.protocol.number(), self.mapping.host_port);
+        match self.host_ip() {
+            None => (on_all, Key::service(protocol, port)),
+            Some(ip) => (on_one, Key::service_at(ip, protocol, port)),
+        }
+    }
+
+    /// The problem if this early port takes connections that `forward` is meant for.
+    fn overrides(&self, forward: &PortForward) -> Option<NodeProblem> {
+        let has_family = forward
+            .family
+            .is_none_or(|family| family == IpFamily::of(self.pod));
+        // No other machine reaches a port on a loopback address.
+        let has_address = self.host_ip().is_none_or(|own| {
+            !own.is_loopback() && forward.destination.is_none_or(|other| other == own)
+        });
+        let has_port = forward.is_for(self.mapping.protocol.number(), self.mapping.host_port);
+        if !(has_family && has_address && has_port) {
+            return None;
+        }
+        let address = forward.destination.map(|ip| format!(" for {ip}"));
+        Some(NodeProblem::warning(
+            subject(&self.mapping),
+            format!(
+                "the container {} gets its connections instead of the NAT rule{} in the chain {}",
+                self.pod,
+                address.unwrap_or_default(),
+                forward.chain.escape_debug()
+            ),
+            format!(
+                "publish the port on another address (-p ADDRESS:{}:{}), or move the rule to an nftables chain with a priority below {EARLY_PRIORITY}",
+                self.mapping.host_port, self.mapping.container_port
+            ),
+        ))
+    }
+}
+
+fn subject(mapping: &PortMapping) -> String {
+    format!(
+        "host port {}/{}",
+        mapping.host_port,
+        mapping.protocol.keyword()
+    )
 }
 
 fn reference_rules(nft: &mut nft::Handle) -> netlink::Result<Vec<ReferenceRule>> {
@@ -136,8 +242,7 @@ impl ReferenceRule {
         let has_port = rule.port == Some(mapping.host_port)
             && rule.protocol == Some(mapping.protocol.number());
         let has_address = mapping.host_ip.is_none_or(|own| {
-            own.is_ipv4() == pod.is_ipv4()
-                && (own.is_unspecified() || rule.destination.is_none_or(|other| other == own))
+            own.is_unspecified() || rule.destination.is_none_or(|other| other == own)
         });
         let leads_elsewhere = target.is_ipv4() == pod.is_ipv4()
             && (target.ip(), target.port()) != (pod, mapping.container_port);
@@ -145,11 +250,7 @@ impl ReferenceRule {
             return None;
         }
         Some(NodeProblem::error(
-            format!(
-                "host port {}/{}",
-                mapping.host_port,
-                mapping.protocol.keyword()
-            ),
+            subject(mapping),
             format!(
                 "a rule that another network left in {} sends it to {target} instead of the pod {pod}",
                 self.location
