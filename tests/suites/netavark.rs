@@ -2,6 +2,7 @@
 //! with requests that podman does not send on demand.
 mod networks;
 mod requests;
+mod upgrade;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +12,7 @@ use lab::inspect::{ruleset, sh};
 use lab::overlay::{Cluster, Member, NEEDS, gossip_config};
 use lab::podman::{self, IMAGE, Podman};
 use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram};
+use lab::releases::{PREVIOUS, V0_4};
 use lab::{Case, Need, Result, cases, find, wait};
 
 const MAC: &str = "02:00:00:00:00:05";
@@ -23,6 +25,8 @@ pub fn cases() -> Vec<Case> {
         NEEDS.into_iter().chain(programs);
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
         networks::containers_have_several: podman::NEEDS_5,
+        upgrade::previous_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(PREVIOUS)]),
+        upgrade::v0_4_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(V0_4)]),
         requests::failures_leave_nothing_behind,
         requests::setup_at_boot_waits_for_the_daemon,
     ]

@@ -5,7 +5,7 @@ use lab::docker::IMAGE;
 use lab::inspect::sh;
 use lab::overlay::PROGRAM;
 use lab::probe::{TcpEcho, echo_byte, open_echo};
-use lab::releases::{PREVIOUS, V0_2, V0_3};
+use lab::releases::{PREVIOUS, V0_2, V0_3, V0_4};
 use lab::{Result, wait};
 use nix::sys::signal::Signal;
 
@@ -23,6 +23,14 @@ pub fn v0_3_containers_keep_their_connections() -> Result {
 
 pub fn v0_2_containers_keep_their_connections() -> Result {
     expect_kept_connections(V0_2)
+}
+
+pub fn previous_ports_survive_upgrade_and_return() -> Result {
+    expect_open_ports(PREVIOUS)
+}
+
+pub fn v0_4_ports_survive_upgrade_and_return() -> Result {
+    expect_open_ports(V0_4)
 }
 
 /// A host whose container `box` has three networks and a port.
@@ -72,6 +80,44 @@ fn expect_kept_connections(release: &str) -> Result {
     docker.run("restart -t 0 box")?;
     let _server = TcpEcho::start(&docker.network_of("box")?, "0.0.0.0:80".parse()?)?;
     connect().map(drop)
+}
+
+/// In both directions, a container starts between the installation and the restart of the daemon.
+fn expect_open_ports(release: &str) -> Result {
+    let (old, new) = (Programs::of_release(release)?, Programs::current()?);
+    let mut site = site(&old, &[])?;
+    let router = site.router().clone();
+    let (docker, member) = (&mut site.hosts[0].docker, &mut site.cluster.members[0]);
+    let any = "0.0.0.0:80".parse()?;
+    let mut servers = vec![(8080, TcpEcho::start(&docker.network_of("box")?, any)?)];
+    let expect_answers = |servers: &[(u16, TcpEcho)], stage: &str| -> Result {
+        for (port, _) in servers {
+            wait::until(wait::TIMEOUT, &format!("port {port} {stage}"), || {
+                open_echo(&router, ([192, 0, 1, 11], *port).into())
+            })?;
+        }
+        Ok(())
+    };
+    expect_answers(&servers, "before the upgrade")?;
+    for (programs, port) in [(&new, 8081), (&old, 8082)] {
+        programs.install(member)?;
+        docker.run(&format!(
+            "run -d --name c{port} -p {port}:80 --network a --network b {IMAGE} sleep 600"
+        ))?;
+        let inside = docker.network_of(&format!("c{port}"))?;
+        servers.push((port, TcpEcho::start(&inside, any)?));
+        expect_answers(&servers, "before the restart")?;
+
+        docker.stop_driver(Signal::SIGTERM)?;
+        member.stop(false)?;
+        member.start()?;
+        docker.start_driver(PROGRAM)?;
+        member.wait_ready(0)?;
+        // The daemon's own repair may still be running.
+        sh(member.node.space(), "/opt/cni/bin/heddle-cni repair")?;
+        expect_answers(&servers, "after the restart")?;
+    }
+    Ok(())
 }
 
 pub fn restored_container_with_three_networks_restarts() -> Result {
