@@ -103,12 +103,14 @@ fn add<'a>(
     let addresses = all_addresses(previous);
     let mut nft = rules::open()?;
     records::save(call, RulePlugin::Firewall, previous, undo);
-    if let Some(policy) = conf.policy {
+    let protected = protected_addresses(call, previous);
+    if let Some(policy) = conf.policy
+        && !protected.is_empty()
+    {
         let bridge = ingress_policy::bridge(previous)?;
         undo.push("the ingress policy", || {
             ingress_policy::remove(&mut rules::open()?, call)
         });
-        let protected = protected_addresses(call, previous);
         ingress_policy::add(&mut nft, call, conf, policy, &bridge, &protected)?;
     }
     undo.push("the FORWARD rules", || {
@@ -153,12 +155,20 @@ fn check_policy(
     policy: IngressPolicy,
     addresses: &[IpAddr],
 ) -> Result<()> {
-    let bridge = ingress_policy::bridge(call.require_prev_result()?)?;
-    let own = ingress_policy::check(nft, call, conf, policy, &bridge, addresses);
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let previous = call.require_prev_result()?;
+    let own = ingress_policy::bridge(previous)
+        .and_then(|bridge| ingress_policy::check(nft, call, conf, policy, &bridge, addresses));
     if own.is_ok() || is_recorded(call) {
         return own;
     }
-    if reference::has_policy(nft, policy, &bridge, addresses)? {
+    // The reference plugin takes the first interface for the bridge, even one in the pod.
+    let Some(bridge) = previous.interfaces.first() else {
+        return own;
+    };
+    if reference::has_policy(nft, policy, &bridge.name, addresses)? {
         return Ok(());
     }
     own
@@ -180,16 +190,12 @@ fn is_recorded(call: &Call) -> bool {
 pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     let previous = call.require_prev_result()?;
     let conf = FirewallConf::of(call)?;
-    if let Some(policy) = conf.policy {
+    let protected = protected_addresses(call, previous);
+    if let Some(policy) = conf.policy
+        && !protected.is_empty()
+    {
         let bridge = ingress_policy::bridge(previous)?;
-        ingress_policy::describe(
-            contents,
-            call,
-            &conf,
-            policy,
-            &bridge,
-            &protected_addresses(call, previous),
-        );
+        ingress_policy::describe(contents, call, &conf, policy, &bridge, &protected);
     }
     Ok(())
 }

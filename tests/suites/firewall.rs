@@ -36,6 +36,7 @@ pub fn cases() -> Vec<Case> {
         administrator::last_del_removes_only_the_chains_that_add_created: legacy.clone(),
         administrator::repair_connects_older_pods_to_cni_admin: iptables,
         reference::check_accepts_its_pods_until_a_rule_is_lost: reference.clone(),
+        reference::check_accepts_its_policy_without_a_host_link: reference.clone(),
         reference::its_leftovers_do_not_hide_the_loss_of_our_rules: reference.clone(),
         reference::del_keeps_the_administrators_rules_in_its_chain: reference,
         robustness::add_waits_for_the_xtables_lock: legacy.clone(),
@@ -73,6 +74,15 @@ fn chain_with_forward_drop() -> Result<Chain> {
          iptables -A DOCKER-USER -j RETURN; ip6tables -P FORWARD DROP",
     )?;
     Ok(chain)
+}
+
+/// The pod's result as `macvlan` would report it, whose packets bypass the host.
+fn without_host_links(pod: &Attached) -> Value {
+    json!({
+        "cniVersion": "1.1.0",
+        "interfaces": [pod.result["interfaces"][2]],
+        "ips": [{"address": pod.result["ips"][0]["address"], "interface": 0}],
+    })
 }
 
 fn reaches(from: &Space, to: &Attached, index: usize) -> Result<bool> {

@@ -92,9 +92,6 @@ pub fn add(
     bridge: &str,
     addresses: &[IpAddr],
 ) -> Result<()> {
-    if addresses.is_empty() {
-        return Ok(());
-    }
     MAPS.add(nft, call, &entries(conf, policy, bridge, addresses))?;
     // The bridge gets a transaction of its own, because an earlier pod has usually added it, which
     // is no error.
@@ -112,10 +109,8 @@ pub fn describe(
     bridge: &str,
     addresses: &[IpAddr],
 ) {
-    if !addresses.is_empty() {
-        MAPS.describe(contents, call, &entries(conf, policy, bridge, addresses));
-        contents.want(BRIDGES, Key::interface(bridge).into(), None);
-    }
+    MAPS.describe(contents, call, &entries(conf, policy, bridge, addresses));
+    contents.want(BRIDGES, Key::interface(bridge).into(), None);
 }
 
 /// For each address, the element that jumps to the chain of the policy.
@@ -163,9 +158,6 @@ pub fn check(
     bridge: &str,
     addresses: &[IpAddr],
 ) -> Result<()> {
-    if addresses.is_empty() {
-        return Ok(());
-    }
     for address in addresses {
         let (map, key) = key(*address);
         if !MAPS.contains(nft, call, map, &key)? {

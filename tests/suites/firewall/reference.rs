@@ -65,6 +65,15 @@ pub fn check_accepts_its_pods_until_a_rule_is_lost() -> Result {
     Ok(())
 }
 
+/// Our ADD rejects such a policy, but the pod is running.
+pub fn check_accepts_its_policy_without_a_host_link() -> Result {
+    let chain = Chain::new()?;
+    let mut pod = chain.attach("pod")?;
+    pod.result = without_host_links(&pod);
+    add(&chain, "nft", &configuration(), &pod)?;
+    chain.check(&configuration(), &pod)
+}
+
 pub fn its_leftovers_do_not_hide_the_loss_of_our_rules() -> Result {
     for damage in [
         "iptables -F HEDDLE-HOSTPORTS",

@@ -113,7 +113,7 @@ pub fn open_policy_leaves_nothing() -> Result {
         chain.snapshot()?.same_as(&before)?;
     }
     // A layer 2 pod has no addresses to accept.
-    let mut bare = pod.result.clone();
+    let mut bare = without_host_links(&pod);
     bare["ips"] = json!([]);
     let conf = with_prev(&firewall(json!({"ingressPolicy": "same-bridge"})), &bare);
     assert_eq!(
@@ -136,8 +136,7 @@ pub fn invalid_configurations_are_rejected() -> Result {
             "{code}: {message}"
         );
     }
-    // As after macvlan, whose packets bypass the host.
-    let direct = json!({"cniVersion": "1.1.0", "interfaces": [pod.result["interfaces"][2]]});
+    let direct = without_host_links(&pod);
     let conf = with_prev(&firewall(json!({"ingressPolicy": "isolated"})), &direct);
     let (code, message) = chain.plugins.add(&conf, &pod.pod)?.failure()?;
     ensure!(code == 7 && message.contains("bridge"), "{code}: {message}");
