@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use netlink_packet_route::link::{
-    BridgeMulticastRouterType, InfoBridge, InfoData, InfoKind, LinkAttribute, LinkMessage,
+    BridgeMulticastRouterType, BridgeStpState, InfoBridge, InfoData, InfoKind, LinkAttribute,
+    LinkMessage,
 };
 
 use super::message::{RTM_NEWLINK, by_index, create, info};
@@ -27,6 +28,8 @@ pub struct BridgeInfo {
     pub multicast_querier: bool,
     /// Whether the host receives all multicast, whichever groups the bridge has snooped.
     pub multicast_router: bool,
+    /// Whether the spanning tree protocol decides when a port forwards.
+    pub stp: bool,
 }
 
 /// Times of a bridge's IGMP and MLD queries (RFC 2236, section 8).
@@ -64,6 +67,7 @@ impl BridgeInfo {
             multicast_router: settings.contains(&InfoBridge::MulticastRouter(
                 BridgeMulticastRouterType::Permanent,
             )),
+            stp: !settings.contains(&InfoBridge::StpState(BridgeStpState::Disabled)),
         }
     }
 }
