@@ -148,7 +148,7 @@ fn check_gateways(
 ) -> Result<()> {
     let addresses = host.addresses(Some(bridge.index)).map_err(kernel)?;
     for ip in &result.ips {
-        let Some(gateway) = conf.gateway_of(ip) else {
+        let Some(gateway) = conf.bridge_address_for(ip) else {
             continue;
         };
         if !addresses

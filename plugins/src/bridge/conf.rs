@@ -207,7 +207,9 @@ impl BridgeConf {
             ))
         })?;
         raw.reject_contradictions(call)?;
-        keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
+        if raw.ip_masq {
+            keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
+        }
         let enforcement = if raw.source_check_optional {
             Enforcement::Optional
         } else {
@@ -245,11 +247,7 @@ impl BridgeConf {
             disable_container_interface: raw.disable_container_interface,
             vlans: Vlans {
                 access: access_vlan(raw.vlan)?,
-                trunk: raw
-                    .vlan_trunk
-                    .iter()
-                    .map(trunk_range)
-                    .collect::<Result<_>>()?,
+                trunk: trunk_ranges(&raw.vlan_trunk)?,
                 preserve_default: raw.preserve_default_vlan,
             },
             dns: raw.dns.and_then(RawDns::replacement),
@@ -294,6 +292,14 @@ impl BridgeConf {
             None => None,
         }
     }
+
+    /// The address that the bridge needs as the gateway for `ip`, if any. The gateway 0.0.0.0 only
+    /// makes the pod's routes on-link.
+    pub fn bridge_address_for(&self, ip: &cni::IpConfig) -> Option<IpAddr> {
+        let gateway = self.gateway_of(ip).filter(|_| self.is_gateway)?;
+        let is_usable = !gateway.is_unspecified() && subnet::same_family(gateway, ip.address.ip());
+        is_usable.then_some(gateway)
+    }
 }
 
 /// Validates `vlan`; 0, as for an absent key, means no access VLAN.
@@ -304,24 +310,37 @@ fn access_vlan(value: i64) -> Result<Option<u16>> {
     }
 }
 
-/// The first and the last VLAN of an entry of `vlanTrunk`.
-fn trunk_range(raw: &RawTrunk) -> Result<(u16, u16)> {
-    match (raw.min_id, raw.max_id, raw.id) {
-        (None, None, Some(id)) => vlan_id("vlanTrunk.id", id).map(|id| (id, id)),
-        (Some(min), Some(max), None) => {
-            let first = vlan_id("vlanTrunk.minID", min)?;
-            let last = vlan_id("vlanTrunk.maxID", max)?;
-            if first > last {
-                return Err(Error::invalid_config(format!(
-                    "\"vlanTrunk\": minID {min} is greater than maxID {max}: swap them"
-                )));
+/// The first and the last VLAN of each range in `vlanTrunk`. An entry can have both a range and an
+/// `id`, or neither.
+fn trunk_ranges(entries: &[RawTrunk]) -> Result<Vec<(u16, u16)>> {
+    let mut ranges = Vec::new();
+    for entry in entries {
+        match (entry.min_id, entry.max_id) {
+            (Some(min), Some(max)) => ranges.push(trunk_range(min, max)?),
+            (None, None) => {}
+            _ => {
+                return Err(Error::invalid_config(
+                    "\"vlanTrunk\": an entry has only one of \"minID\" and \"maxID\": add the other, or use \"id\"",
+                ));
             }
-            Ok((first, last))
         }
-        _ => Err(Error::invalid_config(
-            "\"vlanTrunk\": each entry needs either \"id\", or \"minID\" and \"maxID\"",
-        )),
+        if let Some(id) = entry.id {
+            let id = vlan_id("vlanTrunk.id", id)?;
+            ranges.push((id, id));
+        }
     }
+    Ok(ranges)
+}
+
+fn trunk_range(min: i64, max: i64) -> Result<(u16, u16)> {
+    let first = vlan_id("vlanTrunk.minID", min)?;
+    let last = vlan_id("vlanTrunk.maxID", max)?;
+    if first > last {
+        return Err(Error::invalid_config(format!(
+            "\"vlanTrunk\": minID {min} is greater than maxID {max}: swap them"
+        )));
+    }
+    Ok((first, last))
 }
 
 fn vlan_id(key: &str, value: i64) -> Result<u16> {

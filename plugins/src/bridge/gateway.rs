@@ -3,10 +3,9 @@
 //! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] is the last step of
 //! ADD: other pods may use a gateway address as soon as it exists, so it is not removed again.
 
-use std::net::IpAddr;
-
 use cni::{AddResult, Error, Interface, Result, Route};
 use ipnetwork::IpNetwork;
+use netlink::route::MAIN_TABLE;
 use netlink::{Handle, address, sysctl};
 
 use super::conf::BridgeConf;
@@ -37,10 +36,7 @@ pub fn plan(
     let mut required: Vec<IpNetwork> = Vec::new();
     for ip in &mut result.ips {
         ip.gateway = conf.gateway_of(ip);
-        if let Some(gateway) = ip.gateway {
-            require_on_link(ip.address, gateway)?;
-        }
-        let Some(gateway) = ip.gateway.filter(|_| conf.is_gateway) else {
+        let Some(gateway) = conf.bridge_address_for(ip) else {
             continue;
         };
         let address = IpNetwork::new(gateway, ip.address.prefix()).map_err(|error| {
@@ -66,20 +62,6 @@ pub fn plan(
     Ok(gateways)
 }
 
-/// Fails unless the pod can reach the gateway directly: it must be in the pod's subnet, or a
-/// link-local IPv6 address.
-fn require_on_link(address: IpNetwork, gateway: IpAddr) -> Result<()> {
-    let is_link_local = address.is_ipv6() && subnet::is_ipv6_link_local(gateway);
-    if address.contains(gateway) || is_link_local {
-        return Ok(());
-    }
-    Err(Error::invalid_config(format!(
-        "gateway {gateway} is not in the pod's subnet {}/{}: change \"gateway\" or the prefix length in \"ipam\", or use the plugin ptp",
-        address.network(),
-        address.prefix()
-    )))
-}
-
 /// Adds a default route for each address family that has a gateway and no default route yet.
 fn add_default_routes(result: &mut AddResult) {
     for any in [subnet::ANY_V4, subnet::ANY_V6] {
@@ -88,8 +70,13 @@ fn add_default_routes(result: &mut AddResult) {
             .iter()
             .filter_map(|ip| ip.gateway)
             .find(|gateway| subnet::same_family(*gateway, any.ip()));
+        // The reference plugin also accepts a route in another table, if it names a gateway.
+        let is_default = |route: &Route| {
+            let is_in_main_table = matches!(route.table, None | Some(0 | MAIN_TABLE));
+            route.dst == any && (is_in_main_table || route.gw.is_some())
+        };
         if let Some(gateway) = gateway
-            && !result.routes.iter().any(|route| route.dst == any)
+            && !result.routes.iter().any(is_default)
         {
             result.routes.push(Route {
                 gw: Some(gateway),
@@ -130,7 +117,7 @@ impl Gateways {
         }
         let (index, interface) = match conf.vlans.access {
             Some(vlan) => {
-                let (index, interface) = vlan_gateway::ensure(host, bridge, vlan)?;
+                let (index, interface) = vlan_gateway::ensure(host, conf, bridge, vlan)?;
                 self.existing = addresses(host, index)?;
                 (index, Some(interface))
             }

@@ -6,9 +6,9 @@
 
 use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
-use netlink::{Handle, link, sysctl, tc};
+use netlink::{Handle, Request, link, sysctl, tc};
 
-use super::conf::BridgeConf;
+use super::conf::{BridgeConf, Vlans};
 use super::device::BridgeDevice;
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::links;
@@ -106,20 +106,9 @@ pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOp
 fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
     let index = links::require(host, port)?.index;
     let vlans = &conf.vlans;
-    let mut batch = Vec::new();
-    if !vlans.preserve_default {
-        let default = host.port_vlans(index).map_err(kernel)?;
-        batch.extend(
-            default
-                .iter()
-                .map(|vlan| link::PortVlan::delete(index, vlan.id)),
-        );
-    }
-    // A trunk without an access VLAN has native VLAN 1, as with the reference plugin.
+    let mut batch = leave_default_vlan(host, index, vlans)?;
     if let Some(id) = vlans.access {
         batch.push(link::PortVlan::add_pvid(index, id));
-    } else if !vlans.trunk.is_empty() {
-        batch.push(link::PortVlan::add_pvid(index, 1));
     }
     batch.extend(
         vlans
@@ -127,7 +116,23 @@ fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
             .iter()
             .map(|(min, max)| link::PortVlan::add_tagged(index, *min, *max)),
     );
+    // Without an access VLAN, the native VLAN is 1, as with the reference plugin. It comes last,
+    // because a trunk range that contains it clears its flags.
+    if vlans.access.is_none() {
+        batch.push(link::PortVlan::add_pvid(index, 1));
+    }
     host.execute(batch).map_err(kernel)
+}
+
+/// The requests that remove a new port from the bridge's default VLAN; none with
+/// `preserveDefaultVlan`.
+pub fn leave_default_vlan(host: &mut Handle, index: u32, vlans: &Vlans) -> Result<Vec<Request>> {
+    if vlans.preserve_default {
+        return Ok(Vec::new());
+    }
+    let current = host.port_vlans(index).map_err(kernel)?;
+    let delete = |vlan: &link::PortVlan| link::PortVlan::delete(index, vlan.id);
+    Ok(current.iter().map(delete).collect())
 }
 
 /// Waits until the port is forwarding, which is when the pod becomes reachable.

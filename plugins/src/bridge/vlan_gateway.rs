@@ -6,6 +6,7 @@ use cni::{Attachment, Error, Interface, Result, identity};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, link};
 
+use super::conf::BridgeConf;
 use super::device::{BridgeDevice, MARK};
 use crate::shared::error::{ignore_existing, kernel};
 use crate::shared::links;
@@ -14,7 +15,12 @@ use crate::shared::links;
 ///
 /// # Errors
 /// Code 7 if the name is too long for an interface; otherwise the kernel's error.
-pub fn ensure(host: &mut Handle, bridge: &BridgeDevice, vlan: u16) -> Result<(u32, Interface)> {
+pub fn ensure(
+    host: &mut Handle,
+    conf: &BridgeConf,
+    bridge: &BridgeDevice,
+    vlan: u16,
+) -> Result<(u32, Interface)> {
     let name = format!("{}.{vlan}", bridge.name);
     cni::check_interface_name(&name).map_err(|error| {
         Error::invalid_config(format!(
@@ -25,7 +31,7 @@ pub fn ensure(host: &mut Handle, bridge: &BridgeDevice, vlan: u16) -> Result<(u3
     })?;
     let link = match host.link(&name).map_err(kernel)? {
         Some(link) => link,
-        None => create(host, bridge, vlan, &name)?,
+        None => create(host, conf, bridge, vlan, &name)?,
     };
     let entry = Interface {
         name,
@@ -38,7 +44,13 @@ pub fn ensure(host: &mut Handle, bridge: &BridgeDevice, vlan: u16) -> Result<(u3
 
 /// Creates the veth pair, and makes its other end an access port of the VLAN. Returns the interface
 /// `name`.
-fn create(host: &mut Handle, bridge: &BridgeDevice, vlan: u16, name: &str) -> Result<Link> {
+fn create(
+    host: &mut Handle,
+    conf: &BridgeConf,
+    bridge: &BridgeDevice,
+    vlan: u16,
+    name: &str,
+) -> Result<Link> {
     // The pair belongs to no pod, but its port name and MACs are derived as those of an attachment.
     let attachment = Attachment {
         container_id: bridge.name.clone(),
@@ -59,11 +71,7 @@ fn create(host: &mut Handle, bridge: &BridgeDevice, vlan: u16, name: &str) -> Re
     ignore_existing(host.execute(vec![veth.request()]))?;
     let index = links::require(host, &port)?.index;
     let gateway = links::require(host, name)?.index;
-    let default_vlans = host.port_vlans(index).map_err(kernel)?;
-    let mut batch: Vec<_> = default_vlans
-        .iter()
-        .map(|vlan| link::PortVlan::delete(index, vlan.id))
-        .collect();
+    let mut batch = super::port::leave_default_vlan(host, index, &conf.vlans)?;
     batch.push(link::PortVlan::add_pvid(index, vlan));
     // The alias marks a device that Heddle has created for all pods.
     batch.push(link::set_alias(index, MARK));

@@ -36,7 +36,9 @@ impl PtpConf {
     /// Code 7 for an invalid value, code 2 for an unknown masquerade backend.
     pub fn from_call(call: &Call) -> Result<Self> {
         let raw: Raw = call.conf.parse()?;
-        keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
+        if raw.ip_masq {
+            keys::check_masquerade_backend(raw.ip_masq_backend.as_deref())?;
+        }
         ipam::require(call)?;
         Ok(Self {
             ip_masq: raw.ip_masq,

@@ -3,6 +3,7 @@
 
 pub mod check;
 
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
 use cni::{AddResult, Call, Code, Error, Interface, Result};
@@ -122,8 +123,14 @@ impl ContainerInterface<'_> {
             let routes = gateway_routes(index, result);
             batch.extend(routes.iter().map(route::Route::add_path));
         }
-        let routes = routes(index, result);
+        let mut routes = routes(index, result);
         reject_duplicates(&routes)?;
+        if self.subnet_via_gateway {
+            // The subnet has no on-link route, by which the kernel would accept another router.
+            for route in &mut routes {
+                route.onlink = route.gw.is_some_and(|gw| is_other_router(result, gw));
+            }
+        }
         batch.extend(routes.iter().map(route::Route::add_path));
         Ok(batch)
     }
@@ -156,12 +163,23 @@ impl ContainerInterface<'_> {
 
 /// Converts the error of [`ContainerInterface::requests`].
 fn configuration_error(error: netlink::Error) -> Error {
-    if !error.is_mac_in_use() {
-        return kernel(error);
-    }
-    Error::invalid_config(format!(
-        "{error}: the parent link, or another link on it, has the same MAC address: change \"mac\""
-    ))
+    let kind = error.errno().map(|errno| io::Error::from(errno).kind());
+    let advice = match kind {
+        _ if error.is_mac_in_use() => {
+            "the parent link, or another link on it, has the same MAC address: change \"mac\""
+        }
+        Some(ErrorKind::NetworkUnreachable | ErrorKind::HostUnreachable) => {
+            "the gateway is not in the pod's subnet: change the gateway or the prefix length in \"ipam\", or first list a route to the gateway with \"scope\": 253"
+        }
+        _ => return kernel(error),
+    };
+    Error::invalid_config(format!("{error}: {advice}"))
+}
+
+/// Whether `next_hop` is in one of the pod's subnets, but is none of its gateways.
+fn is_other_router(result: &AddResult, next_hop: IpAddr) -> bool {
+    let is_in_subnet = result.ips.iter().any(|ip| ip.address.contains(next_hop));
+    is_in_subnet && result.ips.iter().all(|ip| ip.gateway != Some(next_hop))
 }
 
 /// Fails with code 7 if a route occurs twice, for which the kernel would only report that it

@@ -10,7 +10,7 @@ pub const ALLOWED_SOURCES: &str = "ALLOWED_SOURCES";
 /// Smallest MTU for IPv4, in bytes (RFC 791; `ETH_MIN_MTU` in the kernel).
 const MIN_MTU: i64 = 68;
 /// Largest MTU of an Ethernet device, in bytes (`ETH_MAX_MTU`, include/uapi/linux/if_ether.h).
-const MAX_MTU: i64 = 65_535;
+pub const MAX_MTU: i64 = 65_535;
 
 /// `dns`, which distinguishes missing fields from empty lists.
 #[derive(Debug, Default, Deserialize)]
@@ -23,15 +23,17 @@ pub struct RawDns {
 }
 
 impl RawDns {
-    /// The DNS settings that replace those of the IPAM plugin; `None` if no field is present.
+    /// The DNS settings that replace those of the IPAM plugin; `None` if no field is present. An
+    /// empty list counts as present, and an empty `domain` does not, as for the reference plugins.
     pub fn replacement(self) -> Option<Dns> {
+        let domain = self.domain.filter(|domain| !domain.is_empty());
         let is_present = self.nameservers.is_some()
-            || self.domain.is_some()
+            || domain.is_some()
             || self.search.is_some()
             || self.options.is_some();
         is_present.then(|| Dns {
             nameservers: self.nameservers.unwrap_or_default(),
-            domain: self.domain,
+            domain,
             search: self.search.unwrap_or_default(),
             options: self.options.unwrap_or_default(),
         })
