@@ -32,7 +32,7 @@ use crate::shared::rules::LazyHandle;
 use crate::shared::source_check::PodSources;
 use crate::shared::undo::{self, Undo};
 use crate::shared::{
-    features, links, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, veth,
+    features, links, mac_spoof, masquerade, new_pod, pod_netns, rules, source_check, uplink, veth,
 };
 
 #[derive(Debug)]
@@ -60,12 +60,13 @@ impl Plugin for Bridge {
         let mut failures = Failures::default();
         failures.record(records::remove(call, RulePlugin::Bridge));
         failures.record(veth::delete(call));
-        match rules::open() {
-            Ok(mut nft) => {
+        match rules::open_if_supported() {
+            Ok(Some(mut nft)) => {
                 failures.record(mac_spoof::remove(&mut nft, call));
                 failures.record(source_check::remove(&mut nft, call));
                 failures.record(masquerade::remove(&mut nft, call));
             }
+            Ok(None) => {}
             Err(error) => failures.record(Err(error)),
         }
         failures.record(ipam::del(call));
@@ -82,12 +83,13 @@ impl Plugin for Bridge {
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Bridge));
         failures.record(veth::gc(call));
-        match rules::open() {
-            Ok(mut nft) => {
+        match rules::open_if_supported() {
+            Ok(Some(mut nft)) => {
                 failures.record(mac_spoof::gc(&mut nft, call));
                 failures.record(source_check::gc(&mut nft, call));
                 failures.record(masquerade::gc(&mut nft, call));
             }
+            Ok(None) => {}
             Err(error) => failures.record(Err(error)),
         }
         failures.record(ipam::gc(call));
@@ -124,17 +126,27 @@ fn add<'a>(
     // Hold the lock until the veth pair is attached, so that no other call deletes the bridge in
     // between.
     let lock = Lock::host_shared()?;
-    let (bridge, lock) = device::ensure(&mut host, call, conf, lock, undo)?;
-    let mtu = conf.mtu.unwrap_or(bridge.mtu);
+    let (mut bridge, lock) = device::ensure(&mut host, call, conf, lock, undo)?;
+    let mut mtu = conf.mtu.unwrap_or(bridge.mtu);
     let veth = port::create(&mut host, call, conf, &bridge, mtu, &netns, undo)?;
     drop(lock);
-    port::disable_ipv6(&veth.host_name)?;
+    port::disable_ipv6(&veth.host_name);
 
     let mut result = match &ipam {
         Some(ipam) => ipam.allocate(call, CONTAINER_INDEX, undo)?,
         None => AddResult::default(),
     };
     let leased_at = clock::monotonic();
+    if conf.mtu.is_none() && uplink::is_too_small(mtu, &result) {
+        mtu::raise_for_ipv6(
+            &mut host,
+            &call.conf.name,
+            &mut bridge,
+            &veth.host_name,
+            &netns,
+        )?;
+        mtu = uplink::MIN_IPV6_MTU;
+    }
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
     // This waits for the daemon's rules that isolate the pod's networks. The result is `Some` for
     // an interface whose routes must yield to those of another one.

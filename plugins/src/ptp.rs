@@ -22,7 +22,7 @@ use crate::shared::records::{self, RulePlugin};
 use crate::shared::reuse::connections::{self, RemoveVanished};
 use crate::shared::rules::LazyHandle;
 use crate::shared::undo::{self, Undo};
-use crate::shared::{features, forwarding, masquerade, pod_netns, rules, uplink, veth};
+use crate::shared::{features, forwarding, links, masquerade, pod_netns, rules, uplink, veth};
 
 #[derive(Debug)]
 pub struct Ptp(pub RemoveVanished);
@@ -46,11 +46,12 @@ impl Plugin for Ptp {
         let mut failures = Failures::default();
         failures.record(records::remove(call, RulePlugin::Ptp));
         failures.record(veth::delete(call));
-        match rules::open() {
-            Ok(mut nft) => {
+        match rules::open_if_supported() {
+            Ok(Some(mut nft)) => {
                 failures.record(source_check::remove(&mut nft, call));
                 failures.record(masquerade::remove(&mut nft, call));
             }
+            Ok(None) => {}
             Err(error) => failures.record(Err(error)),
         }
         failures.record(ipam::del(call));
@@ -93,11 +94,12 @@ impl Plugin for Ptp {
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Ptp));
         failures.record(veth::gc(call));
-        match rules::open() {
-            Ok(mut nft) => {
+        match rules::open_if_supported() {
+            Ok(Some(mut nft)) => {
                 failures.record(source_check::gc(&mut nft, call));
                 failures.record(masquerade::gc(&mut nft, call));
             }
+            Ok(None) => {}
             Err(error) => failures.record(Err(error)),
         }
         failures.record(ipam::gc(call));
@@ -129,7 +131,7 @@ fn add<'a>(
     let netns = pod_netns::open(call)?;
     let ipam = Ipam::required(call)?;
     let mut host = Handle::new().map_err(kernel)?;
-    let mtu = match conf.mtu {
+    let mut mtu = match conf.mtu {
         Some(mtu) => mtu,
         None => uplink::mtu(&mut host)?,
     };
@@ -143,6 +145,11 @@ fn add<'a>(
     let pair = veth::create(&mut host, call, settings, &netns, set_alias, undo)?;
     let mut result = ipam.allocate(call, CONTAINER_INDEX, undo)?;
     let leased_at = cni::clock::monotonic();
+    if conf.mtu.is_none() && uplink::is_too_small(mtu, &result) {
+        mtu = uplink::MIN_IPV6_MTU;
+        let host_end = links::require(&mut host, &pair.host_name)?;
+        veth::set_mtu(&mut host, &host_end, &netns, mtu)?;
+    }
     host::choose_gateways(&mut result)?;
     let addresses = addresses(&result);
     forwarding::enable(&addresses)?;

@@ -9,10 +9,11 @@ use std::net::IpAddr;
 
 use cni::{Call, Result, identity};
 use netlink::netns::Netns;
-use netlink::{Handle, Mac, link, sysctl};
+use netlink::{Handle, Mac, link};
 
 use super::conf::BridgeConf;
 use crate::shared::error::kernel;
+use crate::shared::links;
 use crate::shared::reuse::neighbours;
 
 /// What the neighbours of a new pod have to learn.
@@ -93,9 +94,8 @@ impl Announcement {
             requests.push(link::enable_arp_notify(index));
         }
         if self.stale.iter().any(IpAddr::is_ipv6) {
-            let key = format!("net/ipv6/conf/{name}/ndisc_notify");
-            let written = netns.run(|| sysctl::set(&key, "1"));
-            written.map_err(kernel)?.map_err(kernel)?;
+            let enable = || links::try_set_ipv6(name, "ndisc_notify", "1");
+            netns.run(enable).map_err(kernel)?;
         }
         // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c;
         // `ndisc_netdev_event`, net/ipv6/ndisc.c).

@@ -22,6 +22,8 @@ pub struct BridgeDevice {
     pub mtu: u32,
     /// Whether IGMP and MLD snooping is enabled.
     pub multicast_snooping: bool,
+    /// Whether Heddle created the bridge.
+    pub is_own: bool,
 }
 
 impl BridgeDevice {
@@ -62,7 +64,7 @@ pub fn ensure<'a>(
         Some(link) => adapt(host, call, conf, link)?,
         None => {
             undo.push("the new bridge", || delete_if_unused(&conf.bridge));
-            create(host, conf)?
+            create(host, call, conf)?
         }
     };
     Ok((device, lock))
@@ -135,10 +137,11 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
         mac,
         mtu,
         multicast_snooping: settings.multicast_snooping,
+        is_own,
     })
 }
 
-fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
+fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDevice> {
     let mtu = match conf.mtu {
         Some(mtu) => mtu,
         None => uplink::mtu(host)?,
@@ -148,16 +151,18 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         mtu: Some(mtu),
         vlan_filtering: conf.vlans.any(),
     };
-    host.execute(vec![new.request()]).map_err(|error| {
-        // A kernel without VLAN filtering returns the same error as one without bridges.
-        if new.vlan_filtering {
-            kernel(error)
-        } else {
-            new_link("bridge", error)
+    match host.execute(vec![new.request()]) {
+        // A program that does not hold our lock has just created the bridge.
+        Err(error) if error.is_already_exists() => {
+            let link = links::require(host, &conf.bridge)?;
+            return adapt(host, call, conf, link);
         }
-    })?;
+        // A kernel without VLAN filtering returns the same error as one without bridges.
+        Err(error) if new.vlan_filtering => return Err(kernel(error)),
+        outcome => outcome.map_err(|error| new_link("bridge", error))?,
+    }
     let link = links::require(host, &conf.bridge)?;
-    links::disable_ipv6_autoconfiguration(&conf.bridge)?;
+    links::disable_ipv6_autoconfiguration(&conf.bridge);
     // Setting the MAC explicitly fixes it. Otherwise the bridge takes the lowest MAC of its ports,
     // which changes with the pods.
     let mac = link.mac.unwrap_or_default();
@@ -180,6 +185,7 @@ fn create(host: &mut Handle, conf: &BridgeConf) -> Result<BridgeDevice> {
         mtu,
         // Snooping is on by the kernel's default.
         multicast_snooping: conf.multicast_snooping.unwrap_or(true),
+        is_own: true,
     })
 }
 

@@ -1,16 +1,17 @@
-//! A changed `mtu` for the pods that already run on the bridge.
+//! Changes the MTU of a bridge that already has pods.
 //!
 //! A bridge neither fragments nor sends ICMP: it drops a frame that exceeds the MTU of a port. The
 //! running pods therefore get a new MTU together with the bridge, before the first pod is added
 //! with it. The daemon cannot do this, because it cannot enter pods.
 
 use cni::{Result, identity};
-use netlink::{Handle, Link, link, netns};
+use netlink::netns::{self, Netns};
+use netlink::{Handle, Link, link};
 
-use crate::shared::error::{ignore_missing, kernel};
-
-/// Below this MTU, the kernel removes the IPv6 addresses of a link (RFC 8200, section 5).
-const MIN_IPV6_MTU: u32 = 1280;
+use super::device::BridgeDevice;
+use crate::shared::error::kernel;
+use crate::shared::uplink::MIN_IPV6_MTU;
+use crate::shared::{links, veth};
 
 /// Gives `mtu` to the bridge, and to the pods of `network` that have the bridge's. Another MTU is
 /// the choice of `tuning`. Returns the MTU of the bridge, which is not raised if the namespace of
@@ -32,7 +33,7 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
             continue;
         };
         for port in ports.extract_if(.., |port| port.peer_netns_id == Some(id)) {
-            change_pair(host, &port, &netns, mtu)?;
+            veth::set_mtu(host, &port, &netns, mtu)?;
         }
     }
     if !ports.is_empty() && mtu > bridge.mtu {
@@ -43,13 +44,23 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
     Ok(mtu)
 }
 
-/// Sets the MTU of both ends of a veth pair, unless the pod has been deleted meanwhile. The host
-/// end is last, so that the next ADD finishes an interrupted change.
-fn change_pair(host: &mut Handle, port: &Link, netns: &netns::Netns, mtu: u32) -> Result<()> {
-    let mut pod = Handle::in_netns(netns).map_err(kernel)?;
-    if let Some(index) = port.peer_index {
-        ignore_missing(pod.execute(vec![link::set_mtu(index, mtu)]))?;
+/// Raises an inferred MTU to the minimum for IPv6: for the new pod with this port, and for the
+/// bridge if Heddle created it.
+pub fn raise_for_ipv6(
+    host: &mut Handle,
+    network: &str,
+    bridge: &mut BridgeDevice,
+    port: &str,
+    netns: &Netns,
+) -> Result<()> {
+    let link = links::require(host, port)?;
+    veth::set_mtu(host, &link, netns, MIN_IPV6_MTU)?;
+    // The kernel enables IPv6 with its default settings as soon as a link's MTU allows it.
+    super::port::disable_ipv6(port);
+    if bridge.is_own {
+        let link = links::require(host, &bridge.name)?;
+        bridge.mtu = change(host, network, &link, MIN_IPV6_MTU)?;
+        links::disable_ipv6_autoconfiguration(&bridge.name);
     }
-    ignore_missing(host.execute(vec![link::set_mtu(port.index, mtu)]))?;
     Ok(())
 }

@@ -61,10 +61,8 @@ pub fn create<'a>(
 
 /// The bridge receives all packets of the port. With IPv6, the kernel would add an address and
 /// three routes to it, whose number makes each change of a link slower.
-pub fn disable_ipv6(port: &str) -> Result<()> {
-    let key = format!("net/ipv6/conf/{port}/disable_ipv6");
-    // A kernel without IPv6 lacks the sysctl.
-    ignore_missing(sysctl::set(&key, "1"))
+pub fn disable_ipv6(port: &str) {
+    links::try_set_ipv6(port, "disable_ipv6", "1");
 }
 
 pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {

@@ -47,7 +47,9 @@ pub fn choose_gateways(result: &mut AddResult) -> Result<()> {
 pub fn configure(host: &mut Handle, name: &str, result: &AddResult) -> Result<()> {
     let index = links::require(host, name)?.index;
     if result.ips.iter().any(|ip| ip.address.is_ipv6()) {
-        links::disable_ipv6_autoconfiguration(name)?;
+        links::disable_ipv6_autoconfiguration(name);
+    } else {
+        links::ignore_router_advertisements(name);
     }
     // Duplicate address detection would keep an IPv6 gateway unusable for about a second.
     let flags = address::Flags {

@@ -137,25 +137,20 @@ impl ContainerInterface<'_> {
 
     /// Sets the IPv6 options that have no netlink attribute.
     fn set_ipv6_sysctls(&self) -> Result<()> {
-        const ALWAYS: &[(&str, &str)] = &[("disable_ipv6", "0"), ("keep_addr_on_down", "1")];
-        // Optimistic addresses (RFC 4429) can be used during duplicate address detection, which
-        // takes a second.
-        const WITH_DETECTION: &[(&str, &str)] = &[
-            ("accept_dad", "1"),
-            ("optimistic_dad", "1"),
-            ("use_optimistic", "1"),
-        ];
-        let detection = if self.duplicate_address_detection {
-            WITH_DETECTION
-        } else {
-            &[]
-        };
         // Packets to the pod's own addresses go through lo, where IPv6 may be disabled, too.
         sysctl::ensure("net/ipv6/conf/lo/disable_ipv6", "0").map_err(ipv6_sysctl)?;
-        let announcement = self.announce.then_some(&("ndisc_notify", "1"));
-        for (key, value) in ALWAYS.iter().chain(detection).chain(announcement) {
-            let key = format!("net/ipv6/conf/{}/{key}", self.name);
-            sysctl::ensure(&key, value).map_err(kernel)?;
+        let key = format!("net/ipv6/conf/{}/disable_ipv6", self.name);
+        sysctl::ensure(&key, "0").map_err(kernel)?;
+        links::try_set_ipv6(self.name, "keep_addr_on_down", "1");
+        if self.duplicate_address_detection {
+            // Optimistic addresses (RFC 4429) can be used during duplicate address detection, which
+            // takes a second.
+            for key in ["accept_dad", "optimistic_dad", "use_optimistic"] {
+                links::try_set_ipv6(self.name, key, "1");
+            }
+        }
+        if self.announce {
+            links::try_set_ipv6(self.name, "ndisc_notify", "1");
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use cni::{Code, Error, Result};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, sysctl};
 
-use crate::shared::error::{Failures, ignore_missing, kernel};
+use crate::shared::error::{Failures, kernel};
 use crate::shared::link_removal;
 
 /// Time until a worker of the kernel must have completed a new address or link. A worker takes
@@ -27,20 +27,23 @@ pub fn require(handle: &mut Handle, name: &str) -> Result<Link> {
     })
 }
 
-/// Disables IPv6 autoconfiguration on a link of the host that pods use as their gateway. Does
-/// nothing if the kernel has no IPv6.
-///
-/// # Errors
-/// If a sysctl cannot be written.
-pub fn disable_ipv6_autoconfiguration(name: &str) -> Result<()> {
-    // `accept_ra`: a router must not configure itself from router advertisements, which pods could
-    // send. `accept_dad`: without a link-local address, which duplicate address detection delays by
-    // 1 to 2 s, the host cannot resolve the MAC of a pod.
-    for key in ["accept_ra", "accept_dad"] {
-        let written = sysctl::ensure(&format!("net/ipv6/conf/{name}/{key}"), "0");
-        ignore_missing(written.map(drop))?;
-    }
-    Ok(())
+/// Writes an IPv6 sysctl of a link in the calling thread's namespace, for a setting that pods can
+/// do without. Errors are ignored: the kernel may lack IPv6, or `/proc/sys` may be read-only.
+pub fn try_set_ipv6(link: &str, key: &str, value: &str) {
+    let _ = sysctl::set(&format!("net/ipv6/conf/{link}/{key}"), value);
+}
+
+/// Keeps the host from configuring itself from router advertisements that pods send to this link.
+pub fn ignore_router_advertisements(name: &str) {
+    try_set_ipv6(name, "accept_ra", "0");
+}
+
+/// Disables IPv6 autoconfiguration on a link of the host that pods use as their gateway.
+pub fn disable_ipv6_autoconfiguration(name: &str) {
+    ignore_router_advertisements(name);
+    // The host needs its link-local address to resolve a pod's MAC, and duplicate address
+    // detection would delay that address by 1 to 2 s.
+    try_set_ipv6(name, "accept_dad", "0");
 }
 
 /// Waits until the kernel accepts packets to new addresses of a link. Otherwise the first IPv6

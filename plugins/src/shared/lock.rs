@@ -7,6 +7,9 @@
 //! An ADD holds the lock of the host shared from finding the bridge until its port is attached, so
 //! that no other call deletes the bridge in between. A call that creates or deletes a bridge holds
 //! it exclusively.
+//!
+//! A call that cannot open a lock file continues without the lock, as the reference plugins always
+//! do. For example, a rootless runtime's `/run` can contain a link to root's directory.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -16,8 +19,6 @@ use std::time::Duration;
 
 use cni::files::{self, LockMode};
 use cni::{Attachment, Code, Error, Result, identity};
-
-use crate::shared::error::io_error;
 
 /// The directory of the lock files. Only `heddle install --uninstall` deletes them; their number is
 /// bounded.
@@ -36,14 +37,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Released when dropped.
 #[derive(Debug)]
 pub struct Lock {
-    file: File,
+    /// `None` if the file cannot be opened or locked.
+    file: Option<File>,
 }
 
 impl Lock {
     /// Prevents other calls from taking the exclusive lock of the host.
     ///
     /// # Errors
-    /// Code 11 if the lock is not available within a minute, code 5 if its file cannot be opened.
+    /// Code 11 if the lock is not available within a minute.
     pub fn host_shared() -> Result<Self> {
         Self::acquire(HOST_FILE, LockMode::Shared)
     }
@@ -56,8 +58,8 @@ impl Lock {
         Self::acquire(file, LockMode::Exclusive)
     }
 
-    /// The file, which stays locked until it is closed.
-    pub fn into_file(self) -> File {
+    /// The file, which stays locked until it is closed; `None` if it could not be locked.
+    pub fn into_file(self) -> Option<File> {
         self.file
     }
 
@@ -86,9 +88,8 @@ impl Lock {
     /// Opens a file of the directory, and waits for its lock.
     fn acquire(file: &str, mode: LockMode) -> Result<Self> {
         let path = Path::new(DIRECTORY).join(file);
-        let file = open(&path).map_err(|error| io_error("open", &path, &error))?;
-        match files::lock(file, mode, LOCK_TIMEOUT, || None) {
-            Ok(Some(file)) => Ok(Self { file }),
+        match open(&path).and_then(|file| files::lock(file, mode, LOCK_TIMEOUT, || None)) {
+            Ok(Some(file)) => Ok(Self { file: Some(file) }),
             Ok(None) => Err(Error::new(
                 Code::TryAgainLater,
                 format!(
@@ -97,7 +98,7 @@ impl Lock {
                     LOCK_TIMEOUT.as_secs()
                 ),
             )),
-            Err(error) => Err(io_error("lock", &path, &error)),
+            Err(_) => Ok(Self { file: None }),
         }
     }
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cni::runtime::{CACHE_DIR, cached_calls};
-use cni::{AddResult, Attachment, Call, CniArgs, Result, Version, files, identity};
+use cni::{AddResult, Attachment, Call, CniArgs, Error, Result, Version, files, identity};
 use netlink::nft;
 use serde::Serialize;
 use serde_json::Value;
@@ -163,8 +163,13 @@ pub fn remove(call: &Call, kind: RulePlugin) -> Result<()> {
 /// Code 5 if one cannot be removed.
 pub fn gc(call: &Call, kind: RulePlugin) -> Result<()> {
     let is_stale = stale::mark_filter(call, identity::COMMENT_MAX);
-    let records = list()?.into_iter();
+    let records = match read_directory() {
+        // A process without access to the directory has saved no records either.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
+        records => records.map_err(unreadable)?,
+    };
     records
+        .into_iter()
         .filter(|record| record.kind == kind && is_stale(&record.owner))
         .try_for_each(|record| remove_file(&record.path()))
 }
@@ -183,10 +188,17 @@ fn remove_file(path: &Path) -> Result<()> {
 /// # Errors
 /// Code 5 if the directory cannot be read.
 pub fn list() -> Result<Vec<AddRecord>> {
-    let unreadable = |error: io::Error| io_error("read", Path::new(DIRECTORY), &error);
+    read_directory().map_err(unreadable)
+}
+
+fn unreadable(error: io::Error) -> Error {
+    io_error("read", Path::new(DIRECTORY), &error)
+}
+
+fn read_directory() -> io::Result<Vec<AddRecord>> {
     let entries = match fs::read_dir(DIRECTORY) {
         Err(error) if files::is_missing(&error) => return Ok(Vec::new()),
-        entries => entries.map_err(unreadable)?,
+        entries => entries?,
     };
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name();
@@ -200,9 +212,8 @@ pub fn list() -> Result<Vec<AddRecord>> {
     };
     let mut records = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(unreadable)?;
         // A file with another name is no record.
-        records.extend(parse(entry));
+        records.extend(parse(entry?));
     }
     records.sort_by(|one, other| one.owner.cmp(&other.owner));
     Ok(records)

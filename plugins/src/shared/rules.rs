@@ -86,15 +86,21 @@ impl LazyHandle {
 /// # Errors
 /// If the kernel does not support netfilter netlink.
 pub fn open() -> Result<Handle> {
-    Handle::of_plugin().map_err(|error| {
-        if !error.is_unsupported() {
-            return kernel(error);
-        }
+    open_if_supported()?.ok_or_else(|| {
         Error::new(
             Code::Internal,
             "the kernel does not support nftables: load the module with `modprobe nf_tables`, or use a kernel with this feature",
         )
     })
+}
+
+/// As [`open`], for DEL and GC. `None` if the kernel does not support netfilter netlink, and so has
+/// no rules to remove.
+pub fn open_if_supported() -> Result<Option<Handle>> {
+    match Handle::of_plugin() {
+        Err(error) if error.is_unsupported() => Ok(None),
+        opened => opened.map(Some).map_err(kernel),
+    }
 }
 
 /// Checks that the kernel supports nftables.

@@ -1,13 +1,16 @@
 //! The uplink: the link of the host's default route.
 
-use cni::Result;
+use cni::{AddResult, Result};
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, Link, RouteFilter};
 
 use crate::shared::error::kernel;
+use crate::shared::keys::MAX_MTU;
 
-/// MTU if the host has no default route, in bytes (Ethernet).
+/// MTU if the host has no suitable uplink, in bytes (Ethernet).
 const FALLBACK_MTU: u32 = 1500;
+/// Below this MTU, the kernel removes IPv6 from a link (RFC 8200, section 5).
+pub const MIN_IPV6_MTU: u32 = 1280;
 
 /// The link of the default route with the lowest metric, IPv4 before IPv6; `None` without a default
 /// route.
@@ -30,5 +33,13 @@ pub fn link(handle: &mut Handle) -> Result<Option<Link>> {
 /// The MTU of the uplink, in bytes: the default for pods, because larger packets would be
 /// fragmented or dropped.
 pub fn mtu(handle: &mut Handle) -> Result<u32> {
-    Ok(link(handle)?.map_or(FALLBACK_MTU, |uplink| uplink.mtu))
+    let mtu = link(handle)?.map(|uplink| uplink.mtu);
+    // The MTU of `lo` is too large for an Ethernet device.
+    let usable = mtu.filter(|mtu| i64::from(*mtu) <= MAX_MTU);
+    Ok(usable.unwrap_or(FALLBACK_MTU))
+}
+
+/// Whether an interface with this MTU cannot have the addresses of `result`.
+pub fn is_too_small(mtu: u32, result: &AddResult) -> bool {
+    mtu < MIN_IPV6_MTU && result.ips.iter().any(|ip| ip.address.is_ipv6())
 }

@@ -5,7 +5,7 @@ use cni::{Attachment, Call, Code, Error, Interface, Result, identity};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, Request, link};
 
-use crate::shared::error::{kernel, new_link};
+use crate::shared::error::{ignore_missing, kernel, new_link};
 use crate::shared::undo::Undo;
 use crate::shared::{link_removal, links, pod_netns, stale};
 
@@ -91,6 +91,16 @@ pub fn create<'a>(
         }
     }
     Ok(pair)
+}
+
+/// Sets the MTU of both ends of a pair, unless the pod has been deleted meanwhile. The host end is
+/// last, so that the next ADD finishes an interrupted change.
+pub fn set_mtu(host: &mut Handle, host_end: &Link, netns: &Netns, mtu: u32) -> Result<()> {
+    let mut pod = Handle::in_netns(netns).map_err(kernel)?;
+    if let Some(index) = host_end.peer_index {
+        ignore_missing(pod.execute(vec![link::set_mtu(index, mtu)]))?;
+    }
+    ignore_missing(host.execute(vec![link::set_mtu(host_end.index, mtu)]))
 }
 
 /// The alias that marks the host end of an attachment.

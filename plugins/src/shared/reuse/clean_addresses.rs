@@ -53,7 +53,7 @@ pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -
     let tag = identity::digest(&subject, TAG);
     let file = format!("clean-addresses-{}", &tag[..1]);
     let lock = Lock::exclusive(&file).ok();
-    let flags = lock.and_then(|lock| AddressFlags::new(lock.into_file()));
+    let flags = lock.and_then(Lock::into_file).and_then(AddressFlags::new);
     let remainder = flags.and_then(|flags| {
         let notes = CleanAddresses { flags, tag };
         notes.take(addresses, leased_at).ok()
