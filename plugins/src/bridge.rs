@@ -7,7 +7,9 @@ mod check;
 mod conf;
 mod description;
 mod device;
+mod former_gateways;
 mod gateway;
+mod mac;
 mod mtu;
 mod networks;
 mod node_status;
@@ -147,7 +149,7 @@ fn add<'a>(
         )?;
         mtu = uplink::MIN_IPV6_MTU;
     }
-    let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
+    let gateways = gateway::plan(&mut host, call, conf, &bridge, &mut result)?;
     // This waits for the daemon's rules that isolate the pod's networks. The result is `Some` for
     // an interface whose routes must yield to those of another one.
     let additional = networks::admit(conf, requested, &netns, &result)?;
@@ -216,7 +218,10 @@ fn add<'a>(
     // An announcement of the addresses would be lost until the port forwards and the interface can
     // send.
     if let Some((pod, index)) = &mut pod {
-        port::wait_until_forwarding(&mut host, &veth.host_name)?;
+        // With STP, a new port forwards only after 30 seconds by default. The pod starts before.
+        if !bridge.stp {
+            port::wait_until_forwarding(&mut host, &veth.host_name)?;
+        }
         links::wait_until_operational(pod, &netns, &call.attachment.ifname)?;
         announcement.send(pod, &netns, &call.attachment.ifname, *index, container_mac)?;
     }

@@ -1,9 +1,10 @@
 //! The bridge device: found, created, or adapted to the configuration if Heddle created it.
 
-use cni::{Call, Code, Error, Interface, Result, identity};
+use cni::{Call, Code, Error, Interface, Result};
 use netlink::{Handle, Link, Mac, link};
 
 use super::conf::BridgeConf;
+use super::mac;
 use crate::shared::error::{kernel, new_link};
 use crate::shared::lock::Lock;
 use crate::shared::undo::Undo;
@@ -24,6 +25,8 @@ pub struct BridgeDevice {
     pub multicast_snooping: bool,
     /// Whether Heddle created the bridge.
     pub is_own: bool,
+    /// Whether the spanning tree protocol is enabled.
+    pub stp: bool,
 }
 
 impl BridgeDevice {
@@ -40,7 +43,7 @@ impl BridgeDevice {
 
 /// Finds or creates the bridge. `lock` is the shared lock of the host. Returns the bridge with a
 /// lock that prevents other calls from deleting it: `lock`, or the exclusive one if the bridge was
-/// missing or had no MAC.
+/// missing or its MAC was not pinned.
 ///
 /// # Errors
 /// Code 7 if a device of another kind has the name; otherwise the kernel's error.
@@ -51,17 +54,19 @@ pub fn ensure<'a>(
     lock: Lock,
     undo: &mut Undo<'a>,
 ) -> Result<(BridgeDevice, Lock)> {
-    // The shared lock is sufficient only for a bridge that has a MAC: concurrent calls could assign
-    // different ones to a bridge without.
-    let found = host.link(&conf.bridge).map_err(kernel)?;
-    if let Some(link) = found.filter(|link| assigned_mac(link).is_some()) {
-        return Ok((adapt(host, call, conf, link)?, lock));
+    // The shared lock is sufficient only if the MAC is pinned: concurrent calls could pin different
+    // ones.
+    if let Some(link) = host.link(&conf.bridge).map_err(kernel)?
+        && let Some(mac) = mac::pinned(&link)
+    {
+        require_bridge(&link)?;
+        return Ok((adapt(host, call, conf, link, mac)?, lock));
     }
     drop(lock);
     let lock = Lock::host_exclusive()?;
     // Another call may have created the bridge while this one held no lock.
     let device = match host.link(&conf.bridge).map_err(kernel)? {
-        Some(link) => adapt(host, call, conf, link)?,
+        Some(link) => adopt(host, call, conf, link)?,
         None => {
             undo.push("the new bridge", || delete_if_unused(&conf.bridge));
             create(host, call, conf)?
@@ -95,17 +100,31 @@ fn require_bridge(link: &Link) -> Result<()> {
     }
 }
 
-/// The MAC of a bridge; `None` if it is zero. The kernel sets it to zero when the last port is
-/// deleted.
-fn assigned_mac(link: &Link) -> Option<Mac> {
-    link.mac.filter(|mac| *mac != Mac::default())
+/// Whether Heddle created the bridge.
+pub fn is_own(bridge: &Link) -> bool {
+    bridge.alias.as_deref() == Some(MARK)
 }
 
-/// Brings up an existing bridge, fixes its MAC and enables promiscuous mode if configured. MTU and
-/// VLAN filtering are changed only if Heddle created the bridge.
-fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Result<BridgeDevice> {
+/// As [`adapt`], for a bridge whose MAC may have to be pinned first.
+fn adopt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Result<BridgeDevice> {
     require_bridge(&link)?;
-    let is_own = link.alias.as_deref() == Some(MARK);
+    let mac = match mac::pinned(&link) {
+        Some(mac) => mac,
+        None => mac::pin(host, call, &link)?,
+    };
+    adapt(host, call, conf, link, mac)
+}
+
+/// Brings up an existing bridge with this MAC, and enables promiscuous mode if configured. MTU and
+/// VLAN filtering are changed only if Heddle created the bridge.
+fn adapt(
+    host: &mut Handle,
+    call: &Call,
+    conf: &BridgeConf,
+    link: Link,
+    mac: Mac,
+) -> Result<BridgeDevice> {
+    let is_own = is_own(&link);
     let settings = link.bridge.unwrap_or_default();
     let mut changes = Vec::new();
     let mtu = match conf.mtu.filter(|mtu| is_own && *mtu != link.mtu) {
@@ -115,17 +134,9 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
     if is_own && conf.vlans.any() && !settings.vlan_filtering {
         changes.push(link::set_vlan_filtering(link.index, true));
     }
-    if conf.promisc && link.promiscuity == 0 {
+    // Another program, such as tcpdump, may have made a foreign bridge promiscuous for a while.
+    if conf.promisc && (!is_own || link.promiscuity == 0) {
         changes.push(link::set_promisc(link.index, true));
-    }
-    let mac =
-        assigned_mac(&link).unwrap_or_else(|| Mac::from(identity::mac(&call.attachment, "bridge")));
-    // `create` has fixed the MAC of our own bridge. Whether that of another bridge is fixed cannot
-    // be seen, so it is set again.
-    if !is_own || link.mac != Some(mac) {
-        // As in `create`: otherwise pods lose their gateway when the port with the lowest MAC is
-        // deleted.
-        changes.push(link::set_mac(link.index, mac));
     }
     if !link.up {
         changes.push(link::set_up(link.index));
@@ -138,6 +149,7 @@ fn adapt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
         mtu,
         multicast_snooping: settings.multicast_snooping,
         is_own,
+        stp: settings.stp,
     })
 }
 
@@ -155,7 +167,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
         // A program that does not hold our lock has just created the bridge.
         Err(error) if error.is_already_exists() => {
             let link = links::require(host, &conf.bridge)?;
-            return adapt(host, call, conf, link);
+            return adopt(host, call, conf, link);
         }
         // A kernel without VLAN filtering returns the same error as one without bridges.
         Err(error) if new.vlan_filtering => return Err(kernel(error)),
@@ -163,8 +175,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
     }
     let link = links::require(host, &conf.bridge)?;
     links::disable_ipv6_autoconfiguration(&conf.bridge);
-    // Setting the MAC explicitly fixes it. Otherwise the bridge takes the lowest MAC of its ports,
-    // which changes with the pods.
+    // Setting the MAC pins it: see `super::mac`.
     let mac = link.mac.unwrap_or_default();
     let mut changes = vec![
         link::set_alias(link.index, MARK),
@@ -186,6 +197,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
         // Snooping is on by the kernel's default.
         multicast_snooping: conf.multicast_snooping.unwrap_or(true),
         is_own: true,
+        stp: false,
     })
 }
 

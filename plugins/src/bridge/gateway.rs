@@ -3,14 +3,14 @@
 //! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] is the last step of
 //! ADD: other pods may use a gateway address as soon as it exists, so it is not removed again.
 
-use cni::{AddResult, Error, Interface, Result, Route};
+use cni::{AddResult, Call, Error, Interface, Result, Route};
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, address, sysctl};
+use netlink::{Handle, address};
 
 use super::conf::BridgeConf;
 use super::device::BridgeDevice;
-use super::vlan_gateway;
+use super::{former_gateways, vlan_gateway};
 use crate::shared::error::kernel;
 use crate::shared::{forwarding, links, subnet};
 
@@ -20,6 +20,8 @@ pub struct Gateways {
     required: Vec<IpNetwork>,
     /// The addresses that the device already has.
     existing: Vec<IpNetwork>,
+    /// The gateways of the network's previous subnets, which `forceAddress` deletes.
+    former: Vec<IpNetwork>,
 }
 
 /// Adds the configured gateways and default routes to `result`, and checks that the bridge can have
@@ -29,6 +31,7 @@ pub struct Gateways {
 /// Code 7 if the bridge has a conflicting address and `forceAddress` is not set.
 pub fn plan(
     host: &mut Handle,
+    call: &Call,
     conf: &BridgeConf,
     bridge: &BridgeDevice,
     result: &mut AddResult,
@@ -55,9 +58,15 @@ pub fn plan(
         None if !required.is_empty() => addresses(host, bridge.index)?,
         _ => Vec::new(),
     };
-    let gateways = Gateways { required, existing };
+    let mut gateways = Gateways {
+        required,
+        existing,
+        former: Vec::new(),
+    };
     if !conf.force_address {
         gateways.reject_conflicts(&bridge.name)?;
+    } else if gateways.missing().any(|address| address.is_ipv4()) {
+        gateways.former = former_gateways::find(host, call, bridge, gateways.others())?;
     }
     Ok(gateways)
 }
@@ -124,46 +133,30 @@ impl Gateways {
             None => (bridge.index, None),
         };
         let name = interface.as_ref().map_or(&bridge.name, |link| &link.name);
-        self.add_addresses(host, conf, index, name)?;
+        let is_own = bridge.is_own || interface.is_some();
+        if is_own && self.missing().any(|address| address.is_ipv6()) {
+            // Otherwise pods lose their gateway when the link is set down and up again.
+            links::try_set_ipv6(name, "keep_addr_on_down", "1");
+        }
+        self.add_addresses(host, conf, index)?;
         links::wait_for_addresses(host, index, self.required.iter().map(IpNetwork::ip))?;
         Ok(interface)
     }
 
-    /// Adds the missing addresses to the link with this index and name. With `forceAddress`,
-    /// deletes the conflicting ones first.
-    fn add_addresses(
-        &self,
-        host: &mut Handle,
-        conf: &BridgeConf,
-        index: u32,
-        name: &str,
-    ) -> Result<()> {
+    /// Adds the missing addresses to the link with this index. With `forceAddress`, deletes the
+    /// conflicting and former ones first.
+    fn add_addresses(&self, host: &mut Handle, conf: &BridgeConf, index: u32) -> Result<()> {
         let mut requests = Vec::new();
         if conf.force_address {
-            requests.extend(self.conflicts().map(|old| address::delete(index, old)));
+            let replaced = self.conflicts().chain(self.former.iter().copied());
+            requests.extend(replaced.map(|old| address::delete(index, old)));
         }
         // Duplicate address detection would keep an IPv6 gateway unusable for about a second.
         let flags = address::Flags {
             nodad: true,
             ..Default::default()
         };
-        let missing: Vec<IpNetwork> = self
-            .required
-            .iter()
-            .filter(|required| !self.existing.contains(required))
-            .copied()
-            .collect();
-        if missing.iter().any(IpNetwork::is_ipv6) {
-            // Without this setting, pods lose their gateway when the bridge is set down and up
-            // again. They work until then, so a failure does not fail ADD.
-            let key = format!("net/ipv6/conf/{name}/keep_addr_on_down");
-            let _ = sysctl::ensure(&key, "1");
-        }
-        requests.extend(
-            missing
-                .iter()
-                .map(|required| address::add(index, *required, flags)),
-        );
+        requests.extend(self.missing().map(|new| address::add(index, new, flags)));
         // Each request is sent alone, so that an ignored error cannot hide that of another one.
         for request in requests {
             match host.execute(vec![request]) {
@@ -180,28 +173,29 @@ impl Gateways {
         let Some(old) = self.conflicts().next() else {
             return Ok(());
         };
-        let required = self
-            .required
-            .iter()
-            .find(|required| overlap(old, **required))
-            .copied()
-            .unwrap_or(old);
+        let required = self.missing().find(|new| overlap(old, *new)).unwrap_or(old);
         Err(Error::invalid_config(format!(
             "\"{bridge}\" already has an IP address different from {required}: it has {old}; set \"forceAddress\": true to replace it, or run `ip address delete {old} dev {bridge}`"
         )))
     }
 
-    /// Existing addresses that differ from a gateway address, but whose subnets overlap with it.
+    /// The other addresses whose subnets overlap with a missing gateway address. A device that has
+    /// its gateway address can have more in that subnet, such as the virtual one of keepalived.
     fn conflicts(&self) -> impl Iterator<Item = IpNetwork> {
-        self.existing
-            .iter()
-            .filter(|old| !self.required.contains(old))
-            .filter(|old| {
-                self.required
-                    .iter()
-                    .any(|required| overlap(**old, *required))
-            })
-            .copied()
+        self.others()
+            .filter(|old| self.missing().any(|new| overlap(*old, new)))
+    }
+
+    /// The gateway addresses that the device lacks.
+    fn missing(&self) -> impl Iterator<Item = IpNetwork> {
+        let required = self.required.iter().copied();
+        required.filter(|address| !self.existing.contains(address))
+    }
+
+    /// The device's addresses that are not gateways of this pod.
+    fn others(&self) -> impl Iterator<Item = IpNetwork> {
+        let existing = self.existing.iter().copied();
+        existing.filter(|address| !self.required.contains(address))
     }
 }
 
