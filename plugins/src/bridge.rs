@@ -7,8 +7,10 @@ mod check;
 mod conf;
 mod description;
 mod device;
+mod early_connection;
 mod former_gateways;
 mod gateway;
+mod guards;
 mod mac;
 mod mtu;
 mod networks;
@@ -23,7 +25,6 @@ use netlink::Handle;
 use self::announcement::Announcement;
 use self::conf::BridgeConf;
 pub use self::description::describe;
-use self::device::BridgeDevice;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
@@ -59,20 +60,7 @@ impl Plugin for Bridge {
     /// Identifies everything by the attachment: the configuration may have changed since ADD, and
     /// neither the network namespace nor `prevResult` need exist.
     fn del(&self, call: &Call) -> Result<()> {
-        let mut failures = Failures::default();
-        failures.record(records::remove(call, RulePlugin::Bridge));
-        failures.record(veth::delete(call));
-        match rules::open_if_supported() {
-            Ok(Some(mut nft)) => {
-                failures.record(mac_spoof::remove(&mut nft, call));
-                failures.record(source_check::remove(&mut nft, call));
-                failures.record(masquerade::remove(&mut nft, call));
-            }
-            Ok(None) => {}
-            Err(error) => failures.record(Err(error)),
-        }
-        failures.record(ipam::del(call));
-        failures.into_result()
+        ipam::del_with(call, || detach(call))
     }
 
     fn check(&self, call: &Call) -> Result<()> {
@@ -134,11 +122,20 @@ fn add<'a>(
     drop(lock);
     port::disable_ipv6(&veth.host_name);
 
+    let mut nft = LazyHandle::default();
+    let connects_early = ipam.as_ref().is_some_and(Ipam::needs_interface);
+    if connects_early {
+        early_connection::start(&mut host, &mut nft, call, conf, &veth, &netns, undo)?;
+    }
     let mut result = match &ipam {
         Some(ipam) => ipam.allocate(call, CONTAINER_INDEX, undo)?,
         None => AddResult::default(),
     };
     let leased_at = clock::monotonic();
+    let mut keeps_mac = conf.mac.is_some();
+    if connects_early {
+        keeps_mac |= early_connection::finish(&mut host, conf, &veth)?;
+    }
     if conf.mtu.is_none() && uplink::is_too_small(mtu, &result) {
         mtu::raise_for_ipv6(
             &mut host,
@@ -156,7 +153,7 @@ fn add<'a>(
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
     let ips: Vec<_> = addresses.iter().map(IpNetwork::ip).collect();
-    let announcement = Announcement::prepare(&mut host, call, conf, bridge.index, &ips);
+    let announcement = Announcement::prepare(&mut host, call, conf, bridge.index, &ips, keeps_mac);
     let container_mac = announcement.derived_mac.unwrap_or(veth.container_mac);
 
     result.interfaces = vec![
@@ -170,7 +167,6 @@ fn add<'a>(
         records::save(call, RulePlugin::Bridge, &result, undo);
     }
 
-    let mut nft = LazyHandle::default();
     if let Some(ipam) = &ipam {
         // The conntrack entries of an earlier pod with these addresses are deleted before the new
         // pod can send.
@@ -181,7 +177,8 @@ fn add<'a>(
         addresses: &ips,
         exemption: &conf.exemption,
     };
-    guard_port(&mut nft, call, conf, &bridge, &sources, &result, undo)?;
+    let options = || port::options(conf, bridge.multicast_snooping, &result.routes);
+    guards::add(&mut nft, call, conf, &sources, options, undo)?;
 
     // The handle in the pod and the index of the container interface, once the interface is up.
     let mut pod = None;
@@ -245,28 +242,19 @@ fn add<'a>(
     Ok(result)
 }
 
-/// Adds the configured checks that drop frames of the pod with other sources than `sources`.
-fn guard_port<'a>(
-    nft: &mut LazyHandle,
-    call: &'a Call,
-    conf: &BridgeConf,
-    bridge: &BridgeDevice,
-    sources: &PodSources,
-    result: &AddResult,
-    undo: &mut Undo<'a>,
-) -> Result<()> {
-    if conf.mac_spoof_check {
-        undo.push("the MAC spoof check", || {
-            mac_spoof::remove(&mut rules::open()?, call)
-        });
-        mac_spoof::add(nft.open()?, call, sources.mac)?;
+/// Removes the attachment's record, veth pair and rules. Continues after an error.
+fn detach(call: &Call) -> Result<()> {
+    let mut failures = Failures::default();
+    failures.record(records::remove(call, RulePlugin::Bridge));
+    failures.record(veth::delete(call));
+    match rules::open_if_supported() {
+        Ok(Some(mut nft)) => {
+            failures.record(mac_spoof::remove(&mut nft, call));
+            failures.record(source_check::remove(&mut nft, call));
+            failures.record(masquerade::remove(&mut nft, call));
+        }
+        Ok(None) => {}
+        Err(error) => failures.record(Err(error)),
     }
-    if let Some(enforcement) = conf.source_check {
-        undo.push("the source check", || {
-            source_check::remove(&mut rules::open()?, call)
-        });
-        let options = port::options(conf, bridge.multicast_snooping, &result.routes);
-        source_check::add(nft.open()?, call, sources, options, enforcement)?;
-    }
-    Ok(())
+    failures.into_result()
 }

@@ -43,19 +43,7 @@ impl Plugin for Ptp {
     /// Identifies everything by the attachment, because the configuration may have changed since
     /// ADD.
     fn del(&self, call: &Call) -> Result<()> {
-        let mut failures = Failures::default();
-        failures.record(records::remove(call, RulePlugin::Ptp));
-        failures.record(veth::delete(call));
-        match rules::open_if_supported() {
-            Ok(Some(mut nft)) => {
-                failures.record(source_check::remove(&mut nft, call));
-                failures.record(masquerade::remove(&mut nft, call));
-            }
-            Ok(None) => {}
-            Err(error) => failures.record(Err(error)),
-        }
-        failures.record(ipam::del(call));
-        failures.into_result()
+        ipam::del_with(call, || detach(call))
     }
 
     fn check(&self, call: &Call) -> Result<()> {
@@ -143,6 +131,11 @@ fn add<'a>(
     };
     let set_alias = link::set_alias_by_name;
     let pair = veth::create(&mut host, call, settings, &netns, set_alias, undo)?;
+    let mut nft = LazyHandle::default();
+    if ipam.needs_interface() {
+        guard(&mut nft, call, conf, undo)?;
+        host::connect_early(&mut host, &pair.host_name)?;
+    }
     let mut result = ipam.allocate(call, CONTAINER_INDEX, undo)?;
     let leased_at = cni::clock::monotonic();
     if conf.mtu.is_none() && uplink::is_too_small(mtu, &result) {
@@ -174,7 +167,6 @@ fn add<'a>(
     if conf.source_check || conf.ip_masq {
         records::save(call, RulePlugin::Ptp, &result, undo);
     }
-    let mut nft = LazyHandle::default();
     // The conntrack entries of an earlier pod with these addresses are deleted before the new pod
     // can send.
     connections::delete_previous(
@@ -185,11 +177,8 @@ fn add<'a>(
         &mut nft,
         remove_vanished,
     );
-    if conf.source_check {
-        undo.push("the source check", || {
-            source_check::remove(&mut rules::open()?, call)
-        });
-        source_check::add(nft.open()?, call)?;
+    if !ipam.needs_interface() {
+        guard(&mut nft, call, conf, undo)?;
     }
     // The host end is up already, so the last argument has nothing to connect.
     interface.configure(&mut pod, &result, || Ok(()))?;
@@ -204,6 +193,38 @@ fn add<'a>(
         result.dns = dns.clone();
     }
     Ok(result)
+}
+
+/// Adds the source check, if it is configured. It does not depend on the pod's addresses.
+fn guard<'a>(
+    nft: &mut LazyHandle,
+    call: &'a Call,
+    conf: &PtpConf,
+    undo: &mut Undo<'a>,
+) -> Result<()> {
+    if !conf.source_check {
+        return Ok(());
+    }
+    undo.push("the source check", || {
+        source_check::remove(&mut rules::open()?, call)
+    });
+    source_check::add(nft.open()?, call)
+}
+
+/// Removes the attachment's record, veth pair and rules. Continues after an error.
+fn detach(call: &Call) -> Result<()> {
+    let mut failures = Failures::default();
+    failures.record(records::remove(call, RulePlugin::Ptp));
+    failures.record(veth::delete(call));
+    match rules::open_if_supported() {
+        Ok(Some(mut nft)) => {
+            failures.record(source_check::remove(&mut nft, call));
+            failures.record(masquerade::remove(&mut nft, call));
+        }
+        Ok(None) => {}
+        Err(error) => failures.record(Err(error)),
+    }
+    failures.into_result()
 }
 
 /// Adds the rules of a recorded ADD to the `contents` that the table should have, for a repair.

@@ -29,16 +29,18 @@ pub struct Announcement {
 impl Announcement {
     /// Chooses the MAC of a pod with these addresses on the bridge with this index, records it for
     /// the next pod with one of the addresses, and finds the addresses that need an announcement.
+    /// `keeps_mac` overrides `macFromAddress`.
     pub fn prepare(
         host: &mut Handle,
         call: &Call,
         conf: &BridgeConf,
         bridge: u32,
         addresses: &[IpAddr],
+        keeps_mac: bool,
     ) -> Self {
         // The address from which the MAC is derived. An IPv4 range is small, so its addresses are
         // the ones that are reused.
-        let origin = if conf.mac_from_address && conf.mac.is_none() {
+        let origin = if conf.mac_from_address && !keeps_mac {
             let ipv4 = addresses.iter().find(|address| address.is_ipv4());
             ipv4.or(addresses.first()).copied()
         } else {

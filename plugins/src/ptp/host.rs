@@ -39,6 +39,13 @@ pub fn choose_gateways(result: &mut AddResult) -> Result<()> {
     Ok(())
 }
 
+/// Brings the host end up before the pod has addresses, for an IPAM plugin that uses the link.
+pub fn connect_early(host: &mut Handle, name: &str) -> Result<()> {
+    links::disable_ipv6_autoconfiguration(name);
+    host.execute(vec![link::set_up_by_name(name)])
+        .map_err(kernel)
+}
+
 /// Adds the gateway addresses to the host end, brings it up and adds the routes to the pod's
 /// addresses.
 ///

@@ -73,9 +73,7 @@ impl ContainerInterface<'_> {
         if self.ignore_router_advertisements || has_ipv6 {
             let set_sysctls = || {
                 if self.ignore_router_advertisements {
-                    let key = format!("net/ipv6/conf/{}/accept_ra", self.name);
-                    // A kernel without IPv6 lacks the sysctl.
-                    ignore_missing(sysctl::set(&key, "0"))?;
+                    ignore_router_advertisements(self.name)?;
                 }
                 if has_ipv6 {
                     self.set_ipv6_sysctls()
@@ -154,6 +152,12 @@ impl ContainerInterface<'_> {
         }
         Ok(())
     }
+}
+
+/// Keeps IPv6 on an interface of the calling thread's namespace from configuring itself.
+pub fn ignore_router_advertisements(name: &str) -> Result<()> {
+    // A kernel without IPv6 lacks the sysctl.
+    ignore_missing(sysctl::set(&format!("net/ipv6/conf/{name}/accept_ra"), "0"))
 }
 
 /// Converts the error of [`ContainerInterface::requests`].

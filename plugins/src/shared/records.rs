@@ -1,8 +1,8 @@
 //! The record of each ADD that has written rules, from which [`crate::repair`] computes them again.
 //! Records end with the boot, as the rules do.
 //!
-//! ADD saves the record before it writes the rules, and DEL removes it first. A rule of a running
-//! plugin therefore always has a record.
+//! ADD saves the record before it writes the rules, and DEL removes it first. Only the guards that
+//! precede an external IPAM plugin have no record yet; a repair keeps them by the pod's link.
 //!
 //! The file name is the attachment's label with `:` for `/`, a dot, and the [`RulePlugin`]. The
 //! content is a JSON object with `containerId`, `ifname`, `netns`, `args` (`CNI_ARGS`), `conf` (the

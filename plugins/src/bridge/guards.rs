@@ -1,0 +1,34 @@
+//! The port's guards: `macspoofchk` and `sourceCheck`.
+
+use cni::{Call, Result};
+
+use super::conf::BridgeConf;
+use crate::shared::mac_spoof;
+use crate::shared::rules::{self, LazyHandle};
+use crate::shared::source_check::{self, PodSources, PortOptions};
+use crate::shared::undo::Undo;
+
+/// Adds the configured guards, which drop the pod's frames with other sources than `sources`.
+/// `options` is called only for the source check.
+pub fn add<'a>(
+    nft: &mut LazyHandle,
+    call: &'a Call,
+    conf: &BridgeConf,
+    sources: &PodSources,
+    options: impl FnOnce() -> PortOptions,
+    undo: &mut Undo<'a>,
+) -> Result<()> {
+    if conf.mac_spoof_check {
+        undo.push("the MAC spoof check", || {
+            mac_spoof::remove(&mut rules::open()?, call)
+        });
+        mac_spoof::add(nft.open()?, call, sources.mac)?;
+    }
+    if let Some(enforcement) = conf.source_check {
+        undo.push("the source check", || {
+            source_check::remove(&mut rules::open()?, call)
+        });
+        source_check::add(nft.open()?, call, sources, options(), enforcement)?;
+    }
+    Ok(())
+}
