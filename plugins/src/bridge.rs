@@ -246,12 +246,17 @@ fn add<'a>(
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(records::remove(call, RulePlugin::Bridge));
-    failures.record(veth::delete(call));
+    let deleted = veth::delete(call);
+    let had_own_veth = matches!(deleted, Ok(true));
+    failures.record(deleted.map(drop));
     match rules::open_if_supported() {
         Ok(Some(mut nft)) => {
             failures.record(mac_spoof::remove(&mut nft, call));
             failures.record(source_check::remove(&mut nft, call));
             failures.record(masquerade::remove(&mut nft, call));
+            if !had_own_veth {
+                failures.record(mac_spoof::reference::remove(&mut nft, call));
+            }
         }
         Ok(None) => {}
         Err(error) => failures.record(Err(error)),

@@ -33,7 +33,6 @@ impl Plugin for Dummy {
         ipam::check(call)?;
         let expected = Expected {
             kind: Some(KIND),
-            mtu: None,
             up: true,
         };
         compare(call, previous(call)?, expected).map(drop)

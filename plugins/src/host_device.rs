@@ -49,7 +49,6 @@ impl Plugin for HostDevice {
         }
         let expected = Expected {
             kind: None,
-            mtu: None,
             up: true,
         };
         compare(call, result, expected).map(drop)

@@ -14,7 +14,7 @@ use self::conf::PtpConf;
 use crate::shared::contents::Contents;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::check::{
-    Expected, attachment_ips, check_failed, compare, previous, require_routes,
+    Expected, attachment_ips, compare, previous, require_routes,
 };
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
@@ -22,6 +22,7 @@ use crate::shared::records::{self, RulePlugin};
 use crate::shared::reuse::connections::{self, RemoveVanished};
 use crate::shared::rules::LazyHandle;
 use crate::shared::undo::{self, Undo};
+use crate::shared::veth::Creator;
 use crate::shared::{features, forwarding, links, masquerade, pod_netns, rules, uplink, veth};
 
 #[derive(Debug)]
@@ -51,11 +52,7 @@ impl Plugin for Ptp {
         ipam::check(call)?;
         let result = previous(call)?;
         let mut host = Handle::new().map_err(kernel)?;
-        let host_end = veth::host_end(&mut host, call)?.ok_or_else(|| {
-            check_failed(
-                "the host end of the pod's veth pair does not exist any more: recreate the pod",
-            )
-        })?;
+        let (host_end, creator) = veth::require_host_end(&mut host, call)?;
         // `prevResult` is that of the whole chain, and can have the addresses of other interfaces.
         let own = AddResult {
             ips: attachment_ips(call, result).cloned().collect(),
@@ -64,16 +61,16 @@ impl Plugin for Ptp {
         host::check(&mut host, &host_end, &own)?;
         let expected = Expected {
             kind: Some("veth"),
-            mtu: conf.mtu,
             up: true,
         };
         let (mut pod, eth) = compare(call, result, expected)?;
-        require_routes(&mut pod, &eth, &interface::gateway_routes(eth.index, &own))?;
-        if conf.source_check {
+        require_routes(&mut pod, &interface::gateway_routes(eth.index, &own))?;
+        // The reference plugin ignores `sourceCheck`.
+        if conf.source_check && creator == Creator::Heddle {
             source_check::check(&mut rules::open()?, call)?;
         }
         if conf.ip_masq {
-            masquerade::check(call, &addresses(&own))?;
+            masquerade::check(call, &addresses(&own), creator)?;
         }
         Ok(())
     }
@@ -215,7 +212,7 @@ fn guard<'a>(
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(records::remove(call, RulePlugin::Ptp));
-    failures.record(veth::delete(call));
+    failures.record(veth::delete(call).map(drop));
     match rules::open_if_supported() {
         Ok(Some(mut nft)) => {
             failures.record(source_check::remove(&mut nft, call));

@@ -86,11 +86,10 @@ impl Plugin for Tap {
     }
 
     fn check(&self, call: &Call) -> Result<()> {
-        let conf = TapConf::from_call(call)?;
+        TapConf::from_call(call)?;
         ipam::check(call)?;
         let expected = Expected {
             kind: Some(KIND),
-            mtu: conf.mtu,
             up: true,
         };
         compare(call, previous(call)?, expected).map(drop)

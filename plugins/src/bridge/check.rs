@@ -1,6 +1,6 @@
 //! CHECK of the bridge, the port and the gateway addresses on the host.
 
-use cni::{AddResult, Call, Result, identity};
+use cni::{AddResult, Call, Result};
 use netlink::{Handle, Link, Mac};
 
 use super::conf::BridgeConf;
@@ -9,7 +9,8 @@ use crate::shared::interface::check::{
     Expected, attachment_ips, check_failed, compare, is_container_interface, previous, require_link,
 };
 use crate::shared::source_check::PodSources;
-use crate::shared::{mac_spoof, masquerade, source_check, veth};
+use crate::shared::veth::{self, Creator};
+use crate::shared::{mac_spoof, masquerade, source_check};
 
 /// Compares the kernel's state with `prevResult` and the configuration.
 ///
@@ -19,7 +20,8 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     let result = previous(call)?;
     let mut host = Handle::new().map_err(kernel)?;
     let bridge = check_bridge(&mut host, conf)?;
-    let port = check_port(&mut host, call, conf, &bridge)?;
+    let (port, creator) = veth::require_host_end(&mut host, call)?;
+    check_port(&mut host, &port, creator, conf, &bridge)?;
     let mut expected_result = result.clone();
     // A pod with an exemption may change its MAC, but the source check still has the MAC of ADD.
     let mac_of_add = if conf.exemption.allows_other_macs() {
@@ -27,27 +29,24 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     } else {
         None
     };
-    // A later ADD may have changed the MTU of the bridge and of its pods.
-    let common_mtu = Some(port.mtu).filter(|mtu| *mtu == bridge.mtu);
-    for entry in &mut expected_result.interfaces {
-        entry.mtu = entry.mtu.map(|mtu| common_mtu.unwrap_or(mtu));
-    }
     let expected = Expected {
         kind: Some("veth"),
-        mtu: conf.mtu.map(|mtu| common_mtu.unwrap_or(mtu)),
         up: !conf.disable_container_interface,
     };
     let (_, eth) = compare(call, &expected_result, expected)?;
     // With an access VLAN, the gateway addresses are on another interface than the bridge, and are
     // not checked.
     if conf.is_gateway && conf.vlans.access.is_none() {
-        check_gateways(&mut host, conf, &bridge, result)?;
+        check_gateways(&mut host, call, conf, &bridge, result)?;
     }
     let addresses: Vec<_> = attachment_ips(call, result).map(|ip| ip.address).collect();
     if conf.ip_masq {
-        masquerade::check(call, &addresses)?;
+        masquerade::check(call, &addresses, creator)?;
     }
-    if let Some(enforcement) = conf.source_check {
+    // The reference plugin ignores `sourceCheck`.
+    if let Some(enforcement) = conf.source_check
+        && creator == Creator::Heddle
+    {
         let sources = PodSources {
             mac: mac_of_add.or(eth.mac).unwrap_or_default(),
             addresses: &addresses.iter().map(|own| own.ip()).collect::<Vec<_>>(),
@@ -56,7 +55,10 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         source_check::check(call, &sources, enforcement)?;
     }
     if conf.mac_spoof_check {
-        mac_spoof::check(call)?;
+        match creator {
+            Creator::Heddle => mac_spoof::check(call)?,
+            Creator::Reference => mac_spoof::reference::check(call)?,
+        }
     }
     Ok(())
 }
@@ -88,15 +90,14 @@ fn check_bridge(host: &mut Handle, conf: &BridgeConf) -> Result<Link> {
     Ok(bridge)
 }
 
-fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) -> Result<Link> {
-    let name = identity::host_link_name(&call.attachment);
-    let veth = require_link(host.link(&name), &format!("host interface {name}"))?;
-    if veth.alias.as_deref() != Some(&veth::alias(&call.conf.name, &call.attachment)) {
-        return Err(check_failed(format!(
-            "host interface {name} belongs to another attachment: its alias is {:?}",
-            veth.alias.unwrap_or_default()
-        )));
-    }
+fn check_port(
+    host: &mut Handle,
+    veth: &Link,
+    creator: Creator,
+    conf: &BridgeConf,
+    bridge: &Link,
+) -> Result<()> {
+    let name = &veth.name;
     if veth.master != Some(bridge.index) {
         return Err(check_failed(format!(
             "{name} is not a port of {0}: run `ip link set {name} master {0}`",
@@ -108,12 +109,14 @@ fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) 
             "{name} is down: run `ip link set {name} up`"
         )));
     }
+    // Older reference plugins ignore `portIsolation` and `vlanTrunk`.
+    let has_all_settings = creator == Creator::Heddle;
     let port = veth.port.as_ref();
     let hairpin = port.is_some_and(|port| port.hairpin);
     let isolated = port.is_some_and(|port| port.isolated);
     for (flag, expected, actual) in [
         ("hairpin", conf.hairpin, hairpin),
-        ("isolated", conf.isolated, isolated),
+        ("isolated", conf.isolated && has_all_settings, isolated),
     ] {
         if expected && !actual {
             return Err(check_failed(format!(
@@ -121,17 +124,22 @@ fn check_port(host: &mut Handle, call: &Call, conf: &BridgeConf, bridge: &Link) 
             )));
         }
     }
-    if conf.vlans.any() {
-        check_vlans(host, &veth, conf)?;
+    let mut vlans = Vec::from_iter(conf.vlans.access);
+    if has_all_settings {
+        vlans.extend(conf.vlans.trunk.iter().flat_map(|(min, max)| *min..=*max));
     }
-    Ok(veth)
+    check_vlans(host, veth, &vlans)
 }
 
-fn check_vlans(host: &mut Handle, port: &Link, conf: &BridgeConf) -> Result<()> {
+fn check_vlans(host: &mut Handle, port: &Link, expected: &[u16]) -> Result<()> {
+    if expected.is_empty() {
+        return Ok(());
+    }
     let actual = host.port_vlans(port.index).map_err(kernel)?;
-    let trunk = conf.vlans.trunk.iter().flat_map(|(min, max)| *min..=*max);
-    let mut expected = conf.vlans.access.into_iter().chain(trunk);
-    match expected.find(|id| !actual.iter().any(|vlan| vlan.id == *id)) {
+    match expected
+        .iter()
+        .find(|id| !actual.iter().any(|vlan| vlan.id == **id))
+    {
         Some(missing) => Err(check_failed(format!(
             "{0} is not a member of VLAN {missing}: run `bridge vlan add dev {0} vid {missing}`",
             port.name
@@ -142,12 +150,13 @@ fn check_vlans(host: &mut Handle, port: &Link, conf: &BridgeConf) -> Result<()> 
 
 fn check_gateways(
     host: &mut Handle,
+    call: &Call,
     conf: &BridgeConf,
     bridge: &Link,
     result: &AddResult,
 ) -> Result<()> {
     let addresses = host.addresses(Some(bridge.index)).map_err(kernel)?;
-    for ip in &result.ips {
+    for ip in attachment_ips(call, result) {
         let Some(gateway) = conf.bridge_address_for(ip) else {
             continue;
         };

@@ -126,9 +126,10 @@ pub fn check(host: &mut Handle, host_end: &Link, result: &AddResult) -> Result<(
     let routes = host.routes(through_host_end).map_err(kernel)?;
     for ip in &result.ips {
         let is_missing = |gateway: &IpAddr| {
-            !addresses
-                .iter()
-                .any(|address| address.network.ip() == *gateway)
+            !gateway.is_unspecified()
+                && !addresses
+                    .iter()
+                    .any(|address| address.network.ip() == *gateway)
         };
         if let Some(gateway) = ip.gateway.filter(is_missing) {
             return Err(check_failed(format!(

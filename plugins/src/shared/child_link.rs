@@ -139,7 +139,6 @@ impl ChildLinkConf {
         ipam::check(call)?;
         let expected = Expected {
             kind: Some(kind),
-            mtu: self.mtu,
             up: true,
         };
         let (mut pod, eth) = compare(call, previous(call)?, expected)?;

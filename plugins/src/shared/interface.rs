@@ -227,7 +227,7 @@ pub fn gateway_routes(index: u32, result: &AddResult) -> Vec<route::Route> {
 
 /// The routes of `result` for the kernel. A route without a gateway uses the first gateway of its
 /// address family; it is on-link if there is none, or if its scope is `link` or narrower.
-pub fn routes(index: u32, result: &AddResult) -> Vec<route::Route> {
+fn routes(index: u32, result: &AddResult) -> Vec<route::Route> {
     result
         .routes
         .iter()

@@ -4,6 +4,8 @@
 //! in the map `ports`, which jumps to the chain of this port. That chain accepts frames with the
 //! pod's source MAC and drops all others.
 
+pub mod reference;
+
 use cni::{Call, Result, identity};
 use netlink::Mac;
 use netlink::nft::{Expr, Handle, Hook, Key, Type};

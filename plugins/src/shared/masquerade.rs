@@ -17,6 +17,7 @@ use crate::shared::interface::check::check_failed;
 use crate::shared::rules::{self, JumpEntry, Map, VerdictMaps};
 use crate::shared::shared_table::{NAME, TABLE};
 use crate::shared::subnet;
+use crate::shared::veth::Creator;
 
 const IPV4: &str = "masq4";
 const IPV6: &str = "masq6";
@@ -86,22 +87,30 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Checks that packets from all `addresses` are masqueraded.
+/// Checks that packets from all `addresses` are masqueraded, by the rules of the pod's `creator`.
 ///
 /// # Errors
-/// Code 999 for the first address whose element is missing.
-pub fn check(call: &Call, addresses: &[IpNetwork]) -> Result<()> {
+/// Code 999 for the first address that is not.
+pub fn check(call: &Call, addresses: &[IpNetwork], creator: Creator) -> Result<()> {
     let mut nft = rules::open()?;
     for address in addresses {
-        let (map, key) = key(*address);
-        if !MAPS.contains(&mut nft, call, map, &key)? {
-            return Err(check_failed(format!(
-                "{} is not masqueraded: missing in `nft list map inet {NAME} {map}`",
-                address.ip()
-            )));
+        match creator {
+            Creator::Heddle => check_element(&mut nft, call, *address)?,
+            Creator::Reference => reference::check(&mut nft, call, address.ip())?,
         }
     }
     Ok(())
+}
+
+fn check_element(nft: &mut Handle, call: &Call, address: IpNetwork) -> Result<()> {
+    let (map, key) = key(address);
+    if MAPS.contains(nft, call, map, &key)? {
+        return Ok(());
+    }
+    Err(check_failed(format!(
+        "{} is not masqueraded: missing in `nft list map inet {NAME} {map}`",
+        address.ip()
+    )))
 }
 
 /// The map and the key for an address of the pod.

@@ -50,11 +50,15 @@ pub fn sha512_hex(text: &str, digits: usize) -> String {
 /// `prevResult`.
 pub fn pod_addresses(call: &Call) -> Vec<Vec<u8>> {
     let ips = call.conf.prev_result.iter().flat_map(|result| &result.ips);
-    let octets = |address| match address {
+    ips.map(|ip| octets(ip.address.ip())).collect()
+}
+
+/// An address as nftables rules contain it.
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
-    };
-    ips.map(|ip| octets(ip.address.ip())).collect()
+    }
 }
 
 /// Deletes the rules in `chains` for which `is_stale` is true. The reference plugins create these

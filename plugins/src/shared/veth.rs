@@ -1,13 +1,24 @@
 //! veth pairs, for `bridge` and `ptp`. Name and alias of the host end are derived from the
 //! attachment, so DEL and GC find it without stored state.
 
-use cni::{Attachment, Call, Code, Error, Interface, Result, identity};
+use cni::identity::{self, AttachmentKey};
+use cni::{Attachment, Call, Code, Error, Interface, Result};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, Request, link};
 
 use crate::shared::error::{ignore_missing, kernel, new_link};
+use crate::shared::host_links::has_own_veth;
+use crate::shared::interface::check::check_failed;
 use crate::shared::undo::Undo;
 use crate::shared::{link_removal, links, pod_netns, stale};
+
+/// Whose plugin attached a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Creator {
+    Heddle,
+    /// The host end has a random name and no alias, and the pod's rules are the reference's.
+    Reference,
+}
 
 /// The settings of a new pair.
 #[derive(Clone, Copy, Debug)]
@@ -135,14 +146,47 @@ pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<
     Ok(host_end.filter(|link| is_veth(link) && link.peer_index == Some(container_end.index)))
 }
 
-/// Deletes the attachment's veth pair. If the host end is not found, deletes the container
-/// interface: the host end has a random name if the reference plugin created the pair. A missing
-/// pair is not an error.
-pub fn delete(call: &Call) -> Result<()> {
-    let was_found = delete_by_host_end(call)?;
-    if was_found {
-        return Ok(());
+/// The attachment's host end, for CHECK. Unlike [`host_end`], this also finds a pair of the
+/// reference plugins, and accepts an alias that another program has set.
+///
+/// # Errors
+/// Code 999 if the link does not exist, or has another attachment's label.
+pub fn require_host_end(host: &mut Handle, call: &Call) -> Result<(Link, Creator)> {
+    let name = identity::host_link_name(&call.attachment);
+    let mut found = host.link(&name).map_err(kernel)?;
+    let mut creator = Creator::Heddle;
+    if found.is_none() && !has_own_veth(call) {
+        let mut pod = Handle::in_netns(&pod_netns::open(call)?).map_err(kernel)?;
+        found = peer(&mut pod, &call.attachment.ifname, host)?;
+        creator = Creator::Reference;
     }
+    let link = found.ok_or_else(|| {
+        check_failed(
+            "the host end of the pod's veth pair does not exist any more: recreate the pod",
+        )
+    })?;
+    let label = link.alias.as_deref().unwrap_or_default();
+    if AttachmentKey::of(label).is_some() && label != alias(&call.conf.name, &call.attachment) {
+        return Err(check_failed(format!(
+            "host interface {} belongs to another attachment: its alias is {label:?}",
+            link.name
+        )));
+    }
+    Ok((link, creator))
+}
+
+/// Deletes the attachment's veth pair, and returns whether Heddle's host end was found. If not,
+/// deletes the container interface, which the reference plugin may have created. A missing pair is
+/// not an error.
+pub fn delete(call: &Call) -> Result<bool> {
+    let was_found = delete_by_host_end(call)?;
+    if !was_found {
+        delete_by_container_end(call)?;
+    }
+    Ok(was_found)
+}
+
+fn delete_by_container_end(call: &Call) -> Result<()> {
     let Some(netns) = pod_netns::open_if_exists(call)? else {
         return Ok(());
     };

@@ -1,21 +1,20 @@
 //! CHECK of the container interface. Each difference is reported with the command that corrects it.
 //!
-//! CHECK changes nothing, and tolerates what other software may legitimately change: `tcpdump`
-//! enables promiscuous mode, `tuning` sets another MAC, `sbr` moves routes to another table.
+//! CHECK changes nothing, and tolerates what other software may legitimately change, because some
+//! runtimes destroy a pod that fails it: `tcpdump` enables promiscuous mode, `tuning` sets another
+//! MTU, `sbr` moves routes to another table, and a VPN client takes over the default route.
 
 use cni::{AddResult, Call, Code, Error, Interface, IpConfig, Result};
 use netlink::{Handle, Link, Route, RouteFilter};
 
 use crate::shared::error::kernel;
-use crate::shared::{interface, pod_netns, subnet};
+use crate::shared::{pod_netns, subnet};
 
 /// Expected properties of the interface that `prevResult` does not contain.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected<'a> {
     /// Link kind; `None` accepts any.
     pub kind: Option<&'a str>,
-    /// MTU in bytes, used if `prevResult` has none.
-    pub mtu: Option<u32>,
     /// Whether the interface must be up.
     pub up: bool,
 }
@@ -51,20 +50,13 @@ pub fn compare(call: &Call, result: &AddResult, expected: Expected<'_>) -> Resul
         .interfaces
         .iter()
         .find(|entry| is_container_interface(call, entry));
-    if let Some(mac) = entry.and_then(|entry| entry.mac.as_ref()) {
-        let actual = eth.mac.map(|mac| mac.to_string());
-        if Some(mac.to_ascii_lowercase()) != actual {
-            return Err(check_failed(format!(
-                "{name} has MAC {} instead of {mac}",
-                actual.unwrap_or_else(|| "none".to_owned())
-            )));
-        }
-    }
-    let mtu = entry.and_then(|entry| entry.mtu).or(expected.mtu);
-    if let Some(mtu) = mtu.filter(|mtu| *mtu != eth.mtu) {
+    // An InfiniBand device has a longer address, which `Link` does not report.
+    if let Some(mac) = entry.and_then(|entry| entry.mac.as_ref())
+        && let Some(actual) = eth.mac
+        && !mac.eq_ignore_ascii_case(&actual.to_string())
+    {
         return Err(check_failed(format!(
-            "{name} has MTU {} instead of {mtu}: run `ip link set {name} mtu {mtu}` in the pod",
-            eth.mtu
+            "{name} has MAC {actual} instead of {mac}"
         )));
     }
     if expected.up && !eth.up {
@@ -73,7 +65,7 @@ pub fn compare(call: &Call, result: &AddResult, expected: Expected<'_>) -> Resul
         )));
     }
     check_addresses(call, &mut pod, &eth, result)?;
-    check_routes(call, &mut pod, &eth, result)?;
+    check_routes(call, &mut pod, result)?;
     Ok((pod, eth))
 }
 
@@ -91,38 +83,42 @@ fn check_addresses(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult
 }
 
 /// Checks the routes to the subnets of the interface's addresses, and the routes of `result`.
-fn check_routes(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult) -> Result<()> {
+fn check_routes(call: &Call, pod: &mut Handle, result: &AddResult) -> Result<()> {
     let mut expected: Vec<Route> = attachment_ips(call, result)
         .filter(|ip| !subnet::is_host(ip.address))
         .map(|ip| Route::to(subnet::of(ip.address)))
         .collect();
-    expected.extend(interface::routes(eth.index, result));
-    require_routes(pod, eth, &expected)
+    expected.extend(result.routes.iter().map(|route| Route {
+        // Any default route will do, as for the reference plugins.
+        gw: route.gw.filter(|_| route.dst.prefix() > 0),
+        // The table 0 stands for the default.
+        table: route.table.filter(|table| *table != 0),
+        ..Route::to(route.dst)
+    }));
+    require_routes(pod, &expected)
 }
 
-/// Checks that the pod has all `expected` routes through the interface. Gateway and table are
-/// compared only if the expected route specifies them.
+/// Checks that the pod has all `expected` routes, through any of its links: a result does not say
+/// which interface a route belongs to. Gateway and table are compared only if the expected route
+/// specifies them.
 ///
 /// # Errors
 /// Code 999 for the first missing route.
-pub fn require_routes(pod: &mut Handle, eth: &Link, expected: &[Route]) -> Result<()> {
-    let through_eth = RouteFilter {
-        dev: Some(eth.index),
-        ..RouteFilter::default()
-    };
-    let actual = pod.routes(through_eth).map_err(kernel)?;
+pub fn require_routes(pod: &mut Handle, expected: &[Route]) -> Result<()> {
+    let actual = pod.routes(RouteFilter::default()).map_err(kernel)?;
     let is_present = |expected: &Route| {
+        // The kernel treats the gateway 0.0.0.0 as none.
+        let gateway = expected.gw.filter(|gateway| !gateway.is_unspecified());
         actual.iter().any(|route| {
             subnet::of(route.dst) == subnet::of(expected.dst)
-                && (expected.gw.is_none() || route.gw == expected.gw)
+                && (gateway.is_none() || route.gw == gateway)
                 && (expected.table.is_none() || route.table == expected.table)
         })
     };
     match expected.iter().find(|route| !is_present(route)) {
         Some(missing) => Err(check_failed(format!(
-            "the pod does not have the route to {} through {} any more",
-            subnet::of(missing.dst),
-            eth.name
+            "the pod does not have the route to {} any more",
+            subnet::of(missing.dst)
         ))),
         None => Ok(()),
     }

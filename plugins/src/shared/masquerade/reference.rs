@@ -1,12 +1,17 @@
-//! Removes the masquerading rules that the reference plugins created for a pod. In the tables `nat`
-//! of `iptables` (its nftables variant) each container has a chain, to which rules in POSTROUTING
-//! jump; in the table `cni_plugins_masquerade` each address has a rule. Objects that all pods share
-//! remain.
+//! Checks and removes the masquerading rules that the reference plugins created for a pod. In the
+//! tables `nat` of `iptables` (its nftables variant) each container has a chain, to which rules in
+//! POSTROUTING jump; in the table `cni_plugins_masquerade` each address has a rule. Objects that
+//! all pods share remain.
 
+use std::fs;
+use std::net::IpAddr;
+
+use base::IpFamily;
 use cni::{Attachment, Call, Result};
 use netlink::nft::{Family, Handle, RuleHandle, Table};
 
 use crate::shared::error::{Failures, kernel};
+use crate::shared::interface::check::check_failed;
 use crate::shared::reference;
 
 const POSTROUTING: &str = "POSTROUTING";
@@ -20,6 +25,42 @@ const NFTABLES: Table = Table {
 const NFTABLES_CHAIN: &str = "masq_checks";
 /// The length of each of the two hashes with which a comment in that chain begins.
 const COMMENT_DIGITS: usize = 16;
+
+/// Checks that one of the reference's backends masquerades this address of the attachment.
+///
+/// # Errors
+/// Code 999 if none does.
+pub fn check(nft: &mut Handle, call: &Call, address: IpAddr) -> Result<()> {
+    let family = IpFamily::of(address);
+    // Netlink does not show the rules of `iptables-legacy`, so they get the benefit of the doubt.
+    if has_legacy_table(family) {
+        return Ok(());
+    }
+    let [ipv4, ipv6] = reference::tables("nat");
+    let nat = family.choose(ipv4, ipv6);
+    let mut rules = nft.rule_handles(nat, POSTROUTING).map_err(kernel)?;
+    rules.extend(nft.rule_handles(NFTABLES, NFTABLES_CHAIN).map_err(kernel)?);
+    let chain = chain_name(&call.conf.name, &call.attachment);
+    let prefix = comment_prefix(&call.conf.name, &call.attachment);
+    let source = reference::octets(address);
+    let masquerades = |rule: &RuleHandle| {
+        let comment = rule.comment.as_deref().unwrap_or_default();
+        let is_own = rule.jump.as_ref() == Some(&chain) || comment.starts_with(&prefix);
+        is_own && rule.values.contains(&source)
+    };
+    if rules.iter().any(masquerades) {
+        return Ok(());
+    }
+    Err(check_failed(format!(
+        "{address} is not masqueraded, because the reference plugin's rule is missing: recreate the pod"
+    )))
+}
+
+/// Whether `iptables-legacy` has a table `nat` for this family.
+fn has_legacy_table(family: IpFamily) -> bool {
+    let list = family.choose("/proc/net/ip_tables_names", "/proc/net/ip6_tables_names");
+    fs::read_to_string(list).is_ok_and(|names| names.lines().any(|name| name == "nat"))
+}
 
 /// Removes the rules of the attachment.
 /// It is not an error if there are no rules.
