@@ -118,7 +118,8 @@ fn add<'a>(
     let lock = Lock::host_shared()?;
     let (mut bridge, lock) = device::ensure(&mut host, call, conf, lock, undo)?;
     let mut mtu = conf.mtu.unwrap_or(bridge.mtu);
-    let veth = port::create(&mut host, call, conf, &bridge, mtu, &netns, undo)?;
+    let settings = port::veth_settings(call, conf, &bridge, ipam.as_ref(), mtu);
+    let veth = port::create(&mut host, call, conf, settings, &netns, undo)?;
     drop(lock);
     port::disable_ipv6(&veth.host_name);
 

@@ -4,18 +4,44 @@
 //! The *fast path* is the daemon's
 //! eBPF programs, which attach to the port's `clsact`.
 
-use cni::{Call, Code, Error, Result, Route};
+use cni::{Call, Code, Error, Result, Route, identity};
 use netlink::netns::Netns;
-use netlink::{Handle, Request, link, sysctl, tc};
+use netlink::{Handle, Mac, Request, link, sysctl, tc};
 
 use super::conf::{BridgeConf, Vlans};
 use super::device::BridgeDevice;
 use crate::shared::error::{ignore_missing, kernel};
+use crate::shared::ipam::Ipam;
 use crate::shared::links;
 use crate::shared::source_check::PortOptions;
 use crate::shared::subnet;
 use crate::shared::undo::Undo;
-use crate::shared::veth::{self, VethPair};
+use crate::shared::veth::{self, VethPair, VethSettings};
+
+/// The settings of the attachment's veth pair.
+pub fn veth_settings(
+    call: &Call,
+    conf: &BridgeConf,
+    bridge: &BridgeDevice,
+    ipam: Option<&Ipam>,
+    mtu: u32,
+) -> VethSettings {
+    // A foreign bridge may lead to hosts that use the same container IDs, so its MAC goes into the
+    // pod's. A pod that may use DHCP is exempt: a reservation can depend on its MAC.
+    let may_use_dhcp = ipam.is_none_or(Ipam::needs_interface);
+    let mac_of_this_host = (!bridge.is_own && !may_use_dhcp).then(|| {
+        let end = format!("container on {}", bridge.mac);
+        Mac::from(identity::mac(&call.attachment, &end))
+    });
+    VethSettings {
+        mtu,
+        // The bridge has a static FDB entry for each MAC of a port, and examines all of them for
+        // each new port.
+        host_mac: conf.mac_from_address.then_some(bridge.mac),
+        container_mac: conf.mac.or(mac_of_this_host),
+        master: Some(bridge.index),
+    }
+}
 
 /// Creates the veth pair with the container end in `netns` and the host end as a port of the
 /// bridge, down.
@@ -26,19 +52,10 @@ pub fn create<'a>(
     host: &mut Handle,
     call: &'a Call,
     conf: &BridgeConf,
-    bridge: &BridgeDevice,
-    mtu: u32,
+    settings: VethSettings,
     netns: &Netns,
     undo: &mut Undo<'a>,
 ) -> Result<VethPair> {
-    let settings = veth::VethSettings {
-        mtu,
-        // The bridge has a static FDB entry for each MAC of a port, and examines all of them for
-        // each new port.
-        host_mac: conf.mac_from_address.then_some(bridge.mac),
-        container_mac: conf.mac,
-        master: Some(bridge.index),
-    };
     let set_alias_and_flags = |port: &str, alias: &str| {
         link::BridgePort {
             alias: Some(alias),

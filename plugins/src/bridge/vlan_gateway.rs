@@ -57,13 +57,15 @@ fn create(
         ifname: name.to_owned(),
     };
     let port = identity::host_link_name(&attachment);
+    // Other hosts on the VLAN have a gateway interface of the same name.
+    let gateway_end = format!("gateway on {}", bridge.mac);
     let veth = link::Veth {
         name: &port,
         peer_name: name,
         peer_netns: &Netns::current().map_err(kernel)?,
         mtu: Some(bridge.mtu),
         mac: Mac::from(identity::mac(&attachment, "port")),
-        peer_mac: Mac::from(identity::mac(&attachment, "gateway")),
+        peer_mac: Mac::from(identity::mac(&attachment, &gateway_end)),
         master: Some(bridge.index),
         up: true,
     };
