@@ -1,9 +1,14 @@
 //! `bridge`: the effect of each configuration key on the kernel, and CHECK, GC and STATUS.
+mod check;
 mod exemptions;
+mod external_ipam;
+mod foreign;
 mod frames;
 mod networks;
+mod optional_steps;
 mod removal;
 mod reuse;
+mod routes;
 mod settings;
 mod sources;
 mod vlans;
@@ -13,6 +18,12 @@ use serde_json::Value;
 
 pub fn cases() -> Vec<Case> {
     let needs = [Need::HeddleCni, Need::Program("ip"), Need::Program("nft")];
+    let reference = [
+        Need::Reference("bridge"),
+        Need::Reference("ptp"),
+        Need::Reference("host-local"),
+        Need::Program("ip6tables"),
+    ];
     cases![
         needs;
         networks::pods_reach_each_other_and_the_gateway,
@@ -21,6 +32,21 @@ pub fn cases() -> Vec<Case> {
         networks::bridge_has_a_gateway_address_for_each_subnet,
         networks::default_route_is_added_once,
         networks::conflicting_gateway_is_rejected_unless_force_address_is_set,
+        routes::unusual_next_hops_pass_add_and_check,
+        routes::route_through_an_unreachable_gateway_is_rejected,
+        routes::default_route_in_another_table_does_not_replace_the_main_one,
+        foreign::neighbours_survive_add,
+        foreign::second_address_next_to_the_gateway_stays,
+        foreign::force_address_deletes_only_the_networks_former_gateway,
+        foreign::add_does_not_wait_for_stp,
+        foreign::pods_with_one_id_on_two_hosts_have_different_macs,
+        optional_steps::calls_succeed_without_the_run_directory,
+        optional_steps::ipv4_pod_starts_with_read_only_sysctls,
+        optional_steps::inferred_mtu_suits_the_pod,
+        external_ipam::interface_is_connected_and_guarded_at_add_and_del: [Need::Program("nsenter")],
+        check::changes_by_other_programs_are_accepted,
+        check::pods_of_the_reference_pass_until_they_are_damaged: reference,
+        check::pods_of_the_nftables_backend_pass_until_they_are_damaged: [Need::ReferenceNftables],
         removal::link_is_gone_and_its_names_are_free_when_del_returns,
         removal::namespace_can_be_deleted_immediately_after_del,
         removal::number_of_waiting_processes_is_bounded: [Need::Program("strace")],
@@ -31,7 +57,7 @@ pub fn cases() -> Vec<Case> {
         reuse::neighbours_learn_the_mac_of_the_next_pod,
         reuse::connections_of_the_previous_pod_are_deleted: [Need::Program("conntrack")],
         reuse::clean_addresses_need_no_walk_through_the_connections: [Need::Program("conntrack"), Need::Program("strace")],
-        settings::add_fails_if_the_port_is_not_forwarding,
+        settings::add_fails_if_the_port_is_not_forwarding: [Need::Program("nsenter")],
         settings::multicast_snooping_is_on_unless_disabled,
         settings::port_settings_are_applied,
         settings::frames_with_a_spoofed_mac_are_dropped,
@@ -48,6 +74,7 @@ pub fn cases() -> Vec<Case> {
         vlans::vlans_are_set_or_rejected_as_unsupported,
         vlans::only_pods_of_the_same_vlan_communicate: [Need::VlanFiltering],
         vlans::pod_with_a_trunk_reaches_each_vlan_by_its_tag: [Need::VlanFiltering, Need::Link("vlan")],
+        vlans::trunk_that_contains_vlan_1_keeps_it_as_the_native_one: [Need::VlanFiltering],
         settings::other_users_cannot_block_calls: [Need::Program("setpriv"), Need::Program("flock")],
         settings::adopted_bridge_keeps_its_mac,
         settings::bridge_without_a_mac_gets_one,

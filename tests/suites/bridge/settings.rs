@@ -10,7 +10,7 @@ use lab::probe::{ping, ping_within};
 use lab::{Daemon, Result, Snapshot, conf, result_address, wait};
 use serde_json::{Value, json};
 
-use crate::bridge::Testbed;
+use crate::bridge::{Testbed, external_ipam};
 
 pub fn port_settings_are_applied() -> Result {
     let testbed = Testbed::new()?;
@@ -184,6 +184,9 @@ pub fn dns_of_the_configuration_replaces_dns_of_ipam() -> Result {
         "two",
     )?;
     assert_eq!(result["dns"], json!({"domain": "x"}));
+    let empty_domain = conf::bridge(json!({"ipam": ipam, "dns": {"domain": ""}}));
+    let (_, result) = testbed.add(&empty_domain, "empty")?;
+    assert_eq!(result["dns"]["nameservers"][0], "192.0.2.53");
     let (_, result) = testbed.add(
         &conf::bridge(json!({"ipam": ipam, "dns": {"search": []}})),
         "three",
@@ -287,21 +290,24 @@ pub fn adopted_bridge_keeps_its_mac() -> Result {
     Ok(())
 }
 
-/// With STP, a new port is not forwarding for 30 seconds. The order of the steps of ADD depends on
-/// `macFromAddress`.
+/// Without STP, nothing would make such a port forward later. The IPAM plugin stands in for a
+/// program that blocks new ports.
 pub fn add_fails_if_the_port_is_not_forwarding() -> Result {
-    for mac_from_address in [false, true] {
-        let testbed = Testbed::new()?;
-        let create = "ip link add cbr0 up type bridge stp_state 1";
-        sh(testbed.node.space(), create)?;
-        let conf = conf::bridge(json!({"macFromAddress": mac_from_address}));
-        let pod = testbed.node.pod("pod")?;
-        let (code, message) = testbed.plugins.add(&conf, &pod)?.failure()?;
-        assert!(
-            code == 11 && message.contains("does not forward"),
-            "{code}: {message}"
-        );
-    }
+    const BLOCKER: &str = r#"#!/bin/sh -e
+[ "$CNI_COMMAND" = ADD ] || exit 0
+nsenter --net="$CNI_NETNS" ip link set "$CNI_IFNAME" up
+port=$(ls /sys/class/net/cbr0/brif)
+for attempt in $(seq 100); do bridge link set dev "$port" state 1 && break; sleep 0.1; done
+echo '{"cniVersion": "1.0.0", "ips": [{"address": "10.5.0.9/24"}]}'
+"#;
+    let testbed = Testbed::new()?;
+    let plugins = external_ipam::install(&testbed, BLOCKER)?;
+    let conf = conf::bridge(json!({"ipam": {"type": "lease"}}));
+    let (code, message) = plugins.add(&conf, &testbed.node.pod("pod")?)?.failure()?;
+    ensure!(
+        code == 11 && message.contains("does not forward"),
+        "{code}: {message}"
+    );
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use lab::failure::{Failure, ensure_fails};
-use lab::inspect::sh;
+use lab::inspect::{sh, tool};
 use lab::probe::{ping, ping_within};
 use lab::{Need, Pod, Result, Snapshot, conf, result_address};
 use serde_json::{Value, json};
@@ -74,4 +74,25 @@ pub fn pod_with_a_trunk_reaches_each_vlan_by_its_tag() -> Result {
             .with_context(|| format!("VLAN {vlan}"))?;
     }
     Ok(())
+}
+
+pub fn trunk_that_contains_vlan_1_keeps_it_as_the_native_one() -> Result {
+    let testbed = Testbed::new()?;
+    let (_peer, result) = testbed.add(&conf::bridge(json!({})), "peer")?;
+    let entry = json!({"id": 7, "minID": 1, "maxID": 3});
+    let trunk = conf::bridge(json!({"ipam": null, "vlanTrunk": [entry, {}]}));
+    let (router, added) = testbed.add(&trunk, "router")?;
+    let port = added["interfaces"][1]["name"].as_str().context("a name")?;
+    let shown = tool(
+        testbed.node.space(),
+        "bridge",
+        &format!("-j vlan show dev {port}"),
+    )?;
+    let native = json!({"vlan": 1, "flags": ["PVID", "Egress Untagged"]});
+    assert_eq!(
+        shown[0]["vlans"],
+        json!([native, {"vlan": 2}, {"vlan": 3}, {"vlan": 7}])
+    );
+    sh(router.space(), "ip address add 10.88.0.99/24 dev eth0")?;
+    ping(router.space(), result_address(&result, 0)?).map(drop)
 }

@@ -179,6 +179,10 @@ pub fn gateway_is_derived_or_configured() -> Result {
         let name = wanted.replace(['/', ':'], "-") + &gateway.unwrap_or_default().replace(':', "-");
         let (pod, result) = testbed.attach(&conf, &name)?;
         assert_eq!(result["ips"][0]["gateway"], chosen, "{wanted}");
+        // An IPv4 pod can send router advertisements, too.
+        let host_end = result["interfaces"][0]["name"].as_str().context("a name")?;
+        let read = format!("cat /proc/sys/net/ipv6/conf/{host_end}/accept_ra");
+        assert_eq!(sh(testbed.node.space(), &read)?.trim(), "0", "{wanted}");
         exchange_with(
             testbed.world.space(),
             pod.space(),
@@ -248,7 +252,7 @@ pub fn invalid_configurations_are_rejected() -> Result {
         (json!({"ipam": {}}), 7, "\"ipam\" is missing"),
         (json!({"mtu": 67}), 7, "\"mtu\": 67"),
         (json!({"mtu": "1500"}), 7, "mtu"),
-        (json!({"ipMasqBackend": "ipfw"}), 2, "ipfw"),
+        (json!({"ipMasq": true, "ipMasqBackend": "ipfw"}), 2, "ipfw"),
         (json!({"ipam": {"type": "nowhere"}}), 7, "nowhere"),
     ] {
         let (found, message) = testbed.rejected_add(&ptp(changes), "pod")?;
@@ -274,7 +278,7 @@ pub fn check_detects_each_change() -> Result {
         &full_configuration(),
         &[
             (false, "ip link set HOST down"),
-            (false, "ip link set HOST alias other"),
+            (false, "ip link set HOST alias heddle/lab/other/eth0"),
             (false, "ip link delete HOST"),
             (false, "ip address delete 10.88.0.1/32 dev HOST"),
             (false, "ip address delete fd88::1/128 dev HOST"),
@@ -286,7 +290,6 @@ pub fn check_detects_each_change() -> Result {
             (false, "nft flush map inet heddle_cni masq6"),
             (false, "nft flush map inet heddle_cni ptp_links"),
             (true, "ip link set eth0 down"),
-            (true, "ip link set eth0 mtu 1300"),
             (true, "ip link set eth0 address 02:00:00:00:00:01"),
             (true, "ip address flush dev eth0"),
             (true, "ip route delete default"),

@@ -61,7 +61,7 @@ fn invalid_configurations_are_rejected() -> Result {
             &["vlanTrunk", "9", "5", "swap"],
         ),
         InvalidConf(
-            json!({"ipMasqBackend": "ebtables"}),
+            json!({"ipMasq": true, "ipMasqBackend": "ebtables"}),
             2,
             &["ipMasqBackend", "ebtables", "nftables"],
         ),
@@ -129,9 +129,9 @@ fn invalid_configurations_are_rejected() -> Result {
             &["10.9.1.1-10.9.1.1", "only the gateway"],
         ),
         InvalidConf(
-            json!({"ipam": {"type": "static", "addresses": [{"address": "10.9.1.5/32", "gateway": "10.9.1.1"}]}}),
+            json!({"ipam": {"type": "static", "addresses": [{"address": "10.9.1.5/32", "gateway": "10.9.1.1"}], "routes": [{"dst": "0.0.0.0/0"}]}}),
             7,
-            &["gateway 10.9.1.1", "10.9.1.5/32", "ptp"],
+            &["via 10.9.1.1", "pod's subnet", "prefix length"],
         ),
         InvalidConf(
             json!({"ipam": {"type": "host-local", "subnet": "10.9.1.0/24", "routes": [{"dst": "10.1.0.0/16"}, {"dst": "10.1.0.0/16"}]}}),
