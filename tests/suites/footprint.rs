@@ -56,8 +56,8 @@ pub fn cases() -> Vec<Case> {
         )
         .needs([&traced[..], &[Need::Program("conntrack")]].concat()),
         Case::new(
-            "add_waits_for_locks_without_polling",
-            concurrent::add_waits_for_locks_without_polling,
+            "add_polls_briefly_and_then_blocks_on_a_lock",
+            concurrent::add_polls_briefly_and_then_blocks_on_a_lock,
         )
         .needs(traced),
         Case::new(

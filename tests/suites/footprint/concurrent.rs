@@ -52,7 +52,7 @@ pub fn concurrent_adds_share_one_walk() -> Result {
     Ok(())
 }
 
-pub fn add_waits_for_locks_without_polling() -> Result {
+pub fn add_polls_briefly_and_then_blocks_on_a_lock() -> Result {
     for path in [
         "/run/heddle-cni/host.lock",
         "/var/lib/cni/networks/lab/lock",
@@ -65,14 +65,14 @@ pub fn add_waits_for_locks_without_polling() -> Result {
         let inode = file.metadata()?.ino();
         let replies = send_while_locked(&[call.traced()], &[file], || expect_waiter(inode))?;
         let sleeps = replies[0].trace.count(&["nanosleep", "clock_nanosleep"]);
-        ensure!(sleeps == 0, "{sleeps} sleeps for {path}");
+        ensure!((1..30).contains(&sleeps), "{sleeps} sleeps for {path}");
     }
     Ok(())
 }
 
 /// A runtime's limit on processes also counts threads.
 pub fn add_polls_for_a_lock_if_no_thread_can_start() -> Result {
-    let mut sleeps = 0;
+    let mut refusals = 0;
     // musl uses the first call, and glibc the second.
     for syscall in ["clone", "clone3"] {
         let node = Node::new("node")?;
@@ -85,16 +85,14 @@ pub fn add_polls_for_a_lock_if_no_thread_can_start() -> Result {
         };
         let call = plugins.call("ADD", &conf::bridge(json!({}))).pod(&pod);
         let file = lock(&node, "/run/heddle-cni/host.lock")?;
+        let inode = file.metadata()?.ino();
         let replies = send_while_locked(&[call.fault(fault)], &[file], || {
-            sh(
-                node.space(),
-                "grep -q 'nanosleep\\|futex' /run/lab-strace.*",
-            )
-            .map(drop)
+            let refused = sh(node.space(), "grep -q INJECTED /run/lab-strace.*");
+            refused.map(drop).or_else(|_| expect_waiter(inode))
         })?;
-        sleeps += replies[0].trace.count(&["nanosleep", "clock_nanosleep"]);
+        refusals += usize::from(has(&replies[0], "INJECTED"));
     }
-    ensure!(sleeps > 0, "no call has polled");
+    ensure!(refusals > 0, "each call has started its thread");
     Ok(())
 }
 

@@ -3,6 +3,9 @@
 //! The system call has no timeout, so a thread blocks in it while the caller waits for the thread.
 //! The kernel wakes only the next waiter (`locks_insert_block`, fs/locks.c). With polling, hundreds
 //! of waiting calls would take the processor from the one that holds the lock.
+//!
+//! A short wait polls nevertheless. The thread holds the lock until its caller is scheduled again,
+//! so on busy processors one such waiter makes the next call wait too, and a convoy forms.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -12,8 +15,11 @@ use std::time::{Duration, Instant};
 
 use base::{Backoff, spawn_thread};
 
-const MIN_RETRY_DELAY: Duration = Duration::from_micros(200);
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Shorter than most calls hold a lock.
+const MIN_RETRY_DELAY: Duration = Duration::from_micros(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(5);
+/// How long a caller polls before its timeout starts: about 25 attempts.
+const SHORT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub enum LockMode {
@@ -32,7 +38,7 @@ pub fn lock(
     timeout: Duration,
     extension: impl Fn() -> Option<Duration>,
 ) -> io::Result<Option<File>> {
-    if try_lock(&file, mode)? {
+    if try_lock(&file, mode)? || poll(&file, mode, SHORT_WAIT.min(timeout))? {
         return Ok(Some(file));
     }
     // A limit of the runtime can forbid another thread.
