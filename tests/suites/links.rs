@@ -159,6 +159,7 @@ fn dhcp_cases() -> Vec<Case> {
     let cases = cases![
         NEEDS;
         dhcp::macvlan_acquires_and_releases_a_lease: MACVLAN,
+        dhcp::bridge_acquires_and_releases_a_lease,
         dhcp::host_device_acquires_and_releases_a_lease,
         dhcp::ipvlan_acquires_and_releases_a_lease: IPVLAN,
         dhcp::vlan_acquires_and_releases_a_lease: VLAN,

@@ -1,7 +1,7 @@
 //! Calls the network's IPAM plugin: in this process if it is one of Heddle's, as a separate program
 //! otherwise.
 //!
-//! [`check`], [`del`], [`gc`] and [`status`] do nothing for a network without `ipam`. These
+//! [`check`], [`del_with`], [`gc`] and [`status`] do nothing for a network without `ipam`. These
 //! functions read only `ipam.type`, so that DEL and GC work with a configuration that ADD would
 //! reject.
 
@@ -222,7 +222,7 @@ pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> 
 }
 
 /// DEL of the IPAM plugin, which releases the addresses.
-pub fn del(call: &Call) -> Result<()> {
+fn del(call: &Call) -> Result<()> {
     for_cleanup(call)?.map_or(Ok(()), |ipam| ipam.release(call))
 }
 

@@ -74,6 +74,21 @@ pub fn macvlan_acquires_and_releases_a_lease() -> Result {
     Lan::start(Testbed::new()?)?.ensure_lease_is_acquired_and_released(keys)
 }
 
+pub fn bridge_acquires_and_releases_a_lease() -> Result {
+    for is_guarded in [false, true] {
+        let testbed = Testbed::new()?;
+        sh(
+            testbed.node.space(),
+            "ip address flush dev up0; ip link add br0 up type bridge; ip link set up0 master br0",
+        )?;
+        let keys = json!({
+            "type": "bridge", "bridge": "br0", "sourceCheck": is_guarded, "macspoofchk": is_guarded,
+        });
+        Lan::start(testbed)?.ensure_lease_is_acquired_and_released(keys)?;
+    }
+    Ok(())
+}
+
 pub fn host_device_acquires_and_releases_a_lease() -> Result {
     let keys = json!({"type": "host-device", "device": "up0"});
     Lan::start(Testbed::new()?)?.ensure_lease_is_acquired_and_released(keys)

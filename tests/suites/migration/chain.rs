@@ -119,7 +119,7 @@ pub fn attachment_added_by_the_reference_is_deleted_by_heddle() -> Result {
         ruleset(testbed.node.space())?.contains("CNI-"),
         "the reference plugin created nothing"
     );
-    for plugin in 2..heddle.confs.len() {
+    for plugin in 0..heddle.confs.len() {
         let check = heddle.call("CHECK", plugin, &pod, Some(&result));
         check.send()?.done()?;
     }
