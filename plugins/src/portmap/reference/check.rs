@@ -11,7 +11,6 @@ use netlink::nft::Handle;
 use super::{DNAT_CHAIN, MASQUERADE_CHAIN, chain_name};
 use crate::portmap::conf::{Mapping, PortmapConf, mappings};
 use crate::portmap::plan::pod_addresses;
-use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::{reference, rules};
 
@@ -28,10 +27,10 @@ pub fn check(call: &Call, previous: &AddResult) -> Result<bool> {
         container_id: &call.attachment.container_id,
     };
     let mappings = mappings(call)?;
-    let mut nft = rules::open()?;
+    let mut nft = rules::open().ok();
     let mut families = Vec::new();
     for address in pod_addresses(call, previous).into_iter().flatten() {
-        let mut tables = tables(&mut nft, IpFamily::of(address.ip())).map_err(kernel)?;
+        let mut tables = tables(nft.as_mut(), IpFamily::of(address.ip()));
         tables.retain(|rules| rules.iter().any(|rule| owner.has(rule)));
         families.push((address.ip(), tables));
     }
@@ -60,17 +59,19 @@ pub fn check(call: &Call, previous: &AddResult) -> Result<bool> {
     Ok(true)
 }
 
-/// The rules of each table that the reference plugin may have used for this family.
-fn tables(nft: &mut Handle, family: IpFamily) -> netlink::Result<Vec<Vec<NatRule>>> {
+/// The rules of each table that the reference plugin may have used for this family. Unreadable
+/// tables are left out: the kernel may lack nftables, and a user namespace can hide iptables-legacy.
+fn tables(nft: Option<&mut Handle>, family: IpFamily) -> Vec<Vec<NatRule>> {
     let mut tables = Vec::new();
-    for [ipv4, ipv6] in ["nat", "cni_hostport"].map(reference::tables) {
-        tables.push(nat_rules(nft, family.choose(ipv4, ipv6))?);
+    if let Some(nft) = nft {
+        for [ipv4, ipv6] in ["nat", "cni_hostport"].map(reference::tables) {
+            tables.extend(nat_rules(nft, family.choose(ipv4, ipv6)).ok());
+        }
     }
-    // A user namespace can hide iptables-legacy.
     if let Ok(Some(legacy)) = LegacyTable::read(family, "nat") {
         tables.push(legacy.nat_rules());
     }
-    Ok(tables)
+    tables
 }
 
 /// Identifies a container's rules: by their chain in iptables, and by their comment in nftables.
