@@ -63,7 +63,9 @@ impl Plugin for Portmap {
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
         failures.record(records::remove(call, RulePlugin::Portmap));
-        let mut nft = rules::open()?;
+        let Some(mut nft) = rules::open_if_supported()? else {
+            return failures.into_result();
+        };
         let removed = remove::remove(&mut nft, call);
         failures.record(removed.map(|removed| conntrack::delete_removed(&removed)));
         // The reference plugin may have attached the pod.
@@ -90,7 +92,9 @@ impl Plugin for Portmap {
         }
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Portmap));
-        let mut nft = rules::open()?;
+        let Some(mut nft) = rules::open_if_supported()? else {
+            return failures.into_result();
+        };
         let removed = remove::gc(&mut nft, call);
         failures.record(removed.map(|removed| conntrack::delete_removed(&removed)));
         failures.record(reference::gc(&mut nft, call));

@@ -259,6 +259,21 @@ pub fn failed_conntrack_cleanup_is_a_warning() -> Result {
     chain.check(&conf, &pod)
 }
 
+/// A pod without ports starts on such a kernel, so it must also end.
+pub fn del_succeeds_without_nftables() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let call = chain
+        .plugins
+        .call("DEL", &portmap(&[], json!({})))
+        .pod(&pod.pod);
+    let trace = call.clone().traced().send()?.trace;
+    let mut faults = trace.faults(&[("socket", "EPROTONOSUPPORT")]).into_iter();
+    call.fault(faults.next().context("no socket")?)
+        .send()?
+        .done()
+}
+
 pub fn cost_of_add_does_not_depend_on_the_number_of_ports() -> Result {
     let chain = Chain::new()?;
     let (many, pod) = (chain.attach("many")?, chain.attach("pod")?);
