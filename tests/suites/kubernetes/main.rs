@@ -43,6 +43,7 @@ mod reset;
 mod service_proxy;
 mod services;
 mod shared_cluster;
+mod stray_conflist;
 mod takeover;
 mod trial;
 mod tutorial;
@@ -243,6 +244,7 @@ fn groups() -> Vec<Group> {
                 trial::leaves_calico_working: calico::NEEDS,
                 trial::leaves_flannel_working: flannel::NEEDS,
                 other_networks::guide_leads_to_heddle_and_back: calico::NEEDS,
+                stray_conflist::repels_new_pods_until_it_is_renamed: stray_conflist::NEEDS,
             ],
         },
         Group {
