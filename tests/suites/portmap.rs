@@ -62,6 +62,7 @@ pub fn cases() -> Vec<Case> {
         robustness::add_is_undone_when_a_system_call_fails: [Need::Program("strace")],
         robustness::failed_conntrack_cleanup_is_a_warning: [Need::Program("strace")],
         robustness::del_succeeds_without_nftables: [Need::Program("strace")],
+        robustness::del_succeeds_with_read_only_sysctls,
         robustness::cost_of_add_does_not_depend_on_the_number_of_ports: [Need::Program("strace")],
     ]
 }

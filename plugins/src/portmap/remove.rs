@@ -2,6 +2,7 @@
 //! table's part for host ports after the last one.
 
 use std::collections::HashSet;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 
 use cni::{Call, Result, identity};
@@ -79,13 +80,18 @@ fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
     if !is_empty(nft).map_err(kernel)? {
         return Ok(());
     }
-    // The pod's ports are gone, so DEL succeeds even if /proc/sys is read-only. The guard must stay
-    // while the sysctl is enabled.
-    if let Err(error) = localhost::disable_all(nft) {
-        cni::warn(format_args!(
-            "portmap: route_localnet stays enabled: {error}"
-        ));
-        return Ok(());
+    match localhost::disable_all(nft) {
+        // The pod's ports are gone, and a retry wouldn't help. The guard must stay while the sysctl
+        // is enabled.
+        Err(netlink::Error::Io { source, .. })
+            if source.kind() == ErrorKind::ReadOnlyFilesystem =>
+        {
+            cni::warn(format_args!(
+                "portmap: route_localnet stays enabled: {source}"
+            ));
+            return Ok(());
+        }
+        disabled => disabled.map_err(kernel)?,
     }
     let deleted = nft.commit_with_retry(TABLE, |nft, transaction| {
         transaction.require_generation(nft.generation()?);

@@ -274,6 +274,25 @@ pub fn del_succeeds_without_nftables() -> Result {
         .done()
 }
 
+pub fn del_succeeds_with_read_only_sysctls() -> Result {
+    let chain = Chain::new()?;
+    let pod = chain.attach("pod")?;
+    let conf = portmap(&[(8080, 80, "tcp", "")], json!({}));
+    chain.add(&conf, &pod)?;
+    let node = chain.node.space();
+    sh(
+        node,
+        "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys",
+    )?;
+    chain.del(&conf, &pod)?;
+    let left = ruleset(node)?;
+    ensure!(
+        left.contains("hostports_guard") && !left.contains("8080"),
+        "{left}"
+    );
+    Ok(())
+}
+
 pub fn cost_of_add_does_not_depend_on_the_number_of_ports() -> Result {
     let chain = Chain::new()?;
     let (many, pod) = (chain.attach("many")?, chain.attach("pod")?);
