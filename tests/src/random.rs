@@ -1,5 +1,6 @@
 //! Reproducible random numbers.
 use std::env;
+use std::ops::Range;
 
 use anyhow::Context;
 
@@ -16,10 +17,15 @@ impl Random {
 
     /// Starts with the seed in `HEDDLE_SEED`, or with 1, and prints it.
     pub fn from_environment() -> Result<Self> {
-        let seed = env::var("HEDDLE_SEED").map_or(Ok(1), |seed| seed.parse());
-        let seed = seed.context("HEDDLE_SEED must be a number")?;
+        let seed = number_in_environment("HEDDLE_SEED", 1)?;
         println!("HEDDLE_SEED={seed}");
         Ok(Self(seed))
+    }
+
+    /// `count` consecutive seeds, or as many as `HEDDLE_SEEDS` says, from `HEDDLE_SEED` or 1.
+    pub fn seeds(count: u64) -> Result<Range<u64>> {
+        let first = number_in_environment("HEDDLE_SEED", 1)?;
+        Ok(first..first + number_in_environment("HEDDLE_SEEDS", count)?)
     }
 
     /// A number from 0 to `limit - 1`.
@@ -54,4 +60,9 @@ impl Random {
         }
         items
     }
+}
+
+fn number_in_environment(name: &str, default: u64) -> Result<u64> {
+    let number = env::var(name).map_or(Ok(default), |text| text.parse());
+    number.with_context(|| format!("{name} must be a number"))
 }

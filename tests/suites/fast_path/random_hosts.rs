@@ -18,8 +18,8 @@ mod shape;
 mod testbed;
 
 use std::collections::BTreeMap;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use anyhow::{Context, bail, ensure};
 use lab::{Need, Random, Result, wait};
@@ -54,15 +54,7 @@ pub fn few_seeds_behave_as_on_the_slow_path() -> Result {
 }
 
 pub fn many_seeds_behave_as_on_the_slow_path() -> Result {
-    compare_seeds(number_in_environment("HEDDLE_SEEDS", MANY_SEEDS)?)
-}
-
-fn number_in_environment(name: &str, default: u64) -> Result<u64> {
-    let Some(text) = env::var_os(name) else {
-        return Ok(default);
-    };
-    let number = text.to_string_lossy().parse();
-    number.with_context(|| format!("{name} must be a number"))
+    compare_seeds(MANY_SEEDS)
 }
 
 /// What a seed draws.
@@ -86,11 +78,10 @@ impl Trial {
 /// kind of uplink share their testbeds. A failure leaves its testbeds in an unknown state, and ends
 /// only the seeds of its kind.
 fn compare_seeds(count: u64) -> Result {
-    let first = number_in_environment("HEDDLE_SEED", 1)?;
     let kernel = KernelFeatures::probe()?;
     let processors = Processors::bind_thread()?;
     let mut by_uplink: BTreeMap<Uplink, Vec<Trial>> = BTreeMap::new();
-    for seed in first..first + count {
+    for seed in Random::seeds(count)? {
         let trial = Trial::draw(seed, &kernel);
         by_uplink.entry(trial.shape.uplink).or_default().push(trial);
     }
