@@ -1,15 +1,11 @@
 # The benchmark, and the programs with which it compares Heddle.
 .PHONY: previous-dist bench bench-peers
 
-# Not in TOOLS, which is on the PATH of the tests: the reference's `bridge` would hide that of iproute2.
-PEERS   := $(TOOLS)/reference
-PLUGINS := github.com/containernetworking/plugins
-PEER_PLUGINS := main/bridge main/loopback ipam/host-local meta/portmap meta/bandwidth meta/firewall
 # A fixed version, because a new release can require a newer Go than the machine has.
 FLANNEL := github.com/flannel-io/flannel@v0.28.11
-FLANNEL_SOURCE := $(PEERS)/flannel-source
+FLANNEL_SOURCE = $(PEERS)/flannel-source
 # The last version of the plugin in the repository of the reference plugins.
-FLANNEL_PLUGIN := $(PLUGINS)/plugins/meta/flannel@v0.9.1
+FLANNEL_PLUGIN = $(PLUGINS)/plugins/meta/flannel@v0.9.1
 # This backend uses a module that is not available everywhere, and it is not measured.
 FLANNEL_LEFT_OUT := pkg/backend/tencentvpc
 
@@ -29,9 +25,7 @@ bench: kubernetes previous-dist ## Heddle beside its peers, into docs/develop/be
 	cargo build --locked --quiet --profile measuring -p bench --features program
 	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) env RUST_LIB_BACKTRACE=0 $(OUTPUT)/measuring/bench
 
-bench-peers: ## The latest reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
-	GOBIN=$(PEERS) go install $(addprefix $(PLUGINS)/plugins/,$(PEER_PLUGINS:%=%@latest))
-	go version -m $(PEERS)/bridge | awk '$$1 == "mod" { print $$3 }' > $(PEERS)/VERSION
+bench-peers: reference-plugins ## The reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	rm -rf $(FLANNEL_SOURCE)
 	module=$$(go mod download -json $(FLANNEL) | sed -n 's/.*"Dir": "\(.*\)".*/\1/p') && \
 	cp -r "$$module" $(FLANNEL_SOURCE) && chmod -R u+w $(FLANNEL_SOURCE) && cd $(FLANNEL_SOURCE) && \

@@ -30,7 +30,7 @@ pub fn reference_dir() -> PathBuf {
         .into()
 }
 
-/// The directory of the latest reference plugins, which `make bench-peers` builds.
+/// The directory of the latest reference plugins, which `make deps` builds.
 pub fn latest_reference_dir() -> PathBuf {
     workspace().join("target/tools/reference")
 }

@@ -43,6 +43,8 @@ pub enum Need {
     Reference(&'static str),
     /// The backend `nftables` of the reference plugin `portmap`, which older releases lack.
     ReferenceNftables,
+    /// All plugins in [`find::latest_reference_dir`].
+    LatestReference,
     MemoryCgroup,
     /// Mounting an image with ext4, and the program `mkfs.ext4`.
     Ext4Image,
@@ -141,6 +143,10 @@ impl Need {
                 let has_backend = String::from_utf8_lossy(&program).contains("cni_hostport");
                 (!has_backend).then(|| format!("{} has no backend nftables", file.display()))
             }),
+            Need::LatestReference => {
+                let is_built = find::latest_reference_dir().join("dhcp").is_file();
+                (!is_built).then(|| "no current reference plugins: run `make deps`".into())
+            }
             Need::MemoryCgroup => MemoryCgroup::new().err().map(|error| error.to_string()),
             Need::Link(kind) => self.probe(|space| link(space, kind)),
             Need::VlanFiltering => self.probe(|space| {
