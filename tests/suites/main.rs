@@ -42,6 +42,7 @@ mod network_policy;
 mod networks;
 mod nomad;
 mod overlay;
+mod parity;
 mod plugins;
 mod podman;
 mod portmap;
@@ -99,6 +100,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("networks", networks::cases()),
         ("nomad", nomad::cases()),
         ("overlay", overlay::cases()),
+        ("parity", parity::cases()),
         ("plugins", plugins::cases()),
         ("podman", podman::cases()),
         ("portmap", portmap::cases()),

@@ -1,0 +1,4 @@
+- {name: an access port, plugins: [{type: bridge, vlan: 100, preserveDefaultVlan: false}]}
+- {name: an access port that keeps VLAN 1, plugins: [{type: bridge, vlan: 100, preserveDefaultVlan: true}]}
+- {name: a trunk that includes the native VLAN, plugins: [{type: bridge, vlanTrunk: [{minID: 1, maxID: 30}]}]}
+- {name: a trunk entry with an id and a range, plugins: [{type: bridge, vlanTrunk: [{id: 7, minID: 18, maxID: 22}]}]}
