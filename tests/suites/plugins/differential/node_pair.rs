@@ -1,23 +1,17 @@
 //! Two nodes in the same state, one with the reference plugins and one with Heddle's, and calls
 //! made on both.
 use anyhow::{Context, bail, ensure};
-use lab::{Call, Node, Plugins, Pod, Reply, Result, Space, inspect, wait, with_prev};
-use serde_json::{Value, json};
+use lab::{Call, Node, Plugins, Reply, Result, Space, inspect, with_prev};
+use serde_json::Value;
 
 use crate::plugins::differential::normalize;
 
 /// The cniVersions that Debian's plugins support.
 pub const VERSIONS: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0"];
 
-pub struct NodeWithPlugins {
-    node: Node,
-    plugins: Plugins,
-    pods: Vec<Pod>,
-}
-
 pub struct NodePair {
-    reference: NodeWithPlugins,
-    heddle: NodeWithPlugins,
+    reference: Plugins,
+    heddle: Plugins,
 }
 
 /// The replies to the same call.
@@ -26,57 +20,26 @@ pub struct Replies {
     pub heddle: Reply,
 }
 
-impl NodeWithPlugins {
-    /// The namespaces of a pod, or of the node for an empty name.
-    pub fn space(&self, pod: &str) -> Result<&Space> {
-        if pod.is_empty() {
-            return Ok(self.node.space());
-        }
-        let found = self.pods.iter().find(|known| known.name() == pod);
-        Ok(found.with_context(|| format!("no pod {pod}"))?.space())
-    }
-}
-
 impl NodePair {
     /// Two nodes with the same pods on each.
     pub fn new(pods: &[&str]) -> Result<NodePair> {
-        let new_node = |name, plugins: fn(&Node) -> Result<Plugins>| -> Result<NodeWithPlugins> {
+        let new_node = |name| -> Result<Node> {
             let node = Node::new(name)?;
-            let pods = pods
-                .iter()
-                .map(|pod| node.pod(pod))
-                .collect::<Result<_>>()?;
-            Ok(NodeWithPlugins {
-                plugins: plugins(&node)?,
-                node,
-                pods,
-            })
+            for pod in pods {
+                node.pod(pod)?;
+            }
+            Ok(node)
         };
         Ok(NodePair {
-            reference: new_node("reference", |node| Ok(Plugins::reference(node)))?,
-            heddle: new_node("heddle", Plugins::heddle)?,
+            reference: Plugins::reference(&new_node("reference")?),
+            heddle: Plugins::heddle(&new_node("heddle")?)?,
         })
-    }
-
-    /// As [`Self::new`], with `lo` up in the pods, as containerd and podman create them. Heddle's
-    /// plugins bring it up; the reference's leave it as it is.
-    pub fn with_loopback(pods: &[&str]) -> Result<NodePair> {
-        let nodes = NodePair::new(pods)?;
-        for pod in nodes.both().iter().flat_map(|node| &node.pods) {
-            pod.space().configure("lo", &[])?;
-        }
-        Ok(nodes)
-    }
-
-    /// The reference's node and Heddle's.
-    pub fn both(&self) -> [&NodeWithPlugins; 2] {
-        [&self.reference, &self.heddle]
     }
 
     /// Runs a script on both nodes.
     pub fn sh(&self, script: &str) -> Result {
-        for node in self.both() {
-            inspect::sh(node.space("")?, script)?;
+        for plugins in [&self.reference, &self.heddle] {
+            inspect::sh(plugins.node().space(), script)?;
         }
         Ok(())
     }
@@ -99,8 +62,8 @@ impl NodePair {
         prepare: impl Fn(Call) -> Call,
     ) -> Result<Replies> {
         Ok(Replies {
-            reference: prepare(self.reference.plugins.call(command, confs[0])).send()?,
-            heddle: prepare(self.heddle.plugins.call(command, confs[1])).send()?,
+            reference: prepare(self.reference.call(command, confs[0])).send()?,
+            heddle: prepare(self.heddle.call(command, confs[1])).send()?,
         })
     }
 
@@ -115,42 +78,24 @@ impl NodePair {
         self.call_with("CHECK", [&confs[0], &confs[1]], prepare)
     }
 
-    /// Fails unless a pod's interfaces and routes are the same on both nodes. Does not wait: a pod
-    /// must be ready when ADD returns.
-    pub fn same_pod(&self, pod: &str) -> Result {
-        self.compare("the pod", |node| normalize::pod(node.space(pod)?))
-    }
-
-    /// Waits until a bridge and its ports are the same on both nodes. The IPv6 gateway address of
-    /// the reference plugin is tentative for a second, and the kernel updates carrier states
-    /// asynchronously.
-    pub fn same_bridge(&self, name: &str) -> Result {
-        wait::until(wait::TIMEOUT, "equal state of both bridges", || {
-            self.compare("the bridge", |node| {
-                normalize::bridge(node.space("")?, name)
-            })
-        })
-    }
-
     /// Fails unless the files of `host-local` are the same on both nodes.
     pub fn same_leases(&self) -> Result {
-        self.compare("the lease directory", |node| {
-            normalize::leases(node.space("")?)
-        })
+        self.compare_leases(normalize::leases)
     }
 
     /// The same without `last_reserved_ip`, which Heddle does not change for a requested address.
     pub fn same_requested_leases(&self) -> Result {
-        self.compare("the lease directory", |node| {
-            let mut files: Vec<String> =
-                serde_json::from_value(normalize::leases(node.space("")?)?)?;
+        self.compare_leases(|node| {
+            let mut files: Vec<String> = serde_json::from_value(normalize::leases(node)?)?;
             files.retain(|file| !file.contains("last_reserved_ip"));
             Ok(files.into())
         })
     }
 
-    fn compare(&self, what: &str, view: impl Fn(&NodeWithPlugins) -> Result<Value>) -> Result {
-        same(what, &view(&self.reference)?, &view(&self.heddle)?)
+    fn compare_leases(&self, view: impl Fn(&Space) -> Result<Value>) -> Result {
+        let reference = view(self.reference.node().space())?;
+        let heddle = view(self.heddle.node().space())?;
+        same("the lease directory", &reference, &heddle)
     }
 }
 
@@ -237,11 +182,6 @@ pub fn same(what: &str, reference: &Value, heddle: &Value) -> Result {
         only(0),
         only(1)
     )
-}
-
-/// The configuration with another cniVersion.
-pub fn with_version(version: &str, conf: &Value) -> Value {
-    lab::conf::with(conf.clone(), json!({"cniVersion": version}))
 }
 
 /// Sets the container id, namespace and interface for a pod.
