@@ -194,16 +194,25 @@ impl ChildLinkConf {
     }
 }
 
-/// A MAC for the attachment. Container ids may repeat on the hosts of a LAN, so the parent's MAC is
-/// part of the input. Where the address may come from DHCP, by the IPAM plugin or by a client in
-/// the pod, only the attachment counts: a reservation on the server depends on that MAC.
+/// A MAC for the attachment. A container id that comes from a name may repeat on the hosts of a
+/// LAN, so the parent's MAC is part of the input for those. The exception is a pod that may use
+/// DHCP, through the IPAM plugin or its own client: a reservation on the server depends on its MAC.
 fn derived_mac(builder: &PodLinkBuilder<'_>, parent: &Link) -> Mac {
     let may_use_dhcp = builder.ipam.as_ref().is_none_or(Ipam::needs_interface);
+    let attachment = &builder.call.attachment;
+    let may_repeat = !is_random_id(&attachment.container_id);
     let end = match parent.mac {
-        Some(parent_mac) if !may_use_dhcp => format!("container on {parent_mac}"),
+        Some(parent_mac) if may_repeat && !may_use_dhcp => format!("container on {parent_mac}"),
         _ => "container".to_owned(),
     };
-    Mac::from(identity::mac(&builder.call.attachment, &end))
+    Mac::from(identity::mac(attachment, &end))
+}
+
+/// Whether a container id is a UUID or at least 128 bits in hex, as podman, nerdctl, Nomad and the
+/// Kubernetes runtimes generate them.
+fn is_random_id(id: &str) -> bool {
+    let digits = id.replace('-', "");
+    digits.len() >= 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The index of the link on which the kernel creates a link of this kind. It does not stack
@@ -215,5 +224,19 @@ fn lower_index(kind: &str, parent: &Link) -> Option<u32> {
             parent.peer_index
         }
         _ => Some(parent.index),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_ids_are_told_from_names() {
+        assert!(is_random_id(&"3f".repeat(32)));
+        assert!(is_random_id("5456bd7a-9fc0-c0dd-6131-cbee77f57577"));
+        for name in ["db", "cnitool-82e215debf7df4651d36", &"web".repeat(20)] {
+            assert!(!is_random_id(name), "{name}");
+        }
     }
 }
