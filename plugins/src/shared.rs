@@ -30,6 +30,7 @@ pub mod host_links;
 pub mod interface;
 pub mod ipam;
 pub mod keys;
+pub mod lan_mac;
 pub mod link_removal;
 pub mod links;
 pub mod lock;

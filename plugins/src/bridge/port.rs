@@ -4,14 +4,15 @@
 //! The *fast path* is the daemon's
 //! eBPF programs, which attach to the port's `clsact`.
 
-use cni::{Call, Code, Error, Result, Route, identity};
+use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
-use netlink::{Handle, Mac, Request, link, sysctl, tc};
+use netlink::{Handle, Request, link, sysctl, tc};
 
 use super::conf::{BridgeConf, Vlans};
 use super::device::BridgeDevice;
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::ipam::Ipam;
+use crate::shared::lan_mac;
 use crate::shared::links;
 use crate::shared::source_check::PortOptions;
 use crate::shared::subnet;
@@ -26,19 +27,14 @@ pub fn veth_settings(
     ipam: Option<&Ipam>,
     mtu: u32,
 ) -> VethSettings {
-    // A foreign bridge may lead to hosts that use the same container IDs, so its MAC goes into the
-    // pod's. A pod that may use DHCP is exempt: a reservation can depend on its MAC.
-    let may_use_dhcp = ipam.is_none_or(Ipam::needs_interface);
-    let mac_of_this_host = (!bridge.is_own && !may_use_dhcp).then(|| {
-        let end = format!("container on {}", bridge.mac);
-        Mac::from(identity::mac(&call.attachment, &end))
-    });
+    // Somebody else's bridge may lead to a LAN.
+    let lan_mac = (!bridge.is_own).then(|| lan_mac::derive(call, ipam, Some(bridge.mac)));
     VethSettings {
         mtu,
         // The bridge has a static FDB entry for each MAC of a port, and examines all of them for
         // each new port.
         host_mac: conf.mac_from_address.then_some(bridge.mac),
-        container_mac: conf.mac.or(mac_of_this_host),
+        container_mac: conf.mac.or(lan_mac),
         master: Some(bridge.index),
     }
 }

@@ -1,7 +1,7 @@
 //! What `macvlan`, `ipvlan` and `vlan` share: a link in the pod that sends and receives through a
 //! parent link (configuration key `master`), which is on the host or in the pod.
 
-use cni::{AddResult, Call, Code, Dns, Error, Result, identity};
+use cni::{AddResult, Call, Code, Dns, Error, Result};
 use netlink::link::NewLink;
 use netlink::{Handle, Link, Mac, Request};
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use crate::shared::ipam::{self, Ipam};
 use crate::shared::keys::{self, RawDns};
 use crate::shared::pod_link::{self, LinkNetns, PodLinkBuilder};
 use crate::shared::undo::Undo;
-use crate::shared::uplink;
+use crate::shared::{lan_mac, uplink};
 
 /// The common configuration keys, validated.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl ChildLinkConf {
         let mac = match link.mac {
             ChildMac::Inherited => None,
             ChildMac::Configured(mac) => Some(mac),
-            ChildMac::Derived => Some(derived_mac(&builder, &parent)),
+            ChildMac::Derived => Some(lan_mac::derive(call, builder.ipam.as_ref(), parent.mac)),
         };
         let settings = NewLink {
             lower: Some(parent.index),
@@ -194,27 +194,6 @@ impl ChildLinkConf {
     }
 }
 
-/// A MAC for the attachment. A container id that comes from a name may repeat on the hosts of a
-/// LAN, so the parent's MAC is part of the input for those. The exception is a pod that may use
-/// DHCP, through the IPAM plugin or its own client: a reservation on the server depends on its MAC.
-fn derived_mac(builder: &PodLinkBuilder<'_>, parent: &Link) -> Mac {
-    let may_use_dhcp = builder.ipam.as_ref().is_none_or(Ipam::needs_interface);
-    let attachment = &builder.call.attachment;
-    let may_repeat = !is_random_id(&attachment.container_id);
-    let end = match parent.mac {
-        Some(parent_mac) if may_repeat && !may_use_dhcp => format!("container on {parent_mac}"),
-        _ => "container".to_owned(),
-    };
-    Mac::from(identity::mac(attachment, &end))
-}
-
-/// Whether a container id is a UUID or at least 128 bits in hex, as podman, nerdctl, Nomad and the
-/// Kubernetes runtimes generate them.
-fn is_random_id(id: &str) -> bool {
-    let digits = id.replace('-', "");
-    digits.len() >= 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
 /// The index of the link on which the kernel creates a link of this kind. It does not stack
 /// macvlans or ipvlans, but uses the parent's own parent (`macvlan_common_newlink`,
 /// `ipvlan_link_new`).
@@ -224,19 +203,5 @@ fn lower_index(kind: &str, parent: &Link) -> Option<u32> {
             parent.peer_index
         }
         _ => Some(parent.index),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn generated_ids_are_told_from_names() {
-        assert!(is_random_id(&"3f".repeat(32)));
-        assert!(is_random_id("5456bd7a-9fc0-c0dd-6131-cbee77f57577"));
-        for name in ["db", "cnitool-82e215debf7df4651d36", &"web".repeat(20)] {
-            assert!(!is_random_id(name), "{name}");
-        }
     }
 }
