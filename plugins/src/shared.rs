@@ -7,6 +7,7 @@
 //!   interface
 //! - `veth`: veth pairs, for `bridge` and `ptp`
 //! - `pod_link`, `child_link`: links without a host end; those of them that need a parent link
+//! - `lan_mac`: a pod's MAC on a LAN that other hosts share
 //! - `uplink`, `forwarding`, `subnet`, `routing_table`: default route, IP forwarding, address
 //!   arithmetic, table numbers
 //! - `links`, `link_removal`: operations on links; deletion by a second process

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::shared::error::kernel;
 use crate::shared::interface::check::{Expected, check_failed, compare, previous};
-use crate::shared::ipam::{self, Ipam};
+use crate::shared::ipam;
 use crate::shared::keys::{self, RawDns};
 use crate::shared::pod_link::{self, LinkNetns, PodLinkBuilder};
 use crate::shared::undo::Undo;

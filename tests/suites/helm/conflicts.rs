@@ -142,6 +142,7 @@ impl UncheckedChart {
     fn new() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let chart = find::workspace().join("conf/helm/heddle/.");
+        #[allow(clippy::disallowed_methods, reason = "no part of the product")]
         let mut copy = Command::new("cp");
         let status = copy.arg("-r").arg(chart).arg(directory.path()).status()?;
         ensure!(status.success(), "cp: {status}");
