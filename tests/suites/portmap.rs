@@ -47,7 +47,7 @@ pub fn cases() -> Vec<Case> {
         reference::first_mapping_of_a_port_wins,
         reference::unused_conditions_are_not_parsed,
         reference::check_knows_the_rules_of_the_installed_release: iptables.into_iter().chain([Need::Reference("portmap")]),
-        reference::check_knows_the_rules_of_the_latest_release: iptables.into_iter().chain([Need::Reference("portmap")]),
+        reference::check_knows_the_rules_of_the_latest_release: iptables.into_iter().chain([Need::LatestReference]),
         vanished::next_owner_of_the_address_inherits_nothing,
         vanished::port_is_free_for_a_new_pod,
         vanished::pod_of_another_plugin_is_noticed: [Need::Reference("bridge")],
