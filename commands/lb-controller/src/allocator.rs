@@ -277,6 +277,10 @@ impl<'a> Allocator<'a> {
         if let Some(requested) = request.address(family) {
             return requested == address;
         }
+        // An outdated copy of the annotation must not override another Service's request.
+        if self.requested.contains(&address) && !allocation.service.was_emptied {
+            return false;
+        }
         let sibling = request.valid_addresses().first();
         let sibling = sibling.or(allocation.addresses.first()).copied();
         self.usable_pools(request, family, sibling)

@@ -62,6 +62,7 @@ impl World {
     fn write(&mut self, key: &Key, change: Change) {
         let service = self.services.get_mut(key).unwrap();
         service.promised.clear();
+        service.was_emptied = false;
         (service.recorded, service.has_finalizer) = (None, false);
         match change {
             Change::Assign(addresses) | Change::Restore(addresses) => {

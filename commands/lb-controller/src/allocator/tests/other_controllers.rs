@@ -41,11 +41,21 @@ fn emptied_status_gets_its_addresses_back_before_waiting_services() {
     let spec = dual_stack("RequireDualStack");
     add_emptied(&mut world, "web", "fd00::3 192.0.2.2", json!({}), spec);
     add_emptied(&mut world, "mail", "192.0.2.1", json!({}), json!({}));
+    world.services.get_mut("web").unwrap().was_emptied = true;
     assert_eq!(world.settle().keys().join(" "), "requester");
     assert_eq!(
         ["web", "mail", "any"].map(|name| world.addresses(name)),
         ["fd00::3 192.0.2.2", "192.0.2.1", "192.0.2.3"]
     );
+}
+
+#[test]
+fn copied_annotation_yields_to_a_request() {
+    let mut world = World::with_addresses("'192.0.2.1-192.0.2.3'");
+    add_emptied(&mut world, "copy", "192.0.2.2", json!({}), json!({}));
+    world.set("mail", json!({}), json!({"loadBalancerIP": "192.0.2.2"}));
+    assert!(world.settle().is_empty());
+    assert_eq!(world.addresses("mail"), "192.0.2.2");
 }
 
 #[test]
