@@ -35,6 +35,7 @@ pub fn cases() -> Vec<Case> {
         stray_conflist::is_not_assumed_beside_a_daemon_set,
         stray_conflist::is_not_assumed_without_the_permission,
         stray_conflist::is_not_assumed_with_routes_to_other_nodes,
+        stray_conflist::is_not_assumed_beside_a_tunnel,
         stray_conflist::is_not_assumed_with_addresses_from_the_pod_cidr,
         stray_conflist::does_not_taint_under_crio,
         stray_conflist::leaves_pods_that_doctor_lists,

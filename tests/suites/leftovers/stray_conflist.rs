@@ -69,7 +69,7 @@ pub fn is_not_assumed_without_the_permission() -> Result {
 /// The hand-made network has its own subnets, and its route appears after the daemon's start.
 pub fn is_not_assumed_with_routes_to_other_nodes() -> Result {
     let (mut cluster, server) = cluster_of_heddle(&FakeObjects::default(), |_| ())?;
-    configure(&cluster.members[0], &bridge("10.200.1.0/24"))?;
+    configure(&cluster.members[0], &bridge("10.201.0.0/16"))?;
     cluster.start()?;
     expect_condition(&server, "True", FILE)?;
     // The fake server does not apply the patches of conditions.
@@ -77,8 +77,19 @@ pub fn is_not_assumed_with_routes_to_other_nodes() -> Result {
     let (name, mut object) = new_node(name, &endpoints.join(","), number);
     object["status"]["conditions"] = json!([server.patched_condition("n1")]);
     server.update_nodes(vec![(name, object)]);
-    let route = "ip route add 10.200.2.0/24 via 192.0.1.12";
+    let route = "ip route add 10.202.0.0/16 via 192.0.1.12";
     sh(cluster.members[0].node.space(), route)?;
+    expect_condition(&server, "False", NOT_IN_USE)
+}
+
+/// flanneld is a service of the host, and its range is not the cluster's.
+pub fn is_not_assumed_beside_a_tunnel() -> Result {
+    let (mut cluster, server) = tainted_cluster(&FakeObjects::default(), |_| ())?;
+    let member = &mut cluster.members[0];
+    install_flannel(member)?;
+    let tunnel = "ip link add flannel.1 up type vxlan id 1 dstport 8472 dev eth0";
+    sh(member.node.space(), tunnel)?;
+    member.start()?;
     expect_condition(&server, "False", NOT_IN_USE)
 }
 

@@ -86,7 +86,7 @@ pub(super) struct Signs {
 pub(super) struct Survey {
     /// Another DaemonSet for this Node that mounts a CNI directory.
     pub daemon_set: Sign,
-    /// Another program's routes to the other nodes' pods.
+    /// Another program's routes or tunnel to the other nodes' pods.
     pub routes: Sign,
 }
 

@@ -19,14 +19,19 @@ use crate::membership::Membership;
 const PLUGIN_DIRECTORY: &str = "/opt/cni/bin";
 /// Every node has these plugins, so their presence says nothing about a network.
 const STANDARD_PLUGINS: [&str; 2] = ["bridge", "ptp"];
+/// The examples of the runtimes give the same IPv4 subnet of this size to every node.
+const EXAMPLE_PREFIX: u8 = 16;
+/// Parts of the names of other networks' tunnel devices.
+const TUNNELS: [&str; 4] = ["calico", "cilium", "flannel", "weave"];
 
 /// Whether a network has installed its own plugin on this node.
 pub(super) fn is_installed(plugin: &str) -> bool {
     !STANDARD_PLUGINS.contains(&plugin) && Path::new(PLUGIN_DIRECTORY).join(plugin).exists()
 }
 
-/// Whether a conflist takes its addresses from this node's pod CIDRs, or from the LAN's DHCP server.
-/// Such pods can work without any route on the node, because the LAN's router may have the routes.
+/// Whether a conflist takes its addresses from the LAN's DHCP server, or from ranges that were chosen
+/// for this node. Such pods can work without any route on the node: they may be bridged to the LAN,
+/// or its router may have the routes.
 pub(super) fn assigns_routed_addresses(file: &Path, own_cidrs: &[IpNetwork]) -> bool {
     let configuration = conflists::read(file);
     let mut plugins = conflists::plugins(&configuration);
@@ -36,11 +41,27 @@ pub(super) fn assigns_routed_addresses(file: &Path, own_cidrs: &[IpNetwork]) -> 
 fn has_routed_addresses(ipam: &Value, own_cidrs: &[IpNetwork]) -> bool {
     let range_sets = ipam["ranges"].as_array().into_iter().flatten();
     let ranges = range_sets.filter_map(Value::as_array).flatten();
-    let mut subnets = ranges
+    let ranges: Vec<(&Value, IpNetwork)> = ranges
         .chain([ipam])
-        .filter_map(|range| range["subnet"].as_str()?.parse().ok());
-    ipam["type"] == "dhcp"
-        || subnets.any(|subnet| own_cidrs.iter().any(|cidr| contains(*cidr, subnet)))
+        .filter_map(|range| Some((range, range["subnet"].as_str()?.parse().ok()?)))
+        .collect();
+    let is_own = |subnet| own_cidrs.iter().any(|cidr| contains(*cidr, subnet));
+    let has_own = ranges.iter().any(|(_, subnet)| is_own(*subnet));
+    let has_example = ranges
+        .iter()
+        .any(|(range, subnet)| resembles_example(range, *subnet));
+    let is_hand_made = !ranges.is_empty() && !has_example;
+    ipam["type"] == "dhcp" || has_own || is_hand_made
+}
+
+/// Whether a range is too large to be one node's share of a network.
+fn resembles_example(range: &Value, subnet: IpNetwork) -> bool {
+    let is_whole = range["rangeStart"].is_null() && range["rangeEnd"].is_null();
+    is_whole && subnet.is_ipv4() && subnet.prefix() <= EXAMPLE_PREFIX
+}
+
+fn is_tunnel(link: &str) -> bool {
+    TUNNELS.iter().any(|network| link.contains(network))
 }
 
 /// Where the routes of a pod network lead.
@@ -63,10 +84,15 @@ impl OtherNodes {
     }
 
     /// Looks for another program's route to their pods. All tables count, because VPNs such as
-    /// Tailscale have their own.
+    /// Tailscale have their own. So does another network's tunnel, whose routes may lead to a range
+    /// that Kubernetes doesn't know.
     pub async fn find_foreign_route(self) -> Sign {
         let search = move || -> netlink::Result<bool> {
-            let routes = Handle::new()?.routes(RouteFilter::default())?;
+            let mut handle = Handle::new()?;
+            if handle.links()?.iter().any(|link| is_tunnel(&link.name)) {
+                return Ok(true);
+            }
+            let routes = handle.routes(RouteFilter::default())?;
             let mut foreign = routes
                 .iter()
                 .filter(|route| route.protocol != Some(PROTOCOL));
@@ -99,13 +125,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_from_the_pod_cidr_or_from_dhcp_are_routed() {
+    fn addresses_chosen_for_the_node_or_from_dhcp_are_routed() {
         let own_cidrs = ["10.32.1.0/24".parse().unwrap()];
         let ranges = |subnet| json!({"ranges": [[{"subnet": "fd00::/64"}], [{"subnet": subnet}]]});
         for (ipam, expected) in [
             (ranges("10.32.1.0/24"), true),
             (json!({"subnet": "10.32.1.128/25"}), true),
             (json!({"type": "dhcp"}), true),
+            (ranges("10.200.1.0/24"), true),
+            (json!({"subnet": "fd00:1::/64"}), true),
+            (
+                json!({"subnet": "10.0.0.0/16", "rangeEnd": "10.0.0.9"}),
+                true,
+            ),
             (ranges("10.88.0.0/16"), false),
             // Every node would assign the same addresses.
             (ranges("10.32.0.0/16"), false),
