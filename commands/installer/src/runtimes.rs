@@ -49,8 +49,10 @@ const K3S_WITH_FLANNEL: [&str; 2] = [
 const NOMAD: &str = "/etc/nomad.d";
 /// The default of Nomad's `cni_config_dir`.
 const NOMAD_CONF: &str = "/opt/cni/config";
-/// The default of Nomad's `cni_path` since 1.11.2. Earlier versions search only the first directory.
+/// The default of Nomad's `cni_path`. Earlier versions than [`NOMAD_PATH_SINCE`] search only the
+/// first directory.
 const NOMAD_PATH: [&str; 2] = [DEFAULT_BIN, "/usr/libexec/cni"];
+const NOMAD_PATH_SINCE: [u32; 3] = [1, 11, 2];
 const MICROK8S: &str = "/var/snap/microk8s/current";
 /// podman searches these directories before [`DEFAULT_BIN`].
 const PODMAN: [&str; 4] = [
@@ -195,7 +197,12 @@ pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
     if runtimes.is_empty() && is_in_path("containerd") {
         runtimes.push(FoundRuntime::default());
     }
-    runtimes.extend(nomad()?);
+    if let Some(mut nomad) = nomad()? {
+        if nomad.dirs.search_path.is_empty() && nomad_version() >= Some(NOMAD_PATH_SINCE) {
+            nomad.dirs.search_path = NOMAD_PATH.map(PathBuf::from).into();
+        }
+        runtimes.push(nomad);
+    }
     let mut search_paths: Vec<Vec<PathBuf>> = runtimes
         .into_iter()
         .map(|runtime| runtime.dirs.search_path)
@@ -288,14 +295,20 @@ fn nomad() -> Result<Option<FoundRuntime>> {
         return Ok(None);
     }
     let mut dirs = conf::nomad(Path::new(NOMAD))?;
-    if dirs.search_path.is_empty() {
-        dirs.search_path = NOMAD_PATH.map(PathBuf::from).into();
-    }
     dirs.conf.get_or_insert_with(|| NOMAD_CONF.into());
     Ok(Some(FoundRuntime {
         reason: "Nomad",
         dirs,
     }))
+}
+
+/// The version of the `nomad` in `PATH`, whose output starts like `Nomad v1.11.3+ent`.
+fn nomad_version() -> Option<[u32; 3]> {
+    let output = program::run(&find_in_path("nomad")?, "version").ok()?;
+    let version = output.strip_prefix("Nomad v")?;
+    let mut numbers = version.split(|letter: char| !letter.is_ascii_digit());
+    let mut next = || numbers.next()?.parse().ok();
+    Some([next()?, next()?, next()?])
 }
 
 /// The first existing plugin directory of podman, if podman is installed and containerd is not.

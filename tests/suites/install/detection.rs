@@ -197,18 +197,23 @@ pub fn plugins_later_in_the_search_path_stay_in_use() -> Result {
 }
 
 /// Fedora's package puts the reference plugins into the second directory of Nomad's default path.
+/// An older Nomad doesn't search there, and needs ours.
 pub fn default_search_path_of_nomad_is_known() -> Result {
-    let node = new_machine()?;
-    // The machine may lack that directory, and the node shares `/usr` with it.
-    mount_tmpfs(&node, "/usr/libexec", "mode=755")?;
-    write(&node, "/etc/nomad.d/nomad.hcl", "client {}")?;
-    write(&node, "/usr/libexec/cni/bridge", "#!/bin/sh\n")?;
-    let output = run_ok(&node, "")?;
-    ensure!(
-        output.contains("skipped: /usr/libexec/cni/bridge"),
-        "{output}"
-    );
-    ensure!(!is_linked(&node, "bridge") && is_linked(&node, "heddle-bridge"));
+    for (version, is_searched) in [("1.9.7", false), ("1.11.1", false), ("1.11.2+ent", true)] {
+        let node = new_machine()?;
+        // The machine may lack that directory, and the node shares `/usr` with it.
+        mount_tmpfs(&node, "/usr/libexec", "mode=755")?;
+        write(&node, "/usr/libexec/cni/bridge", "#!/bin/sh\n")?;
+        let nomad = format!("#!/bin/sh\necho Nomad v{version}\n");
+        write(&node, "/run/fake/nomad", nomad)?;
+        let path = format!("/run/fake:{}", env::var("PATH")?);
+        let output = install_command(&node, "").env("PATH", path).output()?;
+        ensure!(output.status.success(), "{version}: {output:?}");
+        let is_skipped = output.stdout.contains("skipped: /usr/libexec/cni/bridge");
+        assert_eq!(is_skipped, is_searched, "{version}: {output:?}");
+        assert_eq!(is_linked(&node, "bridge"), !is_searched, "{version}");
+        ensure!(is_linked(&node, "heddle-bridge"));
+    }
     Ok(())
 }
 
