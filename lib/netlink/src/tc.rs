@@ -5,7 +5,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NlasIterator};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator};
 use nix::errno::Errno;
 
 use crate::attributes::{
@@ -63,8 +63,8 @@ pub struct TokenBucket {
 
 impl TokenBucket {
     /// Makes this bucket the root queueing discipline of a link, like
-    /// `tc qdisc add dev NAME root handle 1: tbf rate R burst B limit L`, or changes the bucket with
-    /// that handle. The kernel refuses to replace any other queueing discipline but its default.
+    /// `tc qdisc replace dev NAME root handle 1: tbf rate R burst B limit L`. A link has only one
+    /// root, which a udev rule may have set for all links of the host.
     pub fn request(self, index: u32) -> Request {
         let mut options = encode_attribute(TCA_TBF_PARMS, self.parameters());
         // The rate in the parameters has only 32 bits.
@@ -89,7 +89,7 @@ impl TokenBucket {
         message.extend(encode_nested(TCA_OPTIONS, options));
         Request::new(
             RTM_NEWQDISC,
-            NLM_F_CREATE,
+            NLM_F_CREATE | NLM_F_REPLACE,
             &Bytes(message),
             "create",
             format!("the token bucket of link {index}"),

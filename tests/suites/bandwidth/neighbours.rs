@@ -37,13 +37,13 @@ pub fn other_plugins_qdiscs_and_filters_stay() -> Result {
     chain.del(&to_pod, &pod)?;
     assert_eq!(listed()?, before);
 
-    tc("qdisc add dev LINK root handle 2: tbf rate 1mbit burst 10k latency 5ms")?;
+    // A udev rule may give every link a root qdisc. Only a limit that needs its place replaces it.
+    tc("qdisc add dev LINK root tbf rate 1mbit burst 10k latency 5ms")?;
     let before = listed()?;
-    let (code, message) = chain.rejected_add(&to_pod, &pod)?;
-    ensure!(code == 7 && message.contains(link), "{code}: {message}");
     chain.del(&to_pod, &pod)?;
     assert_eq!(listed()?, before);
-    Ok(())
+    chain.add(&to_pod, &pod)?;
+    chain.check(&to_pod, &pod)
 }
 
 pub fn two_entries_limit_one_direction_each() -> Result {
