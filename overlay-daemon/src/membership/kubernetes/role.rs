@@ -27,12 +27,16 @@ use super::daemon_set;
 use super::publish::Published;
 use crate::core::{self, State};
 use crate::membership::Membership;
+use crate::system::clocks;
 
 /// How often files and routes are read again while another network's file sorts first. A problem
 /// takes longer than this to reach the Node's condition.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the DaemonSets are listed while the file may be stray.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// How long after a boot a network that runs as a host service may take to start. flanneld fails
+/// if the overlay has taken its VNI and port by then.
+const BOOT_DURATION: Duration = Duration::from_secs(180);
 
 /// What the watch of the Nodes reports.
 pub(super) struct RoleInputs {
@@ -108,6 +112,7 @@ impl Observer<'_> {
     fn read_signs(&self, network: PodNetwork) -> Signs {
         let mut signs = Signs {
             network,
+            is_booting: clocks::boot_time() < BOOT_DURATION,
             is_migrating: !self.config.previous_devices.is_empty(),
             heddle_elsewhere: *self.inputs.heddle_elsewhere.borrow(),
             ..Signs::default()

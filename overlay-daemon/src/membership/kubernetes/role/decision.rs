@@ -68,6 +68,8 @@ pub(super) struct Signs {
     pub network: PodNetwork,
     /// Whether the other network's own plugin is installed.
     pub has_plugin: bool,
+    /// Whether the host has just booted, so that a network's own service may not have started yet.
+    pub is_booting: bool,
     /// Whether the other file assigns addresses that the LAN may route to this node.
     pub has_routed_addresses: bool,
     /// Whether `previous_devices` is set.
@@ -136,7 +138,8 @@ impl Signs {
         if self.suspect().is_none() || may_work {
             return Some(false);
         }
-        if survey.contains(&Sign::Pending) {
+        let may_start_soon = self.has_plugin && self.is_booting;
+        if survey.contains(&Sign::Pending) || may_start_soon {
             return None;
         }
         Some(true)

@@ -8,12 +8,13 @@ use super::*;
 #[derive(Clone, Copy, PartialEq)]
 enum Has {
     Plugin,
+    Boot,
     RoutedAddresses,
     Migration,
     ForeignCondition,
     Crio,
 }
-use Has::{Crio, ForeignCondition, Migration, Plugin, RoutedAddresses};
+use Has::{Boot, Crio, ForeignCondition, Migration, Plugin, RoutedAddresses};
 
 #[derive(Debug, PartialEq)]
 enum Overlay {
@@ -45,6 +46,8 @@ const TABLE: &[Row] = &[
     ("the way back",                      [Present, Present, Present],   &[Plugin],                   Yields, Withdraw),
     ("a hand-made network with routes",   [Present, Absent, Present],    &[],                         Builds, Withdraw),
     ("flanneld as a service of the host", [Present, Absent, Present],    &[Plugin],                   Yields, Withdraw),
+    ("the same, before flanneld starts",  [Present, Absent, Absent],     &[Plugin, Boot],             Yields, Keep),
+    ("containerd's example at boot",      [Present, Absent, Absent],     &[Boot],                     Builds, Taint),
     ("a hand-made network with a router", [Present, Absent, Absent],     &[RoutedAddresses],          Builds, Withdraw),
     ("a migration",                       [Present, Absent, Absent],     &[Plugin, Migration],        Builds, Withdraw),
     ("a migration, Nodes not listed",     [Pending, Pending, Pending],   &[Plugin, Migration],        Builds, Withdraw),
@@ -61,6 +64,7 @@ fn signs(network: PodNetwork, found: [Sign; 3], has: &[Has]) -> Signs {
     Signs {
         network,
         has_plugin: has.contains(&Plugin),
+        is_booting: has.contains(&Boot),
         has_routed_addresses: has.contains(&RoutedAddresses),
         is_migrating: has.contains(&Migration),
         heddle_elsewhere,
