@@ -8,7 +8,6 @@ mod conf;
 mod description;
 mod device;
 mod early_connection;
-mod former_gateways;
 mod gateway;
 mod guards;
 mod mac;
@@ -147,7 +146,7 @@ fn add<'a>(
         )?;
         mtu = uplink::MIN_IPV6_MTU;
     }
-    let gateways = gateway::plan(&mut host, call, conf, &bridge, &mut result)?;
+    let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
     // This waits for the daemon's rules that isolate the pod's networks. The result is `Some` for
     // an interface whose routes must yield to those of another one.
     let additional = networks::admit(conf, requested, &netns, &result)?;

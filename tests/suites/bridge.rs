@@ -37,7 +37,7 @@ pub fn cases() -> Vec<Case> {
         routes::default_route_in_another_table_does_not_replace_the_main_one,
         foreign::neighbours_survive_add,
         foreign::second_address_next_to_the_gateway_stays,
-        foreign::force_address_deletes_only_the_networks_former_gateway,
+        foreign::force_address_keeps_the_addresses_of_other_subnets,
         foreign::add_does_not_wait_for_stp,
         foreign::pods_with_one_id_on_two_hosts_have_different_macs,
         optional_steps::calls_succeed_without_the_run_directory,

@@ -3,14 +3,14 @@
 //! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] is the last step of
 //! ADD: other pods may use a gateway address as soon as it exists, so it is not removed again.
 
-use cni::{AddResult, Call, Error, Interface, Result, Route};
+use cni::{AddResult, Error, Interface, Result, Route};
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, address};
 
 use super::conf::BridgeConf;
 use super::device::BridgeDevice;
-use super::{former_gateways, vlan_gateway};
+use super::vlan_gateway;
 use crate::shared::error::kernel;
 use crate::shared::{forwarding, links, subnet};
 
@@ -20,8 +20,6 @@ pub struct Gateways {
     required: Vec<IpNetwork>,
     /// The addresses that the device already has.
     existing: Vec<IpNetwork>,
-    /// The gateways of the network's previous subnets, which `forceAddress` deletes.
-    former: Vec<IpNetwork>,
 }
 
 /// Adds the configured gateways and default routes to `result`, and checks that the bridge can have
@@ -31,7 +29,6 @@ pub struct Gateways {
 /// Code 7 if the bridge has a conflicting address and `forceAddress` is not set.
 pub fn plan(
     host: &mut Handle,
-    call: &Call,
     conf: &BridgeConf,
     bridge: &BridgeDevice,
     result: &mut AddResult,
@@ -58,15 +55,9 @@ pub fn plan(
         None if !required.is_empty() => addresses(host, bridge.index)?,
         _ => Vec::new(),
     };
-    let mut gateways = Gateways {
-        required,
-        existing,
-        former: Vec::new(),
-    };
+    let gateways = Gateways { required, existing };
     if !conf.force_address {
         gateways.reject_conflicts(&bridge.name)?;
-    } else if gateways.missing().any(|address| address.is_ipv4()) {
-        gateways.former = former_gateways::find(host, call, bridge, gateways.others())?;
     }
     Ok(gateways)
 }
@@ -144,12 +135,11 @@ impl Gateways {
     }
 
     /// Adds the missing addresses to the link with this index. With `forceAddress`, deletes the
-    /// conflicting and former ones first.
+    /// conflicting ones first.
     fn add_addresses(&self, host: &mut Handle, conf: &BridgeConf, index: u32) -> Result<()> {
         let mut requests = Vec::new();
         if conf.force_address {
-            let replaced = self.conflicts().chain(self.former.iter().copied());
-            requests.extend(replaced.map(|old| address::delete(index, old)));
+            requests.extend(self.conflicts().map(|old| address::delete(index, old)));
         }
         // Duplicate address detection would keep an IPv6 gateway unusable for about a second.
         let flags = address::Flags {
@@ -182,7 +172,9 @@ impl Gateways {
     /// The other addresses whose subnets overlap with a missing gateway address. A device that has
     /// its gateway address can have more in that subnet, such as the virtual one of keepalived.
     fn conflicts(&self) -> impl Iterator<Item = IpNetwork> {
-        self.others()
+        let existing = self.existing.iter().copied();
+        existing
+            .filter(|old| !self.required.contains(old))
             .filter(|old| self.missing().any(|new| overlap(*old, new)))
     }
 
@@ -190,12 +182,6 @@ impl Gateways {
     fn missing(&self) -> impl Iterator<Item = IpNetwork> {
         let required = self.required.iter().copied();
         required.filter(|address| !self.existing.contains(address))
-    }
-
-    /// The device's addresses that are not gateways of this pod.
-    fn others(&self) -> impl Iterator<Item = IpNetwork> {
-        let existing = self.existing.iter().copied();
-        existing.filter(|address| !self.required.contains(address))
     }
 }
 

@@ -51,32 +51,20 @@ pub fn second_address_next_to_the_gateway_stays() -> Result {
     Ok(())
 }
 
-fn forced(network: &str, subnets: &[&str]) -> Value {
-    let set: Vec<_> = subnets
-        .iter()
-        .map(|subnet| json!({"subnet": subnet}))
-        .collect();
-    let ipam = json!({"type": "host-local", "ranges": [set]});
-    conf::bridge(json!({"name": network, "isGateway": true, "forceAddress": true, "ipam": ipam}))
-}
-
-pub fn force_address_deletes_only_the_networks_former_gateway() -> Result {
-    let old = "10.1.0.0/30";
-    let new = "10.2.0.0/30";
-    for (second, expected) in [
-        (forced("lab", &[new]), &["10.2.0.1/30"][..]),
-        (forced("other", &[new]), &["10.1.0.1/30", "10.2.0.1/30"]),
-        (forced("lab", &[old, new]), &["10.1.0.1/30", "10.2.0.1/30"]),
-    ] {
-        let testbed = Testbed::new()?;
-        let _first = testbed.add(&forced("lab", &[old]), "first")?;
-        testbed.add(&second, "second")?;
-        assert_eq!(
-            addresses(testbed.node.space(), "cbr0")?,
-            expected,
-            "{second}"
-        );
-    }
+pub fn force_address_keeps_the_addresses_of_other_subnets() -> Result {
+    let forced = |subnet: &str| {
+        let ipam = json!({"type": "host-local", "subnet": subnet});
+        conf::bridge(json!({"isGateway": true, "forceAddress": true, "ipam": ipam}))
+    };
+    let testbed = Testbed::new()?;
+    let node = testbed.node.space();
+    let _first = testbed.add(&forced("10.1.0.0/24"), "first")?;
+    sh(node, "ip address add 10.2.0.1/24 dev cbr0")?;
+    testbed.add(&forced("10.3.0.0/24"), "second")?;
+    assert_eq!(
+        addresses(node, "cbr0")?,
+        ["10.1.0.1/24", "10.2.0.1/24", "10.3.0.1/24"]
+    );
     Ok(())
 }
 

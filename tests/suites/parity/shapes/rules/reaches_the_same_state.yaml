@@ -11,14 +11,9 @@
   plugins:
     - {type: bridge, isDefaultGateway: true, ipam: {type: host-local, subnet: 10.1.0.0/24, routes: [{dst: 0.0.0.0/0, table: 50}]}}
 
-- name: forceAddress after a change of the subnet
-  earlier_pod: [{ipam: {subnet: 10.2.0.0/24}}]
-  plugins:
-    - {type: bridge, isGateway: true, forceAddress: true, ipam: &ipam {type: host-local, subnet: 10.1.0.0/24}}
-
 - name: a rule that the administrator adds to CNI-ADMIN applies to a running pod
   plugins:
-    - {type: bridge, isDefaultGateway: true, ipam: *ipam}
+    - {type: bridge, isDefaultGateway: true, ipam: &ipam {type: host-local, subnet: 10.1.0.0/24}}
     - {type: firewall}
   running: iptables -A CNI-ADMIN -p tcp -d 192.0.2.2 -j REJECT --reject-with tcp-reset
   connections: [[pod, "192.0.2.2:80"]]
