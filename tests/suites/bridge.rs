@@ -38,6 +38,7 @@ pub fn cases() -> Vec<Case> {
         foreign::neighbours_survive_add,
         foreign::second_address_next_to_the_gateway_stays,
         foreign::force_address_keeps_the_addresses_of_other_subnets,
+        foreign::ipv6_gateway_survives_a_restart_of_the_link,
         foreign::add_does_not_wait_for_stp,
         foreign::pods_with_one_id_on_two_hosts_have_different_macs,
         optional_steps::calls_succeed_without_the_run_directory,

@@ -124,8 +124,7 @@ impl Gateways {
             None => (bridge.index, None),
         };
         let name = interface.as_ref().map_or(&bridge.name, |link| &link.name);
-        let is_own = bridge.is_own || interface.is_some();
-        if is_own && self.missing().any(|address| address.is_ipv6()) {
+        if self.missing().any(|address| address.is_ipv6()) {
             // Otherwise pods lose their gateway when the link is set down and up again.
             links::try_set_ipv6(name, "keep_addr_on_down", "1");
         }

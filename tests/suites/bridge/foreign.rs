@@ -68,6 +68,23 @@ pub fn force_address_keeps_the_addresses_of_other_subnets() -> Result {
     Ok(())
 }
 
+pub fn ipv6_gateway_survives_a_restart_of_the_link() -> Result {
+    let testbed = Testbed::new()?;
+    let node = testbed.node.space();
+    sh(node, "ip link add cbr0 type bridge")?;
+    let ipam = json!({"type": "host-local", "subnet": "fd01::/64"});
+    let _pod = testbed.add(
+        &conf::bridge(json!({"isGateway": true, "ipam": ipam})),
+        "pod",
+    )?;
+    let left = sh(
+        node,
+        "ip link set cbr0 down; ip link set cbr0 up; ip address show dev cbr0",
+    )?;
+    ensure!(left.contains("fd01::1/64"), "{left}");
+    Ok(())
+}
+
 /// The forward delay is longer than any time limit of ADD.
 pub fn add_does_not_wait_for_stp() -> Result {
     let testbed = Testbed::new()?;
