@@ -215,10 +215,7 @@ fn add<'a>(
     // An announcement of the addresses would be lost until the port forwards and the interface can
     // send.
     if let Some((pod, index)) = &mut pod {
-        // With STP, a new port forwards only after 30 seconds by default. The pod starts before.
-        if !bridge.stp {
-            port::wait_until_forwarding(&mut host, &veth.host_name)?;
-        }
+        port::wait_until_forwarding(&mut host, &bridge, &veth.host_name)?;
         links::wait_until_operational(pod, &netns, &call.attachment.ifname)?;
         announcement.send(pod, &netns, &call.attachment.ifname, *index, container_mac)?;
     }

@@ -40,6 +40,7 @@ pub fn cases() -> Vec<Case> {
         foreign::force_address_keeps_the_addresses_of_other_subnets,
         foreign::ipv6_gateway_survives_a_restart_of_the_link,
         foreign::add_does_not_wait_for_stp,
+        foreign::add_waits_for_a_short_forward_delay,
         foreign::pods_with_one_id_on_two_hosts_have_different_macs,
         optional_steps::calls_succeed_without_the_run_directory,
         optional_steps::ipv4_pod_starts_with_read_only_sysctls,

@@ -1,5 +1,7 @@
 //! The bridge device: found, created, or adapted to the configuration if Heddle created it.
 
+use std::time::Duration;
+
 use cni::{Call, Code, Error, Interface, Result};
 use netlink::{Handle, Link, Mac, link};
 
@@ -25,8 +27,8 @@ pub struct BridgeDevice {
     pub multicast_snooping: bool,
     /// Whether Heddle created the bridge.
     pub is_own: bool,
-    /// Whether the spanning tree protocol is enabled.
-    pub stp: bool,
+    /// The least time until STP lets a new port forward; `None` without STP.
+    pub stp_delay: Option<Duration>,
 }
 
 impl BridgeDevice {
@@ -149,7 +151,7 @@ fn adapt(
         mtu,
         multicast_snooping: settings.multicast_snooping,
         is_own,
-        stp: settings.stp,
+        stp_delay: settings.stp_delay,
     })
 }
 
@@ -197,7 +199,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
         // Snooping is on by the kernel's default.
         multicast_snooping: conf.multicast_snooping.unwrap_or(true),
         is_own: true,
-        stp: false,
+        stp_delay: None,
     })
 }
 

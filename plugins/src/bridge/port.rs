@@ -146,15 +146,22 @@ pub fn leave_default_vlan(host: &mut Handle, index: u32, vlans: &Vlans) -> Resul
     Ok(current.iter().map(delete).collect())
 }
 
-/// Waits until the port is forwarding, which is when the pod becomes reachable.
+/// Waits until the port is forwarding, which is when the pod becomes reachable. If STP takes too
+/// long, as with its default of 30 seconds, the pod starts before.
 ///
 /// # Errors
-/// Code 11 if it is not forwarding within 20 seconds.
-pub fn wait_until_forwarding(host: &mut Handle, port: &str) -> Result<()> {
+/// Code 11 if a port without STP is not forwarding within 20 seconds.
+pub fn wait_until_forwarding(host: &mut Handle, bridge: &BridgeDevice, port: &str) -> Result<()> {
+    if bridge
+        .stp_delay
+        .is_some_and(|delay| delay >= links::WORKER_TIMEOUT)
+    {
+        return Ok(());
+    }
     let is_forwarding = host
         .wait_forwarding(port, links::WORKER_TIMEOUT)
         .map_err(kernel)?;
-    if is_forwarding {
+    if is_forwarding || bridge.stp_delay.is_some() {
         return Ok(());
     }
     Err(Error::new(

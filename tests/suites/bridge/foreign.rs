@@ -100,6 +100,20 @@ pub fn add_does_not_wait_for_stp() -> Result {
     testbed.plugins.check(&conf, &pod, &result)?.done()
 }
 
+/// libvirt's bridges have this forward delay, the shortest that the kernel allows.
+pub fn add_waits_for_a_short_forward_delay() -> Result {
+    let testbed = Testbed::new()?;
+    let node = testbed.node.space();
+    sh(
+        node,
+        "ip link add cbr0 up type bridge stp_state 1 forward_delay 200",
+    )?;
+    let _pod = testbed.add(&conf::bridge(json!({})), "pod")?;
+    let ports = sh(node, "bridge link show")?;
+    ensure!(ports.contains("state forwarding"), "{ports}");
+    Ok(())
+}
+
 pub fn pods_with_one_id_on_two_hosts_have_different_macs() -> Result {
     let mac_on_new_host = || -> Result<Value> {
         let testbed = Testbed::new()?;

@@ -28,8 +28,8 @@ pub struct BridgeInfo {
     pub multicast_querier: bool,
     /// Whether the host receives all multicast, whichever groups the bridge has snooped.
     pub multicast_router: bool,
-    /// Whether the spanning tree protocol decides when a port forwards.
-    pub stp: bool,
+    /// The least time until the spanning tree protocol lets a new port forward; `None` without STP.
+    pub stp_delay: Option<Duration>,
 }
 
 /// Times of a bridge's IGMP and MLD queries (RFC 2236, section 8).
@@ -67,9 +67,26 @@ impl BridgeInfo {
             multicast_router: settings.contains(&InfoBridge::MulticastRouter(
                 BridgeMulticastRouterType::Permanent,
             )),
-            stp: !settings.contains(&InfoBridge::StpState(BridgeStpState::Disabled)),
+            stp_delay: stp_delay(settings),
         }
     }
+}
+
+/// The kernel's STP listens and then learns, each for the forward delay. A daemon such as mstpd can
+/// enable a port at once.
+fn stp_delay(settings: &[InfoBridge]) -> Option<Duration> {
+    if settings.contains(&InfoBridge::StpState(BridgeStpState::UserStp)) {
+        return Some(Duration::ZERO);
+    }
+    if !settings.contains(&InfoBridge::StpState(BridgeStpState::KernelStp)) {
+        return None;
+    }
+    settings.iter().find_map(|setting| match setting {
+        InfoBridge::ForwardDelay(centiseconds) => {
+            Some(2 * Duration::from_millis(10 * u64::from(*centiseconds)))
+        }
+        _ => None,
+    })
 }
 
 impl QueryIntervals {
