@@ -106,10 +106,15 @@ impl Ipam {
         matches!(self, Self::Bundled(Bundled::HostLocal))
     }
 
-    /// Whether the plugin must find the interface in the pod and connected, at ADD and at DEL, as
-    /// `dhcp` does. `host-local` and `static` never use it, whoever provides the executable.
+    /// Whether the plugin must find the interface in the pod and connected at ADD, as `dhcp`
+    /// does. `host-local` and `static` never use it, whoever provides the executable.
     pub fn needs_interface(&self) -> bool {
         matches!(self, Self::Executable(name) if Bundled::named(name).is_none())
+    }
+
+    /// Whether the plugin sends its release from the pod's interface.
+    fn releases_through_interface(&self) -> bool {
+        matches!(self, Self::Executable(name) if name.contains("dhcp"))
     }
 
     /// Allocates the attachment's addresses and assigns them to the entry `interface` of the
@@ -199,12 +204,12 @@ pub fn check(call: &Call) -> Result<()> {
 /// DEL of an attachment: releases its addresses, and calls `detach`, which removes its interface.
 /// Each step runs even if the other fails.
 ///
-/// The interface goes first, so that no other pod gets an address that is still in use. A plugin
-/// that [needs the interface](Ipam::needs_interface) has to come before it.
+/// The interface goes first, so that no other pod gets an address that is still in use. Only a DHCP
+/// client has to come before it.
 pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut failures = Failures::default();
     match for_cleanup(call) {
-        Ok(Some(ipam)) if ipam.needs_interface() => {
+        Ok(Some(ipam)) if ipam.releases_through_interface() => {
             failures.record(ipam.release(call));
             failures.record(detach());
         }

@@ -20,13 +20,13 @@ in_pod() { nsenter --net="$CNI_NETNS" "$@"; }
 exit 0
 "#;
 
-/// Installs a script as the IPAM plugin `lease`.
-pub fn install(testbed: &Testbed, script: &str) -> Result<Plugins> {
+/// Installs a script as the IPAM plugin `name`.
+pub fn install(testbed: &Testbed, name: &str, script: &str) -> Result<Plugins> {
     testbed.node.run(|| {
         fs::create_dir("/run/external")?;
-        fs::write("/run/external/lease", script)
+        fs::write(format!("/run/external/{name}"), script)
     })?;
-    sh(testbed.node.space(), "chmod 755 /run/external/lease")?;
+    sh(testbed.node.space(), "chmod 755 /run/external/*")?;
     Ok(testbed.plugins.with_path("/run/external:/opt/cni/bin"))
 }
 
@@ -37,9 +37,9 @@ pub fn interface_is_connected_and_guarded_at_add_and_del() -> Result {
     ] {
         let testbed = Testbed::new()?;
         let node = testbed.node.space();
-        let plugins = install(&testbed, PLUGIN)?;
+        let plugins = install(&testbed, "dhcp", PLUGIN)?;
         let conf = conf::bridge(json!({
-            "type": kind, "isGateway": true, "ipam": {"type": "lease"},
+            "type": kind, "isGateway": true, "ipam": {"type": "dhcp"},
             "sourceCheck": true, "macspoofchk": true, "macFromAddress": true,
         }));
         let pod = testbed.node.pod("pod")?;
@@ -70,6 +70,21 @@ pub fn interface_is_connected_and_guarded_at_add_and_del() -> Result {
             ensure!(is_guarded, "{command} of {kind}: {rules}");
         }
         assert_eq!(sh(node, "nft list ruleset")?.trim(), "", "{kind}");
+    }
+    Ok(())
+}
+
+/// A plugin such as whereabouts gives a released address to the next pod at once.
+pub fn address_is_released_after_the_interface_and_its_rules_are_gone() -> Result {
+    for kind in ["bridge", "ptp"] {
+        let testbed = Testbed::new()?;
+        let plugins = install(&testbed, "pool", PLUGIN)?;
+        let conf = conf::bridge(json!({"type": kind, "ipMasq": true, "ipam": {"type": "pool"}}));
+        let pod = testbed.node.pod("pod")?;
+        plugins.add(&conf, &pod)?.result()?;
+        plugins.del(&conf, &pod)?.done()?;
+        let seen = sh(testbed.node.space(), "cat /run/external/DEL")?;
+        assert_eq!(seen.trim(), "", "{kind}");
     }
     Ok(())
 }

@@ -301,7 +301,7 @@ for attempt in $(seq 100); do bridge link set dev "$port" state 1 && break; slee
 echo '{"cniVersion": "1.0.0", "ips": [{"address": "10.5.0.9/24"}]}'
 "#;
     let testbed = Testbed::new()?;
-    let plugins = external_ipam::install(&testbed, BLOCKER)?;
+    let plugins = external_ipam::install(&testbed, "lease", BLOCKER)?;
     let conf = conf::bridge(json!({"ipam": {"type": "lease"}}));
     let (code, message) = plugins.add(&conf, &testbed.node.pod("pod")?)?.failure()?;
     ensure!(

@@ -1,4 +1,4 @@
-# An external IPAM plugin finds the interface in the pod and connected, at ADD and at DEL.
+# An external IPAM plugin finds the interface in the pod and connected at ADD, and dhcp also at DEL.
 - name: dhcp on the host's bridge
   dhcp: leases
   before: lan_bridge
