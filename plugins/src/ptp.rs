@@ -64,6 +64,10 @@ impl Plugin for Ptp {
             up: true,
         };
         let (mut pod, eth) = compare(call, result, expected)?;
+        // The reference's `tuning` changes only the pod's end, so this needs a configured MTU.
+        if conf.mtu.is_some() && creator == Creator::Heddle {
+            veth::check_mtu(&host_end, &eth)?;
+        }
         require_routes(&mut pod, &interface::gateway_routes(eth.index, &own))?;
         // The reference plugin ignores `sourceCheck`.
         if conf.source_check && creator == Creator::Heddle {

@@ -48,6 +48,7 @@ pub fn cases() -> Vec<Case> {
         external_ipam::interface_is_connected_and_guarded_at_add_and_del: [Need::Program("nsenter")],
         external_ipam::address_is_released_after_the_interface_and_its_rules_are_gone: [Need::Program("nsenter")],
         check::changes_by_other_programs_are_accepted,
+        check::mtu_above_the_host_ends_is_reported,
         check::pods_of_the_reference_pass_until_they_are_damaged: reference,
         check::pods_of_the_nftables_backend_pass_until_they_are_damaged: [Need::ReferenceNftables],
         removal::link_is_gone_and_its_names_are_free_when_del_returns,

@@ -34,6 +34,10 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         up: !conf.disable_container_interface,
     };
     let (_, eth) = compare(call, &expected_result, expected)?;
+    // The reference's `tuning` changes only the pod's end, so this needs a configured MTU.
+    if conf.mtu.is_some() && creator == Creator::Heddle {
+        veth::check_mtu(&port, &eth)?;
+    }
     // With an access VLAN, the gateway addresses are on another interface than the bridge, and are
     // not checked.
     if conf.is_gateway && conf.vlans.access.is_none() {

@@ -175,6 +175,20 @@ pub fn require_host_end(host: &mut Handle, call: &Call) -> Result<(Link, Creator
     Ok((link, creator))
 }
 
+/// Checks that the host end accepts the pod's largest packets.
+///
+/// # Errors
+/// Code 999 if it drops them.
+pub fn check_mtu(host_end: &Link, container_end: &Link) -> Result<()> {
+    if container_end.mtu <= host_end.mtu {
+        return Ok(());
+    }
+    Err(check_failed(format!(
+        "{} has MTU {}, but its host end {} drops packets above {}: give both the same MTU",
+        container_end.name, container_end.mtu, host_end.name, host_end.mtu
+    )))
+}
+
 /// Deletes the attachment's veth pair, and returns whether Heddle's host end was found. If not,
 /// deletes the container interface, which the reference plugin may have created. A missing pair is
 /// not an error.

@@ -42,6 +42,19 @@ pub fn changes_by_other_programs_are_accepted() -> Result {
     Ok(())
 }
 
+pub fn mtu_above_the_host_ends_is_reported() -> Result {
+    for kind in ["bridge", "ptp"] {
+        let testbed = Testbed::new()?;
+        let conf = network(kind, json!({}));
+        let (pod, result) = testbed.add(&conf, "pod")?;
+        sh(pod.space(), "ip link set eth0 mtu 9000")?;
+        let reply = testbed.plugins.check(&conf, &pod, &result)?;
+        let (_, message) = reply.failure().context(kind)?;
+        ensure!(message.contains("eth0 has MTU 9000"), "{message}");
+    }
+    Ok(())
+}
+
 pub fn pods_of_the_reference_pass_until_they_are_damaged() -> Result {
     ensure_only_damage_fails("iptables")
 }
