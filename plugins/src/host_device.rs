@@ -79,22 +79,23 @@ fn add<'a>(call: &'a Call, conf: &HostDeviceConf, undo: &mut Undo<'a>) -> Result
         }
         return Ok(result);
     };
-    let network = if conf.use_interface_network {
+    // The move deletes the device's addresses and routes, so it waits for a successful allocation
+    // if it can.
+    let moves_first = builder.ipam.as_ref().is_some_and(Ipam::needs_interface);
+    let network = if conf.use_interface_network || moves_first {
         Some(HostNetwork::save(&mut host, &device, undo)?)
     } else {
         None
     };
-    // The move deletes the device's addresses and routes, so it waits for a successful allocation
-    // if it can.
     let mut result;
-    if builder.ipam.as_ref().is_some_and(Ipam::needs_interface) {
+    if moves_first {
         transfer::move_to_pod(&mut builder, device, undo)?;
         result = allocate(&builder, conf, undo)?;
     } else {
         result = allocate(&builder, conf, undo)?;
         transfer::move_to_pod(&mut builder, device, undo)?;
     }
-    let Some(network) = network else {
+    let Some(network) = network.filter(|_| conf.use_interface_network) else {
         return builder.configure(result, conf.dns.as_ref());
     };
     result.ips.extend(network.result_ips());

@@ -72,6 +72,8 @@ fn host_device_cases() -> Vec<Case> {
         host_device::network_of_the_device_is_moved_to_the_pod,
         host_device::leased_address_and_onlink_route_are_moved_to_the_pod,
         host_device::failed_add_restores_the_network_of_the_device,
+        host_device::failed_external_ipam_leaves_the_device_its_addresses: reference,
+        host_device::del_of_another_plugin_keeps_the_device,
         host_device::check_accepts_a_removed_alias,
         host_device::invalid_configurations_are_rejected,
         host_device::check_detects_each_change,

@@ -12,12 +12,9 @@ use netlink::{Handle, Link, link};
 
 use super::conf::DeviceSelector;
 use crate::shared::error::{Failures, ignore_missing, kernel};
-use crate::shared::pod_link::PodLinkBuilder;
+use crate::shared::pod_link::{MARK_PREFIX, PodLinkBuilder};
 use crate::shared::undo::Undo;
 use crate::shared::{links, pod_netns};
-
-/// Prefix of the alternative names that identify attachments.
-const MARK_PREFIX: &str = "heddle-";
 
 /// Finds the device on the host. Returns `None` for a device with a userspace driver.
 ///

@@ -5,13 +5,16 @@ use cni::identity::AttachmentKey;
 use cni::{AddResult, Call, Code, Dns, Error, Result, identity};
 use netlink::link::{self, NewLink};
 use netlink::netns::Netns;
-use netlink::{Handle, Request};
+use netlink::{Handle, Link, Request};
 
 use crate::shared::error::{kernel, unsupported_kind};
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
 use crate::shared::undo::Undo;
 use crate::shared::{link_removal, links, pod_netns};
+
+/// Prefix of the alternative names by which `host-device` identifies a device's attachment.
+pub const MARK_PREFIX: &str = "heddle-";
 
 /// The steps of an ADD that creates such an interface, in this order: [`open`](Self::open),
 /// [`create_link`](Self::create_link) or [`adopt_link`](Self::adopt_link),
@@ -198,6 +201,12 @@ pub fn del(call: &Call, kind: &str) -> Result<()> {
     ipam::del_with(call, || delete(call, kind))
 }
 
+/// Whether `host-device` has moved the link to the pod, and has to return it.
+fn is_host_device(link: &Link) -> bool {
+    let mut names = link.alternative_names.iter();
+    names.any(|name| name.starts_with(MARK_PREFIX))
+}
+
 /// Deletes the pod's link if it has the attachment's mark, also if the network was renamed since
 /// ADD. A link without a mark is deleted if it is of this kind: the reference plugins set none, and
 /// the workload may have changed the alias.
@@ -213,7 +222,7 @@ fn delete(call: &Call, kind: &str) -> Result<()> {
         let own = link.filter(
             |link| match link.alias.as_deref().and_then(AttachmentKey::of) {
                 Some(key) => Some(key) == AttachmentKey::of(&mark),
-                None => link.kind.as_deref() == Some(kind),
+                None => link.kind.as_deref() == Some(kind) && !is_host_device(link),
             },
         );
         if let Some(link) = own {

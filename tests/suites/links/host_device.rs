@@ -1,7 +1,7 @@
 //! `host-device`: a device of the node is moved to a pod, and DEL moves it back unchanged.
 use anyhow::{Context, ensure};
 use lab::inspect::{ip_one, sh};
-use lab::{NetnsState, Pod, Result, conf, result_address, send_all};
+use lab::{NetnsState, Pod, Result, conf, find, result_address, send_all};
 use serde_json::{Value, json};
 
 use crate::links::contract::{self, Testbed, exchange_with};
@@ -88,6 +88,42 @@ pub fn failed_add_restores_the_network_of_the_device() -> Result {
     let ipam = json!({"type": "static", "addresses": [{"address": "198.51.100.9/24"}], "routes": [{"dst": "0.0.0.0/0", "gw": "10.6.0.1"}]});
     let conf = device(json!({"ipam": ipam, "useInterfaceNetwork": true}));
     testbed.rejected_add(&conf, "pod").map(drop)
+}
+
+/// The device moves before an external plugin runs. `dhcp` fails without its daemon.
+pub fn failed_external_ipam_leaves_the_device_its_addresses() -> Result {
+    let testbed = testbed_with_device()?;
+    let node = testbed.node.space();
+    sh(
+        node,
+        "ip link set dev0 up; ip address add 198.51.100.7/24 dev dev0",
+    )?;
+    let path = format!("/opt/cni/bin:{}", find::reference_dir().display());
+    let mut conf = device(json!({"cniVersion": "1.0.0"}));
+    conf["ipam"] = json!({"type": "dhcp"});
+    let pod = testbed.node.pod("pod")?;
+    let (_, message) = testbed
+        .plugins
+        .with_path(&path)
+        .add(&conf, &pod)?
+        .failure()?;
+    ensure!(message.contains("DHCP daemon"), "{message}");
+    let left = sh(node, "ip address show dev dev0")?;
+    ensure!(left.contains("198.51.100.7/24"), "{left}");
+    Ok(())
+}
+
+/// A runtime calls DEL after an ADD that has failed because the interface name is taken.
+pub fn del_of_another_plugin_keeps_the_device() -> Result {
+    let testbed = Testbed::new()?;
+    let node = testbed.node.space();
+    sh(node, "ip link add dev0 link up0 type macvlan")?;
+    let conf = device(json!({}));
+    let (pod, _) = testbed.attach(&conf, "pod")?;
+    let other = json!({"cniVersion": "1.1.0", "name": "other", "type": "macvlan", "master": "up0"});
+    testbed.plugins.del(&other, &pod)?.done()?;
+    testbed.plugins.del(&conf, &pod)?.done()?;
+    ip_one(node, "link show dev dev0").map(drop)
 }
 
 pub fn check_accepts_a_removed_alias() -> Result {
