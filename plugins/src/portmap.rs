@@ -27,6 +27,7 @@ use cni::{AddResult, Call, Code, Plugin, Result};
 use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 
 pub use self::description::describe;
+use self::early::EarlyPorts;
 pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
 pub use self::table::delete_retired_chains;
@@ -47,8 +48,9 @@ impl Plugin for Portmap {
 
     fn add(&self, call: &Call) -> Result<AddResult> {
         let previous = call.require_prev_result()?;
-        if let Some(plan) = Plan::of(call, previous)? {
-            let recorded = early::for_record(call);
+        if let Some(mut plan) = Plan::of(call, previous)? {
+            let recorded = early::with_order(call);
+            plan.early = EarlyPorts::of(&recorded);
             undo::on_failure(|undo| {
                 // The record lets a repair restore the rules, and must exist before they do.
                 records::save(&recorded, RulePlugin::Portmap, previous, undo);

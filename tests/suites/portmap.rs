@@ -41,6 +41,7 @@ pub fn cases() -> Vec<Case> {
         services::address_of_kube_ipvs0_is_exempt,
         services::those_of_ipvs_come_first: lab::ipvs::NEEDS,
         order::only_ports_of_the_drivers_precede_other_rules,
+        order::port_on_a_second_network_precedes_other_rules,
         order::podman_gateways_keep_their_dns_port,
         order::previous_order_lasts_until_a_repair: [Need::Release(PREVIOUS)],
         sharing::disjoint_conditions_share_a_port,

@@ -3,16 +3,22 @@
 //! Host ports normally follow those rules, so that Services and the administrator's rules win, as
 //! with the reference plugin. But Docker and podman have their own rules for the same ports, which
 //! lead to another interface of the container. Their drivers therefore ask for early ports, which
-//! are also elements of sets that two earlier base chains consult.
+//! are also elements of sets that two earlier base chains consult. So are the ports of a
+//! container that joins a second network: nerdctl and podman 4 publish them on each network, and
+//! requests must enter through the last one, whose default route carries the replies.
 
 use std::borrow::Cow;
+use std::num::NonZeroU8;
 
 use base::IpFamily;
 use cni::netavark::{self, EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 use cni::{Call, CniArgs};
+use netlink::Handle;
 use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
 
+use super::reference;
 use super::table::{self, Location, PORT_MAPS};
+use crate::shared::pod_netns;
 
 /// The early base chains. If the first one exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "portmap-early-prerouting";
@@ -26,7 +32,7 @@ const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
 /// The Docker driver of every release starts its container ids with this.
 const DOCKER_ID_PREFIX: &str = "docker-";
-/// The value of [`EARLY_PORTS`] in the record of a call that only resembles the podman driver's.
+/// The value of [`EARLY_PORTS`] in the record of a call whose ports could be mistaken for early ones.
 const EARLY_NONE: &str = "none";
 
 /// The ports that the caller wants early.
@@ -34,8 +40,8 @@ const EARLY_NONE: &str = "none";
 pub enum EarlyPorts {
     None,
     Docker,
-    PodmanIpv4,
-    Podman,
+    Ipv4,
+    All,
 }
 
 impl EarlyPorts {
@@ -46,18 +52,23 @@ impl EarlyPorts {
         call.args.value(EARLY_PORTS).map_or(Self::None, Self::parse)
     }
 
-    /// The same for a recorded call. Before 0.6.0, the podman driver didn't pass [`EARLY_PORTS`].
+    /// The same for a recorded call. Records before 0.6.0 lack [`EARLY_PORTS`].
     pub fn of_recorded(call: &Call) -> Self {
-        if is_unmarked_podman(call) {
-            return Self::parse(netavark::early_ports());
+        if !is_undecided(call) {
+            Self::of(call)
+        } else if is_from_podman(call) {
+            Self::parse(netavark::early_ports())
+        } else if is_further_interface(call) {
+            Self::All
+        } else {
+            Self::None
         }
-        Self::of(call)
     }
 
     fn parse(value: &str) -> Self {
         match value {
-            EARLY_IPV4 => Self::PodmanIpv4,
-            EARLY_ALL => Self::Podman,
+            EARLY_IPV4 => Self::Ipv4,
+            EARLY_ALL => Self::All,
             _ => Self::None,
         }
     }
@@ -65,7 +76,7 @@ impl EarlyPorts {
     /// The sets that must contain the key of this location.
     pub fn sets(self, location: &Location) -> Vec<&'static str> {
         let is_ipv4 = location.maps.service.family == IpFamily::Ipv4;
-        if self == Self::None || (self == Self::PodmanIpv4 && !is_ipv4) {
+        if self == Self::None || (self == Self::Ipv4 && !is_ipv4) {
             return Vec::new();
         }
         let mut sets = vec![location.maps.early];
@@ -77,26 +88,59 @@ impl EarlyPorts {
     }
 }
 
-/// The call as ADD records it. podman 4 runs the plugins itself, with the arguments of our earlier
-/// podman drivers, so its records say explicitly that no port is early.
-pub fn for_record(call: &Call) -> Cow<'_, Call> {
-    if !is_unmarked_podman(call) {
+/// The call with the order that ADD applies and records. The order is explicit wherever
+/// [`EarlyPorts::of_recorded`] would otherwise guess wrong.
+pub fn with_order(call: &Call) -> Cow<'_, Call> {
+    if !is_undecided(call) {
         return Cow::Borrowed(call);
     }
+    let order = if has_another_network(call) {
+        EARLY_ALL
+    } else if is_from_podman(call) || is_further_interface(call) {
+        EARLY_NONE
+    } else {
+        return Cow::Borrowed(call);
+    };
+    let args = match call.args.raw() {
+        "" => format!("{EARLY_PORTS}={order}"),
+        args => format!("{args};{EARLY_PORTS}={order}"),
+    };
     Cow::Owned(Call {
-        args: CniArgs::new(format!("{};{EARLY_PORTS}={EARLY_NONE}", call.args.raw())),
+        args: CniArgs::new(args),
         ..call.clone()
     })
 }
 
-/// podman passes a pod name without a namespace.
-fn is_unmarked_podman(call: &Call) -> bool {
-    let has = |key| call.args.value(key).is_some();
-    EarlyPorts::of(call) == EarlyPorts::None
-        && has("K8S_POD_NAME")
-        && ![EARLY_PORTS, "K8S_POD_NAMESPACE", "K8S_POD_UID"]
-            .into_iter()
-            .any(has)
+/// Whether the caller is neither one of our drivers, which state the order, nor Kubernetes, whose
+/// Services always come first.
+fn is_undecided(call: &Call) -> bool {
+    !call.attachment.container_id.starts_with(DOCKER_ID_PREFIX)
+        && call.args.value(EARLY_PORTS).is_none()
+        && !reference::is_for_kubernetes(call)
+}
+
+/// podman 4 and our earlier podman drivers pass a pod name, but no namespace.
+fn is_from_podman(call: &Call) -> bool {
+    call.args.value("K8S_POD_NAME").is_some()
+}
+
+/// Runtimes number a container's interfaces from `eth0`.
+fn is_further_interface(call: &Call) -> bool {
+    let number = call.attachment.ifname.strip_prefix("eth");
+    number.is_some_and(|number| number.parse::<NonZeroU8>().is_ok())
+}
+
+/// Whether the container has several veth pairs. The interface's number doesn't tell, because
+/// nerdctl attaches its networks concurrently. portmap otherwise works without the container's
+/// namespace, so a failure counts as one network.
+fn has_another_network(call: &Call) -> bool {
+    let count_veths = || {
+        let netns = pod_netns::open(call).ok()?;
+        let links = Handle::in_netns(&netns).ok()?.links().ok()?;
+        let kinds = links.iter().filter_map(|link| link.kind.as_deref());
+        Some(kinds.filter(|kind| *kind == "veth").count())
+    };
+    count_veths().is_some_and(|count| count > 1)
 }
 
 /// Creates the sets and the base chains. The objects of [`table::create`] must exist.

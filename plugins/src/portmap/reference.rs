@@ -75,9 +75,13 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
 /// Whether this DEL ends a Kubernetes pod. containerd sends it to the current network, even if a
 /// former one attached the pod. After any other DEL, the container may live on in other networks.
 fn ends_pod(call: &Call) -> bool {
-    // cri-dockerd passes no UID, and podman passes `K8S_POD_NAME` too.
+    is_for_kubernetes(call) && call.attachment.ifname == "eth0"
+}
+
+/// cri-dockerd passes no UID, and podman passes `K8S_POD_NAME` too.
+pub fn is_for_kubernetes(call: &Call) -> bool {
     let mut keys = ["K8S_POD_UID", "K8S_POD_NAMESPACE"].iter();
-    keys.any(|key| call.args.value(key).is_some()) && call.attachment.ifname == "eth0"
+    keys.any(|key| call.args.value(key).is_some())
 }
 
 fn chain_name(network: &str, attachment: &Attachment) -> String {

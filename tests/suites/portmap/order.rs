@@ -132,6 +132,39 @@ pub fn only_ports_of_the_drivers_precede_other_rules() -> Result {
     Ok(())
 }
 
+/// nerdctl also publishes the port on the first network, whose interface would not carry the reply.
+pub fn port_on_a_second_network_precedes_other_rules() -> Result {
+    let chain = Chain::new()?;
+    add_rival_rules(&chain, &chain.attach("rival")?)?;
+    let callers = [
+        ("nerdctl", "", true),
+        ("podman4", PODMAN_4, true),
+        ("kubernetes", "K8S_POD_UID=1", false),
+    ];
+    let mut pods = Vec::new();
+    for (port, (id, args, is_early)) in (8000..).zip(callers) {
+        let attached = chain.attach(id)?;
+        sh(
+            attached.pod.space(),
+            "ip link add eth1 type veth peer peer1",
+        )?;
+        let publisher = Publisher {
+            attached,
+            args,
+            port,
+        };
+        publisher.call(&chain, "ADD")?;
+        assert_eq!(publisher.wins(&chain)?, [is_early; 2], "{id}");
+        pods.push((publisher, is_early));
+    }
+    sh(chain.node.space(), "nft delete table inet heddle_cni")?;
+    repair(&chain)?;
+    for (pod, is_early) in &pods {
+        assert_eq!(pod.wins(&chain)?, [*is_early; 2], "port {}", pod.port);
+    }
+    Ok(())
+}
+
 /// With `dns_bind_port`, netavark redirects port 53 of its gateways to aardvark-dns.
 pub fn podman_gateways_keep_their_dns_port() -> Result {
     let chain = Chain::new()?;

@@ -39,6 +39,8 @@ const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 /// A rule of the reference plugin.
 struct ReferenceRule {
     rule: NatRule,
+    /// The comment that contains the ID of the rule's container.
+    owner: String,
     location: String,
     /// The command that removes the rule.
     removal: String,
@@ -48,6 +50,7 @@ struct ReferenceRule {
 struct PodPort {
     mapping: PortMapping,
     pod: IpAddr,
+    container_id: String,
 }
 
 /// `None` unless there are host ports.
@@ -59,7 +62,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     for attached in runtime::local().attachments(&context.config.network) {
         for pod in inventory.addresses_of(&attached.attachment) {
             let mappings = PortMapping::all_of(&attached).into_iter();
-            ports.extend(mappings.map(|mapping| PodPort { mapping, pod }));
+            ports.extend(mappings.map(|mapping| PodPort {
+                mapping,
+                pod,
+                container_id: attached.attachment.container_id.clone(),
+            }));
         }
     }
     ports.retain(PodPort::has_one_family);
@@ -83,8 +90,10 @@ fn find_problems(
     });
     let mut problems = Vec::new();
     let rules = reference_rules(&mut context.nft)?;
-    for PodPort { mapping, pod } in late {
-        problems.extend(rules.iter().filter_map(|rule| rule.capture(mapping, *pod)));
+    for port in late {
+        // nerdctl and podman 4 publish a port on each of the container's networks.
+        let foreign = rules.iter().filter(|rule| !rule.is_for(&port.container_id));
+        problems.extend(foreign.filter_map(|rule| rule.capture(&port.mapping, port.pod)));
     }
     if early.is_empty() {
         return Ok(problems);
@@ -200,14 +209,12 @@ fn table(family: IpFamily, name: &'static str) -> Table {
 
 /// The rules in the containers' chains, among all rules of the table `nat`.
 fn in_iptables(program: &str, all: &[NatRule]) -> Vec<ReferenceRule> {
-    let chains: Vec<&String> = all
-        .iter()
-        .filter(|rule| rule.chain == DNAT_CHAIN)
-        .flat_map(|rule| &rule.targets)
-        .collect();
+    let jumps: Vec<&NatRule> = all.iter().filter(|rule| rule.chain == DNAT_CHAIN).collect();
+    let jump_to = |chain| jumps.iter().find(|jump| jump.targets.contains(chain));
     all.iter()
-        .filter(|rule| chains.contains(&&rule.chain))
-        .map(|rule| ReferenceRule {
+        .filter_map(|rule| Some((rule, jump_to(&rule.chain)?)))
+        .map(|(rule, jump)| ReferenceRule {
+            owner: jump.comment.clone(),
             location: format!("{DNAT_CHAIN} of {program}"),
             removal: format!("{program} -t nat -F {}", rule.chain.escape_debug()),
             rule: rule.clone(),
@@ -226,6 +233,7 @@ fn in_nftables(nft: &mut nft::Handle, family: IpFamily) -> netlink::Result<Vec<R
         for (rule, listed) in in_chain.zip(nft.rule_handles(table, chain)?) {
             rules.push(ReferenceRule {
                 rule: rule.clone(),
+                owner: rule.comment.clone(),
                 location: format!("the nftables chain {name}"),
                 removal: format!("nft delete rule {name} handle {}", listed.handle),
             });
@@ -235,6 +243,11 @@ fn in_nftables(nft: &mut nft::Handle, family: IpFamily) -> netlink::Result<Vec<R
 }
 
 impl ReferenceRule {
+    /// The comment is the ID in nftables, and ends with the quoted ID in iptables.
+    fn is_for(&self, container_id: &str) -> bool {
+        self.owner == container_id || self.owner.ends_with(&format!("id: \"{container_id}\""))
+    }
+
     /// The problem if this rule sends the mapping's connections elsewhere than to `pod`.
     fn capture(&self, mapping: &PortMapping, pod: IpAddr) -> Option<NodeProblem> {
         let rule = &self.rule;
