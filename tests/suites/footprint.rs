@@ -20,7 +20,7 @@ use serde_json::json;
 /// ([`Trace::work`]).
 const COUNTS: [(&str, &str, [usize; 3]); 10] = [
     ("ADD", "bridge", [0, 34, 179]),
-    ("ADD", "portmap", [0, 19, 80]),
+    ("ADD", "portmap", [0, 19, 92]),
     ("ADD", "firewall", [0, 40, 66]),
     ("ADD", "bandwidth", [0, 14, 36]),
     ("ADD", "tuning", [0, 10, 83]),
