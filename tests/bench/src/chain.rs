@@ -16,10 +16,14 @@ use crate::times::MEDIAN;
 use crate::{progress, release};
 
 const ROUNDS: usize = 30;
+/// The same beside the previous release, where a few percent matter and no side is slow.
+const RELEASE_ROUNDS: usize = 300;
+/// About half of the chain's DELs wait for an RCU grace period in the kernel, so their median jumps
+/// between two values. Two releases are compared by this percentile instead.
+const LOWER_QUARTILE: usize = 25;
 /// The number of measurements with concurrent pods.
 const BATCHES: usize = 2;
-/// The same beside the previous release, where a few percent matter and no side is slow.
-const RELEASE_BATCHES: usize = 31;
+const RELEASE_BATCHES: usize = 61;
 const PODS: usize = 60;
 const CONCURRENT: usize = 16;
 /// The number of host ports of other pods.
@@ -107,13 +111,18 @@ fn one_by_one(side_nodes: &[SideNode]) -> Result<Vec<Row>> {
         });
     }
     let mut rows = Vec::new();
+    let (rounds, del_rank) = if release::is_only_peer() {
+        (RELEASE_ROUNDS, LOWER_QUARTILE)
+    } else {
+        (ROUNDS, MEDIAN)
+    };
     let mut measure = |id: &str, pod: &str| -> Result {
         comparison.warm_up()?;
-        comparison.run(ROUNDS)?;
-        for verb in ["ADD", "DEL"] {
+        comparison.run(rounds)?;
+        for (verb, rank) in [("ADD", MEDIAN), ("DEL", del_rank)] {
             let id = format!("chain.{}{id}", verb.to_lowercase());
             let what = format!("bridge, portmap (2 ports), bandwidth, firewall: {verb} of {pod}");
-            rows.extend(comparison.rows(&id, &what, verb, MEDIAN));
+            rows.extend(comparison.rows(&id, &what, verb, rank));
         }
         Ok(())
     };
