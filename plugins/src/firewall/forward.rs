@@ -144,9 +144,9 @@ fn delete_earlier_rules(
     transaction: &mut Transaction,
 ) -> netlink::Result<()> {
     let owner = rules::owner_comment(call);
-    for chain in CHAINS {
+    for chain in [HOST_PORT_CHAIN, POD_CHAIN] {
         let earlier = owned_rules(nft, table, chain, &owner)?;
-        // A first ADD saves the dump of the second chain. A repair expects rules in either.
+        // A first ADD saves the dump of the longer chain. A repair expects rules in either.
         if earlier.is_empty() && call.command == Command::Add {
             break;
         }

@@ -19,6 +19,7 @@ use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
 use super::reference;
 use super::table::{self, Location, PORT_MAPS};
 use crate::shared::pod_netns;
+use crate::shared::records::{self, RulePlugin};
 
 /// The early base chains. If the first one exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "portmap-early-prerouting";
@@ -94,7 +95,7 @@ pub fn with_order(call: &Call) -> Cow<'_, Call> {
     if !is_undecided(call) {
         return Cow::Borrowed(call);
     }
-    let order = if has_another_network(call) {
+    let order = if may_check_sources(call) && has_another_network(call) {
         EARLY_ALL
     } else if is_from_podman(call) || is_further_interface(call) {
         EARLY_NONE
@@ -128,6 +129,14 @@ fn is_from_podman(call: &Call) -> bool {
 fn is_further_interface(call: &Call) -> bool {
     let number = call.attachment.ifname.strip_prefix("eth");
     number.is_some_and(|number| number.parse::<NonZeroU8>().is_ok())
+}
+
+/// Whether the attachment may have the source check, which drops replies from another network's
+/// address. Such an attachment has a record, and finding that is cheaper than entering a namespace.
+fn may_check_sources(call: &Call) -> bool {
+    [RulePlugin::Bridge, RulePlugin::Ptp]
+        .into_iter()
+        .any(|plugin| records::exists(call, plugin))
 }
 
 /// Whether the container has several veth pairs. The interface's number doesn't tell, because

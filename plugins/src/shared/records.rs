@@ -149,6 +149,11 @@ pub fn needs_repair() -> bool {
     NEEDS_REPAIR.load(Ordering::Relaxed)
 }
 
+/// Whether this plugin has saved a record for the attachment.
+pub fn exists(call: &Call, kind: RulePlugin) -> bool {
+    path(&owner_comment(call), kind).exists()
+}
+
 /// Removes the record of the attachment, if there is one.
 ///
 /// # Errors

@@ -141,9 +141,12 @@ pub fn port_on_a_second_network_precedes_other_rules() -> Result {
         ("podman4", PODMAN_4, true),
         ("kubernetes", "K8S_POD_UID=1", false),
     ];
+    let bridge = conf::bridge(json!({
+        "isDefaultGateway": true, "sourceCheck": true, "ipam": conf::dual_stack(),
+    }));
     let mut pods = Vec::new();
     for (port, (id, args, is_early)) in (8000..).zip(callers) {
-        let attached = chain.attach(id)?;
+        let attached = chain.attach_to(&bridge, id)?;
         sh(
             attached.pod.space(),
             "ip link add eth1 type veth peer peer1",
