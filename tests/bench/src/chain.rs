@@ -18,9 +18,9 @@ use crate::{progress, release};
 const ROUNDS: usize = 30;
 /// The same beside the previous release, where a few percent matter and no side is slow.
 const RELEASE_ROUNDS: usize = 300;
-/// About half of the chain's DELs wait for an RCU grace period in the kernel, so their median jumps
-/// between two values. Two releases are compared by this percentile instead.
-const LOWER_QUARTILE: usize = 25;
+/// Most of the chain's DELs wait for an RCU grace period in the kernel, so their median jumps
+/// between runs. Two releases are compared by this percentile, which has no such wait.
+const UNDELAYED: usize = 5;
 /// The number of measurements with concurrent pods.
 const BATCHES: usize = 2;
 const RELEASE_BATCHES: usize = 61;
@@ -112,7 +112,7 @@ fn one_by_one(side_nodes: &[SideNode]) -> Result<Vec<Row>> {
     }
     let mut rows = Vec::new();
     let (rounds, del_rank) = if release::is_only_peer() {
-        (RELEASE_ROUNDS, LOWER_QUARTILE)
+        (RELEASE_ROUNDS, UNDELAYED)
     } else {
         (ROUNDS, MEDIAN)
     };
