@@ -50,7 +50,7 @@ pub fn cases() -> Vec<Case> {
         check::changes_by_other_programs_are_accepted,
         check::mtu_above_the_host_ends_is_reported,
         check::pods_of_the_reference_pass_until_they_are_damaged: reference,
-        check::pods_of_the_nftables_backend_pass_until_they_are_damaged: [Need::ReferenceNftables],
+        check::pods_of_the_nftables_backend_pass_until_they_are_damaged: [Need::LatestReference],
         removal::link_is_gone_and_its_names_are_free_when_del_returns,
         removal::namespace_can_be_deleted_immediately_after_del,
         removal::number_of_waiting_processes_is_bounded: [Need::Program("strace")],

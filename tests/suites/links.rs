@@ -172,18 +172,21 @@ fn dhcp_cases() -> Vec<Case> {
 }
 
 fn reference_pod_cases() -> Vec<Case> {
-    let plugin = |kind| [Need::Link(kind), Need::Reference(kind)];
+    let plugin = |kind| [Need::Link(kind)];
     let cases = cases![
         NEEDS;
         reference_pods::check_accepts_a_macvlan: plugin("macvlan"),
-        reference_pods::check_accepts_a_host_device: [Need::Reference("host-device")],
+        reference_pods::check_accepts_a_host_device,
         reference_pods::check_accepts_an_ipvlan: plugin("ipvlan"),
         reference_pods::check_accepts_a_vlan: plugin("vlan"),
         reference_pods::check_accepts_a_dummy: plugin("dummy"),
         reference_pods::check_accepts_a_tap: plugin("tap"),
     ];
-    let ipam = ["host-local", "static"].map(Need::Reference);
-    cases.into_iter().map(|case| case.needs(ipam)).collect()
+    let reference = [Need::LatestReference];
+    cases
+        .into_iter()
+        .map(|case| case.needs(reference))
+        .collect()
 }
 
 fn sbr_cases() -> Vec<Case> {

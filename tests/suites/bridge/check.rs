@@ -1,7 +1,9 @@
 //! CHECK of `bridge` and `ptp` for pods that have changed, or that the reference plugins attached.
+use std::path::Path;
+
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::{Plugins, Result, conf};
+use lab::{Result, conf, find};
 use serde_json::{Value, json};
 
 use crate::bridge::Testbed;
@@ -56,14 +58,14 @@ pub fn mtu_above_the_host_ends_is_reported() -> Result {
 }
 
 pub fn pods_of_the_reference_pass_until_they_are_damaged() -> Result {
-    ensure_only_damage_fails("iptables")
+    ensure_only_damage_fails("iptables", &find::reference_dir())
 }
 
 pub fn pods_of_the_nftables_backend_pass_until_they_are_damaged() -> Result {
-    ensure_only_damage_fails("nftables")
+    ensure_only_damage_fails("nftables", &find::latest_reference_dir())
 }
 
-fn ensure_only_damage_fails(backend: &str) -> Result {
+fn ensure_only_damage_fails(backend: &str, plugins: &Path) -> Result {
     let unmasquerade = match backend {
         "iptables" => "ip6tables -t nat -F POSTROUTING",
         _ => "nft flush chain inet cni_plugins_masquerade masq_checks",
@@ -85,7 +87,7 @@ fn ensure_only_damage_fails(backend: &str) -> Result {
         });
         let conf = network(kind, keys);
         let pod = testbed.node.pod("pod")?;
-        let reference = Plugins::reference(&testbed.node);
+        let reference = testbed.plugins.with_path(&plugins.to_string_lossy());
         let result = reference.add(&conf, &pod)?.result()?;
         let check = || testbed.plugins.check(&conf, &pod, &result);
         check()?.done().context(kind)?;

@@ -1,7 +1,7 @@
 //! CHECK of pods that the reference plugins attached.
 use anyhow::Context;
 use lab::inspect::sh;
-use lab::{Plugins, Result, conf};
+use lab::{Result, conf, find};
 use serde_json::{Value, json};
 
 use crate::links::contract::Testbed;
@@ -26,7 +26,10 @@ fn ensure_check_accepts(keys: &Value) -> Result {
         let plain = json!({"cniVersion": version, "name": "lab", "ipam": ipam});
         let conf = conf::with(plain, keys.clone());
         let pod = testbed.node.pod("pod")?;
-        let result = Plugins::reference(&testbed.node)
+        let reference = find::latest_reference_dir();
+        let result = testbed
+            .plugins
+            .with_path(&reference.to_string_lossy())
             .add(&conf, &pod)?
             .result()?;
         let check = || testbed.plugins.check(&conf, &pod, &result);

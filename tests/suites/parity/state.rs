@@ -297,6 +297,7 @@ fn leases(space: &Space) -> Result<Map<String, Value>> {
 
 /// Numbers the host's generated link names in the order of their creation, and hides generated
 /// MACs.
+#[allow(clippy::expect_used, reason = "the patterns are constants")]
 fn anonymous(state: &Value) -> Result<Value> {
     static NAME: LazyLock<Regex> =
         LazyLock::new(|| Regex::new("^(veth|bwp|ifb)[0-9a-z]{6,}$").expect("it is valid"));
