@@ -29,7 +29,7 @@
 - reason: A negative interface index means the same as none.
   lines: ['^ADD > result > ips > \d > interface: reference -1, Heddle null']
 - reason: The reference's CHECK looks for routes in the main table only, so it fails for healthy pods.
-  when: '"table":50\}|"type":"sbr"'
+  when: '"table":50\}|"type":"(sbr|vrf)"'
   lines: ['CHECK: reference fails: \S+ (Expected Route|Failed to find Gateway) .*, Heddle succeeds$']
 
 - reason: The reference ignores a route's `mtu` and `advmss`, which the specification defines.
