@@ -134,3 +134,6 @@
   lines: ['^ADD > pod > route > main fd01::/64 \S+ (1024: .*Heddle null|256: reference null)']
 - reason: Protocol 176 identifies sbr's rules and routes.
   lines: ['> protocol: reference "\w+", Heddle "176"']
+- reason: vrf deletes an empty VRF only if Heddle created it.
+  when: '"type":"vrf"'
+  lines: ['^takeover: DEL > pod > link > blue: reference null', '^DEL > pod > link > blue: reference null']
