@@ -109,8 +109,6 @@ pub fn starting_pod_connects_after_a_restart_of_the_holder() -> Result {
 }
 
 /// Each version takes over the other's table and journal, and works beside it as holder and sender.
-/// The exclusions make each start replace the table, which a packet could slip through, so the pods
-/// send only between the starts.
 pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
     let mut bed = Testbed::new("")?;
     bed.add_service("mail", MAIL)?;
@@ -125,6 +123,7 @@ pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
     let holder = bed.holder(MAIL[0])?;
     let sender = 1 - holder;
     let recorder = Recorder::start(bed.router())?;
+    let mut flows = start_flows(&pods)?;
     let (previous, current) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
     for (node, is_return) in [
         (sender, true),
@@ -145,12 +144,13 @@ pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
         bed.objects.release("services");
         bed.cluster.ready()?;
         bed.wait_for_source(&pods, MAIL)?;
+        wait_for_echoes(&mut flows)?;
         if is_return {
             // The holder does not masquerade what an older node sends to it.
             ensure_source(&pods[node], LAN_SERVER, MAIL)?;
         }
     }
-    recorder.expect_only(&MAIL)?;
+    recorder.expect_only_except_to(&LAN_SERVER, &MAIL)?;
     bed.wait_for_exclusion(&pods)
 }
 

@@ -274,10 +274,17 @@ impl Recorder {
 
     /// Fails if a packet to [`PORT`] has had another source than the `allowed` ones.
     pub fn expect_only(self, allowed: &[&str]) -> Result {
+        self.expect_only_except_to(&[], allowed)
+    }
+
+    /// The same, but ignores packets to `excluded` servers. A connection to one may be open when
+    /// the exclusion takes effect, and masquerading skips its retransmissions, as for any pod.
+    pub fn expect_only_except_to(self, excluded: &[&str], allowed: &[&str]) -> Result {
         let mut others = BTreeSet::new();
         for capture in self.0 {
             for packet in capture.stop()? {
-                if let (Some((source, _)), Some((port, PORT))) = (packet.ips, packet.ports)
+                if let (Some((source, server)), Some((port, PORT))) = (packet.ips, packet.ports)
+                    && !excluded.contains(&server.to_string().as_str())
                     && !allowed.contains(&source.to_string().as_str())
                 {
                     others.insert(SocketAddr::new(source, port));
