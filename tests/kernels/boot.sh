@@ -39,6 +39,8 @@ done
 processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand,-cx16"
 # The machines of the benchmark set HEDDLE_EMULATED, and always count instructions.
 if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
+# Without AVX2, WireGuard's cipher would hide all other costs of a stream. Without xsaveopt, the guest hangs in QEMU 7.2.
+if [ -n "${HEDDLE_EMULATED:-}" ]; then processor=$processor,+ssse3,+sse4.1,+sse4.2,+xsave,+xsaveopt,+avx,+avx2; fi
 # With fixed addresses, QEMU translates each program only once.
 parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
 case ${HEDDLE_SUITES:-} in
