@@ -23,7 +23,7 @@ use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use node_host::leases::leases;
 use node_host::pod_network::PodNetwork;
-use node_host::source_check;
+use node_host::{runtime, source_check};
 use tracing::debug;
 
 use self::obstacles::Obstacles;
@@ -136,8 +136,13 @@ async fn pods(extract::State(state): extract::State<State>) -> Json<BTreeMap<Str
         debug!(%problem, "the status page gets no pods");
         Vec::new()
     });
+    let cached = runtime::local().attachments(state.network());
     for lease in leases {
-        if let Some(owner) = lease.owner {
+        let Some(owner) = lease.owner else {
+            continue;
+        };
+        let conf = cached.iter().find(|conf| conf.attachment == owner.0);
+        if conf.is_none_or(|conf| runtime::is_configured(conf, lease.address)) {
             let addresses = pods.entry(owner.0.container_id).or_default();
             addresses.push(lease.address);
         }

@@ -41,6 +41,7 @@ pub fn cases() -> Vec<Case> {
         page_shows_the_peers_of_a_cluster,
         page_with_200_nodes_interprets_no_name,
         hosts::page_shows_containers_and_networks,
+        hosts::page_shows_no_unused_address_and_no_tick_without_an_answer,
         hosts::advised_command_opens_the_map_to_one_user: ["curl", "setpriv"].map(Need::Program),
         interaction::page_can_be_used_by_keyboard,
         interaction::texts_are_legible_in_both_colour_schemes,

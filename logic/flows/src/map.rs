@@ -2,7 +2,8 @@
 //! whatever the number of flows.
 //!
 //! Each end of a flow becomes a *vertex*: a box on the map. The flows with the same two vertices
-//! and verdict become one *connection*, which lists its most recent ports.
+//! and verdict become one *connection*, which lists its most recent ports. Unanswered flows get a
+//! connection of their own.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -67,6 +68,8 @@ struct Connection {
     client: usize,
     server: usize,
     verdict: Verdict,
+    /// Whether the flows are allowed TCP connections that the server never accepted.
+    unanswered: bool,
     count: u64,
     last: Timestamp,
     /// The most recently used ports.
@@ -155,7 +158,7 @@ fn group_flows<'a>(listing: &'a Listing, vertices: &mut Vertices<'a>) -> Vec<Edg
         } else {
             vertices.add_end(Group::of_server(flow), &flow.server)
         };
-        let key = (client, server, flow.verdict);
+        let key = (client, server, flow.verdict, flow.unanswered);
         if let Some(&position) = positions.get(&key) {
             edges[position].flows.push(flow);
         } else {
@@ -288,6 +291,7 @@ impl Connection {
             client,
             server,
             verdict: latest.verdict,
+            unanswered: latest.unanswered,
             count: counts.fold(0, u64::saturating_add),
             last: latest.last,
             ports,
@@ -452,6 +456,19 @@ mod tests {
         let port = &map.connections[1].ports[0];
         assert_eq!((port.count, port.first, port.last), (4, time(2), time(4)));
         assert_eq!(port.reason.ingress, ["4".into()]);
+    }
+
+    #[test]
+    fn unanswered_ports_are_not_merged_with_working_ones() {
+        let to_port = |port| flow(pod("shop", "web", 0), host(0), port, Verdict::Allowed, port);
+        let unanswered = Flow {
+            unanswered: true,
+            ..to_port(81)
+        };
+        let map = map([to_port(80), unanswered]);
+        let connections = map.connections.iter();
+        let ports = connections.map(|one| (one.ports[0].port, one.unanswered));
+        assert!(ports.eq([(Some(81), true), (Some(80), false)]));
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! The page on hosts without Kubernetes.
+use std::net::{TcpStream, UdpSocket};
+
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, gossip_config};
+use lab::probe::{TcpEcho, exchange};
 use lab::{Browser, Result};
 use serde_json::json;
 
@@ -60,6 +63,42 @@ pub fn page_shows_containers_and_networks() -> Result {
         browser.evaluate("location.hash = 'map&namespace=shop'")?;
         browser.wait_for_texts("map-scope", &["Show all"])?;
         browser.wait_for_texts("map-table", &["proxy\twordpress"])
+    })
+}
+
+pub fn page_shows_no_unused_address_and_no_tick_without_an_answer() -> Result {
+    let cluster = Cluster::fixed("flow_history = true")?;
+    let member = &cluster.members[0];
+    let add = |name: &str| {
+        member.add_pod_with_args(name, &format!("IgnoreUnknown=1;K8S_POD_NAME={name}"))
+    };
+    let (client, web, syslog) = (add("client")?, add("web")?, add("syslog")?);
+    let _server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;
+    exchange(client.pod.space(), (web.addresses[0], 80).into(), b"hello")?;
+    let (closed, silent) = ((web.addresses[0], 81), (syslog.addresses[0], 514));
+    ensure!(client.pod.run(|| TcpStream::connect(closed)).is_err());
+    let send = || UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", silent);
+    client.pod.run(send)?;
+
+    // Docker's driver leases an IPv6 address even on a network without IPv6, and records this.
+    let mut containers = Containers::default();
+    let details = r#"{"dev.heddle.docker": {"has_ipv6": false}}"#;
+    containers.connect_with(member, "old", "heddle", "", details)?;
+
+    with_server(&member.node, forward, |url| {
+        let mut browser = Browser::open(&member.node, url)?;
+        let dual_stack = web.addresses[1].to_string();
+        browser.wait_for_texts("pods-part", &["4 containers", "old", &dual_stack])?;
+        let rows = browser.evaluate("$('pods').innerText")?;
+        let rows = rows.as_str().context("no table")?;
+        let with_ipv6 = rows.lines().filter(|row| row.contains("fd32:"));
+        ensure!(with_ipv6.count() == 3, "{rows}");
+
+        browser.click("#map-link")?;
+        browser.wait_for_texts("map-diagram", &["✓ 80", "? 81", "→ 514/UDP"])?;
+        browser.click("#map-table [aria-label^='client to web: unanswered']")?;
+        browser.wait_for_texts("map-detail", &["? unanswered", "nothing listens"])?;
+        browser.screenshot("map-unanswered")
     })
 }
 

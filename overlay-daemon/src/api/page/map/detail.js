@@ -1,7 +1,8 @@
 // Details of the selected connection or workload.
 const MAX_LISTED = 50;
 
-const verdictMark = ({ verdict }) => html('span', { class: 'verdict ' + verdict }, `${MARKS[verdict]} ${verdict}`);
+const verdictMark = connection =>
+  html('span', { class: 'verdict ' + outcome(connection) }, `${MARKS[outcome(connection)]} ${connection.verdict}`);
 const amount = (connection, count) => counted(count, isRefused(connection) ? 'packet' : 'connection');
 const isSingle = selection => !selection.box && !selection.client.isGroup && !selection.server.isGroup;
 /** The names of the policies whose content the details show. */
@@ -43,6 +44,7 @@ function boxDetail({ box, parts }, view) {
 function portDetail(connection, port) {
   const { egress, ingress, guard } = port.reason, names = all => all.length ? decision(connection, all) : null;
   const pairs = [[TERMS.service, port.service], ['count', amount(connection, port.count)], ['first', clock(port.first)], ['last', clock(port.last)],
+    ['answer', connection.unanswered ? 'none: nothing listens, or the packets are lost' : isTcp(port) || isRefused(connection) ? null : 'only recorded for TCP'],
     ['source', port.masqueraded_by && `masqueraded: the server saw ${port.masqueraded_by}`],
     ['egress', names(egress)], ['ingress', names(ingress)], [guard?.includes(' ') ? 'reason' : 'guard', guard],
     ['policy', deciders(port).length || !IS_KUBERNETES ? null : isRefused(connection) ? 'not known' : 'none applies']];

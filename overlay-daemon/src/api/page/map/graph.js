@@ -17,7 +17,7 @@ function graph(diagram, width, selected, hasLanes = true) {
   const [wide, tall] = arrange(layers, along, width);
   if (wide * MIN_SCALE > width) return hasLanes ? graph(diagram, width, selected, false) : null;
   const isNear = arrow => [arrow.id, arrow.client.id, arrow.server.id].includes(selected);
-  const drawn = routes.map(({ arrow, path }) => svg('g', { class: `arrow ${arrow.verdict}${isNear(arrow) ? ' near' : ''}`, 'data-select': arrow.id },
+  const drawn = routes.map(({ arrow, path }) => svg('g', { class: `arrow ${outcome(arrow)}${isNear(arrow) ? ' near' : ''}`, 'data-select': arrow.id },
     ...arrowLines(path, along)));
   const items = layers.flat().flatMap(slot => slot.box ? [graphBox(slot, selected)] : slot.label ? [graphLabel(slot, selected)] : []);
   return svg('svg', { viewBox: `0 0 ${wide} ${tall}`, height: Math.ceil(tall * Math.min(1, width / wide)),
@@ -84,6 +84,6 @@ function graphBox(slot, selected) {
 function graphLabel(slot, selected) {
   const arrow = slot.label, ports = arrowPorts(arrow), names = ports.map(port => port.replace('/TCP', '').replace('protocol', 'IP')).join(', ');
   const isShort = names.length <= 8 || ports.length === 1;
-  return graphItem(slot, LABEL_SIZE, { id: arrow.id, about: arrowAbout(arrow), kind: 'label ' + arrow.verdict, selected },
-    svg('text', { y: 4 }, `${MARKS[arrow.verdict]} ${isShort ? names : counted(ports.length, 'port')}`));
+  return graphItem(slot, LABEL_SIZE, { id: arrow.id, about: arrowAbout(arrow), kind: 'label ' + outcome(arrow), selected },
+    svg('text', { y: 4 }, `${MARKS[outcome(arrow)]} ${isShort ? names : counted(ports.length, 'port')}`));
 }

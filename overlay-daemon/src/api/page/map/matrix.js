@@ -20,8 +20,8 @@ function matrix({ boxes, arrows }, selected) {
   const namespaces = new Set(boxes.map(({ namespace }) => namespace).filter(has));
   const heading = (box, scope) => html('th', { scope }, html('button', { ...selectable(scope, box.id, selected), type: 'button',
     class: box.isGroup ? 'group' : '', title: `${box.title}: ${boxAbout(box)}` }, short(namespaces.size > 1 ? box.title : box.name, 26)));
-  const mark = arrow => html('button', { ...selectable('diagram', arrow.id, selected), type: 'button', class: arrow.verdict,
-    title: arrowAbout(arrow), 'aria-label': arrowAbout(arrow) }, MARKS[arrow.verdict]);
+  const mark = arrow => html('button', { ...selectable('diagram', arrow.id, selected), type: 'button', class: outcome(arrow),
+    title: arrowAbout(arrow), 'aria-label': arrowAbout(arrow) }, MARKS[outcome(arrow)]);
   const cell = (client, server) =>
     html('td', {}, ...Object.keys(MARKS).map(verdict => byId.get(arrowId(client, server, verdict))).filter(Boolean).map(mark));
   const element = html('table', { class: 'matrix' },

@@ -31,7 +31,8 @@ function indexMap(response, listedNetworks) {
   const connections = response.connections.map(connection => {
     const [client, server] = [workloads[connection.client], workloads[connection.server]];
     const about = connection.ports.flatMap(port => [portName(port), port.service ?? '', ...deciders(port)]);
-    return { ...connection, client, server, id: arrowId(client, server, connection.verdict),
+    const verdict = connection.unanswered ? 'unanswered' : connection.verdict;
+    return { ...connection, client, server, verdict, id: arrowId(client, server, verdict),
       searched: [client.title, server.title, ...client.networks, ...server.networks, ...about].join(' ').toLowerCase() };
   });
   return { ...response, workloads, connections };
@@ -109,7 +110,17 @@ function boxAbout(box) {
   if (!IS_KUBERNETES) return 'container';
   return `${box.kind}${box.pods > 1 ? `, ${box.pods} pods` : ''}`;
 }
-const MARKS = { allowed: '✓', refused: '✕' };
+const MARKS = { allowed: '✓', unconfirmed: '→', unanswered: '?', refused: '✕' };
+const MARKS_LEGEND = '✓ allowed and answered, → allowed (answers are only recorded for TCP), ? unanswered, ✕ refused.';
+const isTcp = port => protocolName(port) === 'TCP';
+/**
+ * The key in MARKS and the CSS class for an arrow or a connection. Only TCP earns a tick, because
+ * the nodes record no other answers.
+ */
+function outcome(item) {
+  const hasTcp = (item.parts ?? [item]).some(({ ports }) => ports.some(isTcp));
+  return item.verdict === 'allowed' && !hasTcp ? 'unconfirmed' : item.verdict;
+}
 const arrowPorts = ({ parts }) => [...new Set(parts.flatMap(part => part.ports.map(portName)))].sort(natural);
 function arrowAbout(arrow) {
   const ports = arrowPorts(arrow);

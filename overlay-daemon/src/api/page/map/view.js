@@ -95,9 +95,9 @@ function drawDiagram(diagram, width, selected) {
   if (!diagram.arrows.length) return show(html('p', {}, 'No recorded connection matches.'), '');
   const groups = diagram.boxes.some(box => box.isGroup) ? ` The ${TERMS.workload}s are grouped by ${TERMS.namespace}: select one to show them.` : '';
   const drawing = graph(diagram, width, selected);
-  if (drawing) return show(drawing, 'Arrows lead from clients to servers. ✓ and a solid line: allowed. ✕ and a dashed line: refused.' + groups);
+  if (drawing) return show(drawing, `Arrows lead from clients to servers. ${MARKS_LEGEND}${groups}`);
   const { element, omission } = matrix(diagram, selected);
-  show(element, `Rows are clients, refused ones first; columns are servers. ✓ allowed, ✕ refused.${groups} ${omission}`);
+  show(element, `Rows are clients, refused ones first; columns are servers. ${MARKS_LEGEND}${groups} ${omission}`);
 }
 function drawConnections(connections, selected) {
   const button = connection => html('button', { ...selectable('table', connection.id, selected), type: 'button',
