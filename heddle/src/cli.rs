@@ -27,6 +27,7 @@ mod flows;
 mod gc;
 mod import;
 mod install;
+mod log;
 mod names;
 mod networks;
 mod overview;

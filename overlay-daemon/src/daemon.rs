@@ -121,7 +121,10 @@ async fn termination() -> std::io::Result<()> {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
     };
-    info!(signal, "exiting: pods keep their connectivity");
+    info!(
+        signal,
+        "the daemon is exiting; containers keep their connectivity"
+    );
     Ok(())
 }
 

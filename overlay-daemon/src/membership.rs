@@ -74,7 +74,9 @@ impl Feature for MembershipFeature {
         context.track::<Membership>();
         if config.membership != MembershipKind::Gossip {
             // Without a key the node works, but cannot authenticate itself to its peers.
-            let key = key::load(&config).inspect_err(|problem| warn!("{problem}"));
+            let key = key::load(&config).inspect_err(|problem| {
+                warn!("this node cannot authenticate itself to its peers: {problem}")
+            });
             state.shared::<OwnNode>().key.send_replace(key.ok());
         }
         context.spawn_endless(identity::record(config.clone(), state.clone()));

@@ -102,6 +102,7 @@ pub fn cases() -> Vec<Case> {
         netem::gossip_works_on_an_unreliable_underlay: [Need::Qdisc("netem")],
         netem::probes_measure_delay_and_loss: [Need::Qdisc("netem")],
         events::changes_are_reported_with_object_and_remedy,
+        events::journal_gets_priorities_despite_an_unknown_level,
         observability::status_api_serves_socket_and_port,
         observability::output_has_the_requested_format_and_width: [Need::Program("script")],
         observability::pods_and_nodes_are_listed,

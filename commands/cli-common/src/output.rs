@@ -13,7 +13,8 @@ use itertools::Itertools;
 use serde::Serialize;
 use terminal_size::{Width, terminal_size_of};
 
-use crate::colour;
+use crate::journal::{self, Priority};
+use crate::{colour, commands};
 
 /// The width at which no line is wrapped: for `-o wide`, pipes and files.
 pub const UNLIMITED_COLUMNS: usize = usize::MAX;
@@ -99,6 +100,9 @@ impl Failure {
 
     /// Prints the message to stderr, and returns the exit code.
     pub fn report(self) -> ExitCode {
+        if journal::is_stderr() {
+            let _ = write!(io::stderr(), "{}", Priority::Error.prefix());
+        }
         print_error(&self.message);
         ExitCode::from(self.code)
     }
@@ -279,7 +283,8 @@ pub fn label(severity: Severity) -> &'static str {
 }
 
 /// Escapes a text and wraps it to a width. The first line begins with `head`, and the others are
-/// indented by its length. A long word is not broken, so that it can be copied.
+/// indented by its length. Commands and long words are not broken, so that they can be pasted: a
+/// terminal's own line breaks are not copied.
 pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
     let head = escape(head);
     let indent = " ".repeat(head.chars().count());
@@ -287,6 +292,7 @@ pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
         .initial_indent(&head)
         .subsequent_indent(&indent)
         .break_words(false)
+        .word_separator(textwrap::WordSeparator::Custom(commands::unbreakable_parts))
         .word_splitter(textwrap::WordSplitter::NoHyphenation);
     textwrap::fill(&escape(text), options)
 }
@@ -364,23 +370,6 @@ fn min_width_of_last_column<const N: usize>(rows: &[[String; N]]) -> usize {
         .fold(MIN_LAST_COLUMN, usize::max)
 }
 
-/// A writer for the log of the daemon that escapes each event, so that it stays one line.
-/// `tracing_subscriber` writes each event in one call.
-#[derive(Clone, Copy, Debug)]
-pub struct EscapedLog<W>(pub W);
-
-impl<W: Write> Write for EscapedLog<W> {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(event);
-        writeln!(self.0, "{}", escape(text.trim_end_matches('\n')))?;
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -425,14 +414,5 @@ mod tests {
             [412, 5247, 31_240].map(round_trip),
             ["412 µs", "5.25 ms", "31.2 ms"]
         );
-    }
-
-    #[test]
-    fn names_cannot_add_lines_to_the_log() {
-        let mut log = Vec::new();
-        EscapedLog(&mut log)
-            .write_all(format!("WARN {NAME}\n").as_bytes())
-            .unwrap();
-        assert_eq!(log, b"WARN pod\\u001b[2J\\u000aok   kernel\n");
     }
 }

@@ -173,7 +173,7 @@ impl Pools {
         if let Err(error) = &written
             && !self.has_write_failed
         {
-            warn!(%error, path = %self.path.display(), "containers may change their addresses after a restart of the driver");
+            warn!(%error, path = %self.path.display(), "cannot save the containers' addresses, so they may change after the driver restarts");
         }
         self.has_write_failed = written.is_err();
     }

@@ -83,7 +83,7 @@ impl Catalog {
         if let Err(error) = &written
             && !known.has_write_failed
         {
-            warn!(%error, path = %self.path.display(), "containers of new networks will not start at boot");
+            warn!(%error, path = %self.path.display(), "cannot save the list of networks, so containers on new networks will not start at boot");
         }
         known.has_write_failed = written.is_err();
     }

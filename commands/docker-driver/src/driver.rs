@@ -136,7 +136,7 @@ impl Driver {
         let endpoints = self.endpoints.lock();
         let written = self.host.inform_daemon(&Vec::from_iter(endpoints.values()));
         if let Err(error) = written {
-            warn!(%error, "the daemon does not learn of `--dns` and of volumes");
+            warn!(%error, "cannot tell the daemon about the containers' `--dns` options and volumes");
         }
     }
 }

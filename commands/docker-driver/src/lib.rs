@@ -99,7 +99,7 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     let mut terminate = handle(SignalKind::terminate())?;
     let mut interrupt = handle(SignalKind::interrupt())?;
     let (listener, handler) = start(config)?;
-    tracing::info!("serving Docker at {}", server::SOCKET);
+    tracing::info!("the driver is serving Docker at {}", server::SOCKET);
     tokio::select! {
         never = server::serve(listener, handler.clone()) => match never {},
         never = handler.upkeep.run() => match never {},
@@ -204,7 +204,7 @@ fn name_and_namespace(endpoint: &Endpoint) -> Option<(String, Netns)> {
     match endpoint.sandbox() {
         Ok(netns) => Some((name.to_owned(), netns?)),
         Err(error) => {
-            tracing::warn!(container = name, %error, "cannot enter a container");
+            tracing::warn!(container = name, %error, "cannot enter the network namespace of container {name}");
             None
         }
     }

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::UnixListener;
 use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::{debug, error};
 
 use super::error::Error;
 use super::handler::Handler;
@@ -110,7 +110,7 @@ async fn respond(
         // Docker then treats an optional call as not implemented.
         Ok(None) => (StatusCode::NOT_FOUND, json!({"Err": "unknown call"})),
         Err(error) => {
-            warn!(path, %error, "call failed");
+            error!(path, %error, "Docker's request {path} failed");
             let body = json!({"Err": error.to_string()});
             (StatusCode::INTERNAL_SERVER_ERROR, body)
         }

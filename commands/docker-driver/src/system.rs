@@ -139,7 +139,7 @@ impl Host for System {
         if added.is_err() {
             let reverted = self.runtime.del(&list, &in_scratch(endpoint));
             if let Err(error) = reverted {
-                warn!(%error, "cannot revert a failed ADD");
+                warn!(%error, "cannot clean up after failing to attach a container");
             }
         }
         added

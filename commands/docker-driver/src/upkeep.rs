@@ -14,7 +14,7 @@ use ipnetwork::IpNetwork;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::api::Api;
 use super::driver::Driver;
@@ -159,7 +159,7 @@ impl Upkeep {
         self.ensure_gwbridge().await;
         let Some(default) = network::inspect_default(&self.api).await? else {
             network::create(&self.api, &self.driver.host.node()?.cidrs).await?;
-            info!("Docker's network created");
+            info!("created the network \"heddle\" in Docker");
             return Ok(());
         };
         let mut networks = vec![default];
@@ -266,7 +266,10 @@ impl FailureLog {
         };
         let text = error.to_string();
         if self.last_error.as_ref() != Some(&text) {
-            warn!(error = text, "cannot maintain Docker's network");
+            error!(
+                error = text,
+                "cannot set up the network \"heddle\" in Docker"
+            );
         }
         self.last_error = Some(text);
     }

@@ -16,7 +16,7 @@ use node_api::config::LoadBalancer;
 use services::api::ApiService;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
-use tracing::warn;
+use tracing::error;
 
 use self::restore_limit::RestoreLimit;
 use super::allocator::{self, Change, Decision};
@@ -69,7 +69,7 @@ async fn send(client: Client, write: Write) -> (Write, Result<(), ApiError>) {
     if let Err(error) = &result
         && !matches!(error.kind, ErrorKind::Conflict | ErrorKind::NotFound)
     {
-        warn!("Service {}: {error}", write.decision.key);
+        error!("cannot update Service {}: {error}", write.decision.key);
         sleep(PAUSE_AFTER_FAILURE).await;
     }
     (write, result)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 const LEASES: Kind = Kind::new("/apis/coordination.k8s.io/v1/leases");
 const NAME: &str = "heddle-controller";
@@ -124,7 +124,7 @@ impl<'a> Election<'a> {
     /// instead.
     pub async fn resign(&self) {
         if let Ok(Err(error)) = timeout(RETRY_PERIOD, self.release()).await {
-            warn!("{error}");
+            warn!("cannot release the leader's Lease, so it has to expire: {error}");
         }
     }
 
@@ -153,7 +153,7 @@ impl<'a> Election<'a> {
         if let Some(problem) = &problem
             && self.problem.borrow().as_ref() != Some(problem)
         {
-            warn!("{problem}");
+            error!("cannot take part in the leader election: {problem}");
         }
         publish(&self.problem, problem);
         result.unwrap_or(Attempt::Failed)

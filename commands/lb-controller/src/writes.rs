@@ -49,14 +49,14 @@ impl Write {
         match change {
             Some(Change::Assign(addresses)) => {
                 let message = format!("assigned {}", addresses.iter().join(" and "));
-                info!("Service {key}: {message}");
+                info!("{message} to Service {key}");
                 self.record_event(client, Severity::Ok, "IPAllocated", &message)
                     .await?;
             }
-            Some(Change::Restore(_)) => info!("Service {key}: restored its addresses"),
-            Some(Change::Release) => info!("Service {key}: released its addresses"),
+            Some(Change::Restore(_)) => info!("restored the addresses of Service {key}"),
+            Some(Change::Release) => info!("released the addresses of Service {key}"),
             Some(Change::Disown) => {
-                info!("Service {key}: another controller has replaced its addresses")
+                info!("another controller has replaced the addresses of Service {key}")
             }
             None => {}
         }

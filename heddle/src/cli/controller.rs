@@ -8,7 +8,7 @@ use clap::Args;
 use cli_common::output::{Failure, Result};
 use node_api::config::Config;
 
-use super::daemon::start_log;
+use super::log;
 
 #[derive(Debug, Args)]
 pub struct Controller {
@@ -22,7 +22,7 @@ pub struct Controller {
 
 impl Controller {
     pub async fn run(self, config: &Config) -> Result {
-        start_log(config.log_format);
+        log::start(config.log_format);
         controller::run(config, &self.namespace, self.http)
             .await
             .map_err(Failure::fatal)?;

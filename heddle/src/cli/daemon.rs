@@ -1,19 +1,17 @@
-//! `heddle daemon`: its log, and its restart after SIGHUP.
+//! `heddle daemon`: its start, and its restart after SIGHUP.
 
 use std::env;
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use cli_common::output::{EscapedLog, Failure, Result};
-use node_api::config::{Config, LogFormat};
+use cli_common::output::{Failure, Result};
+use node_api::config::Config;
 use node_api::host::access;
 use node_host::host_addresses;
 use overlay_daemon::Exit;
-use tracing_subscriber::EnvFilter;
 
-use super::Settings;
+use super::{Settings, log};
 
 pub async fn run(settings: &Settings) -> Result {
     let load = |text: Option<&str>| {
@@ -24,26 +22,11 @@ pub async fn run(settings: &Settings) -> Result {
         }
     };
     let config = load(None).map_err(Failure::configuration)?;
-    start_log(config.log_format);
+    log::start(config.log_format);
     match overlay_daemon::run(config, &settings.config, load).await {
         Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),
         Ok(Exit::Reload) => Err(execute_again()),
         Err(error) => Err(Failure::fatal(error)),
-    }
-}
-
-/// Sends the log to stderr, with the filter in the variable `HEDDLE_LOG`.
-pub fn start_log(format: LogFormat) {
-    // The variable is usually unset. An invalid value also selects the default, so that the program
-    // still starts.
-    let filter = EnvFilter::try_from_env("HEDDLE_LOG").unwrap_or_else(|_| "info".into());
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(false);
-    match format {
-        LogFormat::Text => log.with_writer(|| EscapedLog(io::stderr())).init(),
-        // JSON strings contain no control characters.
-        LogFormat::Json => log.json().with_writer(io::stderr).init(),
     }
 }
 

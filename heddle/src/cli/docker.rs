@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
 
-use super::daemon::start_log;
-use super::{Settings, removal};
+use super::{Settings, log, removal};
 
 #[derive(Debug, Args)]
 pub struct Docker {
@@ -29,7 +28,7 @@ impl Docker {
                 print("Docker is not running, or has no network \"heddle\"")?;
             }
         } else {
-            start_log(config.log_format);
+            log::start(config.log_format);
             docker_driver::run(&config)
                 .await
                 .map_err(Failure::unavailable)?;

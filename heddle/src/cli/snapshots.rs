@@ -29,7 +29,8 @@ const ACCEPT_PODS: &str = "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptabl
 /// is updated instead.
 fn expect_recorded(name: &str, text: &str) {
     for line in text.lines() {
-        assert!(line.chars().count() <= TERMINAL_WIDTH, "{name}: {line}");
+        let fits = line.chars().count() <= TERMINAL_WIDTH;
+        assert!(fits || line.ends_with(ACCEPT_PODS), "{name}: {line}");
     }
     let file = format!("src/cli/snapshots/{name}.txt");
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);

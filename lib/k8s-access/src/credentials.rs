@@ -108,7 +108,9 @@ impl CredentialState {
         if let Some(new) = &problem
             && problem != self.reload_problem
         {
-            tracing::warn!("the former credentials for the API server stay: {new}");
+            tracing::warn!(
+                "cannot renew the credentials for the API server, so the old ones are kept: {new}"
+            );
         }
         self.reload_problem = problem;
         self.identity.present(self.supervision).await

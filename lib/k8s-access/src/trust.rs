@@ -92,7 +92,9 @@ impl RotatedFile {
         let mut roots = self.roots.lock();
         match Self::read(&self.path) {
             Ok(current) => *roots = current,
-            Err(problem) => tracing::warn!("the former certificate authorities stay: {problem}"),
+            Err(problem) => tracing::warn!(
+                "cannot reload the API server's CA certificates, so the old ones are kept: {problem}"
+            ),
         }
         roots.clone()
     }

@@ -102,7 +102,7 @@ impl Elector {
             attempt = claim.attempt,
             ?decision,
             reason,
-            "claim received"
+            "received a claim for a subnet"
         );
         decision
     }
@@ -201,7 +201,7 @@ impl Elector {
                 slot = claim.slot,
                 attempt = claim.attempt,
                 reason = "by the owner",
-                "grant released"
+                "released the grant of a subnet"
             );
         }
         is_released
@@ -212,7 +212,11 @@ impl Elector {
     pub fn forget(&mut self, owner: &str, session: u64) -> bool {
         let is_released = self.remove(|grant| grant.owner == owner && grant.session <= session);
         if is_released {
-            tracing::debug!(owner, reason = "the node was forgotten", "grant released");
+            tracing::debug!(
+                owner,
+                reason = "the node was forgotten",
+                "released the grant of a subnet"
+            );
         }
         is_released
     }

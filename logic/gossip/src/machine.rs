@@ -197,7 +197,7 @@ impl Machine {
             Ok(_) if self.has_left => {}
             Ok((message, summary)) => self.process_with_summary(&sender, message, summary, now),
             Err(error) => {
-                tracing::debug!(node = sender.name, %error, "malformed message");
+                tracing::debug!(node = sender.name, %error, "ignored a malformed gossip message");
                 self.malformed += 1;
             }
         }

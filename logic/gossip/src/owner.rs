@@ -474,7 +474,11 @@ impl Owner {
 
     /// Takes a slot that a majority has granted.
     fn hold(&mut self, claim: Claim, now: Duration) {
-        tracing::debug!(slot = claim.slot, attempt = claim.attempt, "claim granted");
+        tracing::debug!(
+            slot = claim.slot,
+            attempt = claim.attempt,
+            "the electors granted this node's claim"
+        );
         self.phase = OwnerPhase::Held(claim);
         self.tried = 0;
         self.position = 0;
@@ -537,7 +541,11 @@ impl Owner {
             slot,
             attempt: self.last_attempt,
         };
-        tracing::debug!(slot, attempt = claim.attempt, "slot requested");
+        tracing::debug!(
+            slot,
+            attempt = claim.attempt,
+            "requested a subnet from the electors"
+        );
         self.phase = OwnerPhase::Requesting {
             claim,
             deadline: None,
@@ -551,7 +559,7 @@ impl Owner {
     /// Ends a request that has no majority, and returns its release for each elector.
     fn give_up(&mut self, claim: Claim, reason: &str, now: Duration) -> ElectorMessages {
         let Claim { slot, attempt } = claim;
-        tracing::debug!(slot, attempt, reason, "claim released");
+        tracing::debug!(slot, attempt, reason, "released this node's claim");
         // If some elector granted the slot, another node may compete for it: a longer random pause
         // avoids a tie.
         let pause = if self.answers.any_granted() {
@@ -581,7 +589,7 @@ impl Owner {
         tracing::debug!(
             slot = self.claim().map(|claim| claim.slot),
             reason,
-            "claim lost"
+            "lost this node's claim"
         );
         self.drop_confirmations();
         self.fenced_since = None;
@@ -668,7 +676,7 @@ impl Owner {
             self.fenced_since = None;
             self.fence_reason = FenceReason::NoMajority;
         } else if self.fenced_since.is_none() {
-            tracing::debug!(reason = %self.fence_reason, "claim fenced");
+            tracing::debug!(reason = %self.fence_reason, "stopped assigning addresses from this node's subnet");
             self.fenced_since = Some(now);
         }
     }

@@ -200,14 +200,14 @@ impl Seal {
     /// which every receiver rejects.
     pub fn seal(&mut self, payload: &[u8], receiver: IpAddr) -> Vec<u8> {
         let Some(cipher) = self.ciphers.first() else {
-            tracing::debug!("no key to encrypt a datagram");
+            tracing::debug!("cannot encrypt a datagram without a key");
             return Vec::new();
         };
         // From the kernel for each datagram: a generator in this process would repeat its output in
         // the clone of a virtual machine.
         let mut nonce = [0; NONCE_BYTES];
         if let Err(error) = SysRng.try_fill_bytes(&mut nonce) {
-            tracing::debug!(%error, "no random nonce for a datagram");
+            tracing::debug!(%error, "cannot generate a nonce for a datagram");
             return Vec::new();
         }
         self.counter += 1;

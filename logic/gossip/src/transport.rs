@@ -190,7 +190,7 @@ impl Gossip {
     /// Counts a rejected datagram, and remembers what it reveals about its sender or about this
     /// node's address.
     fn note_rejection(&mut self, from: SocketAddr, bytes: &[u8], rejected: &Rejected, now: Time) {
-        tracing::trace!(%from, reason = %rejected, "datagram rejected");
+        tracing::trace!(%from, reason = %rejected, "rejected a gossip datagram");
         self.counters.count(rejected);
         match rejected {
             Rejected::WrongKey => match self.translated_receiver(bytes, now) {

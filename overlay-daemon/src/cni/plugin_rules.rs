@@ -19,7 +19,7 @@ use node_api::status::{About, Warning};
 use node_api::{Problem, Severity};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::core::{State, publish};
 use crate::fast_path::SharedFlowTable;
@@ -134,7 +134,7 @@ pub async fn follow_ipvs() -> Infallible {
         if failure.is_some() && failure != last_failure {
             warn!(
                 failure,
-                "host ports may take the connections of new Services"
+                "cannot update the host ports, so they may capture connections to new Services"
             );
         }
         last_failure = failure;
@@ -151,7 +151,7 @@ fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Send
         for failure in &failures {
             let is_known = output.borrow().failures.contains(failure);
             if !is_known {
-                warn!(failure, "cannot restore the rules of a container");
+                error!(failure, "cannot restore the rules of a container");
             }
         }
         let lacks_mounts = output.borrow().lacks_mounts;
@@ -224,7 +224,7 @@ fn repair_after(change: Change, paths: &SharedFlowTable) -> Vec<String> {
     // The rules in the host's firewall are repaired after either kind of change.
     outcome.merge(repair::host_firewalls());
     for object in &outcome.restored {
-        info!(object, "rules of the plugins restored");
+        info!(object, "restored the plugins' rules in {object}");
     }
     outcome.failures.iter().map(ToString::to_string).collect()
 }

@@ -3,6 +3,7 @@
 
 mod cause;
 mod conditions;
+mod sentence;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +11,7 @@ use jiff::Timestamp;
 use node_api::Severity;
 pub use node_api::socket::events::{Event, EventDetails, EventKind};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 pub(super) use self::conditions::of_conditions;
 pub use self::conditions::of_warnings;
@@ -42,9 +43,11 @@ impl EventLog {
         for event in &events {
             let object = &event.object;
             let remedy = event.remedy.as_deref();
+            let message = sentence::of(event);
             match event.severity {
-                Severity::Error => warn!(object, remedy, "{}", event.text),
-                Severity::Ok | Severity::Warning => info!(object, remedy, "{}", event.text),
+                Severity::Error => error!(object, remedy, "{message}"),
+                Severity::Warning => warn!(object, remedy, "{message}"),
+                Severity::Ok => info!(object, remedy, "{message}"),
             }
         }
         if !events.is_empty() {

@@ -76,7 +76,10 @@ impl UnavailablePorts {
                         .0
                         .send_if_modified(|warnings| warnings.remove(&id).is_some());
                     if was_unavailable {
-                        info!(key = id.0, "the port is available again");
+                        info!(
+                            key = id.0,
+                            "opened the port for \"{}\", which is available again", id.0
+                        );
                     }
                     return socket;
                 }

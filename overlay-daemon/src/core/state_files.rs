@@ -149,7 +149,7 @@ impl PendingWrites {
         }
         let written = spawn_blocking(move || update_files(jobs, &mut unfinished)).await;
         if let Err(error) = written {
-            warn!(%error, "the write of the caches was interrupted");
+            warn!(%error, "writing the cache files was interrupted");
         }
     }
 }

@@ -104,7 +104,7 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
         })?;
     }
     tree.set(key, value).map_err(|error| failed(&error))?;
-    info!(key, value, "sysctl changed");
+    info!(key, value, "set the sysctl {key} to {value}");
     Ok(())
 }
 

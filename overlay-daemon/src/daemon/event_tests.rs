@@ -158,14 +158,14 @@ fn writes_without_another_change_are_repairs() {
     };
     let new = with_writes(with_peer(PeerState::Established, PeerPath::Direct));
     let planned = events(&old, &new);
-    let written = "route: 2 written to the kernel".into();
+    let written = "route: updated 2 routes".into();
     assert_eq!(planned[1], (EventKind::Kernel, Severity::Ok, written));
     assert_eq!(
         events(&old, &with_writes(old.clone())),
         [(
             EventKind::Kernel,
             Severity::Warning,
-            "route: 2 repaired after a change by another program".into()
+            "route: repaired 2 routes after a change by another program".into()
         )]
     );
 }

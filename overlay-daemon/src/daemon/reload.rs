@@ -15,7 +15,7 @@ use node_api::config::Config;
 use node_api::socket::reload::{CHECK_PROPOSAL, CHECK_RELOAD, ProposalVerdict, ReloadVerdict};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
-use tracing::{info, warn};
+use tracing::{error, info};
 
 use self::usage::Usage;
 use crate::core::{Context, Error, Feature, State, produces};
@@ -74,10 +74,10 @@ pub async fn requested(
     loop {
         tokio::select! {
             _ = hangup.recv() => match load(None).and_then(|new| check_change(&new).map(|()| new)) {
-                Err(problem) => warn!("the configuration was not reloaded: {problem}"),
+                Err(problem) => error!("the configuration was not reloaded: {problem}"),
                 Ok(new) if new == *current => info!("the configuration has not changed"),
                 Ok(_) => {
-                    info!("reloading the configuration: pods keep their connectivity");
+                    info!("reloading the configuration; containers keep their connectivity");
                     return Ok(());
                 }
             },

@@ -22,7 +22,7 @@ use node_api::{Problem, gateway};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::error;
 
 use super::host::Host;
 use super::redirect::{self, Docker};
@@ -236,7 +236,7 @@ impl<H: Host> EventLoop<H> {
         if let Err(problem) = &result
             && output.borrow().0.as_ref() != Some(problem)
         {
-            warn!(%problem, "containers cannot resolve names");
+            error!(%problem, "containers cannot resolve names");
         }
         publish(&output, ServerFailure(result.err()));
     }

@@ -36,7 +36,7 @@ pub(super) async fn run(
         // The task fails only after a panic, which has been printed.
         if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&config, &pods, &inside)).await
         {
-            warn!(%error, "cannot end the connections that have another source than their egress address");
+            warn!(%error, "cannot close the connections that do not use their egress address");
         }
     }
     pending().await

@@ -44,7 +44,7 @@ impl NetlinkKernel {
         tokio::spawn(connections::run(config.clone(), receiver));
         let readiness = Readiness::of(&monitor)
             .inspect_err(
-                |error| warn!(%error, "changed routes of egress addresses are not noticed"),
+                |error| warn!(%error, "cannot watch the routes to egress addresses for changes"),
             )
             .ok();
         Self {

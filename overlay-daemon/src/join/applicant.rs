@@ -20,7 +20,7 @@ pub(super) async fn examine(
 ) -> Result<AdmittedAs, Refusal> {
     let name = &request.node_name;
     let failed = |problem: Problem| {
-        tracing::warn!(node = name, %source, "cannot admit a node: {problem}");
+        tracing::warn!(node = name, %source, "cannot admit node {name}: {problem}");
         Refusal::IssuerFailed
     };
     // Only a host that has the state of a node presents a key.

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::expiry::{Clocks, Expiry};
 use super::messages::{self, Admission, AdmittedAs, JoinAnswer, JoinRequest, MAX_REQUEST, Refusal};
@@ -193,7 +193,7 @@ impl Issuer {
         if self.problem.is_none()
             && let Some(problem) = &problem
         {
-            warn!("no node can join: {problem}");
+            error!("no node can join: {problem}");
         }
         self.problem = problem;
     }
@@ -307,7 +307,7 @@ impl Issuer {
             return Err(Refusal::NameInUse);
         }
         let failed = |problem: Problem| {
-            warn!(node = name, %address, "cannot admit a node: {problem}");
+            warn!(node = name, %address, "cannot admit node {name}: {problem}");
             Refusal::IssuerFailed
         };
         let mut admission = Admission::new(&self.config, &self.state, request.connection, address)
@@ -324,7 +324,7 @@ impl Issuer {
             self.reservations.reserve(applicant);
         }
         admission.admitted_as = Some(admitted_as);
-        info!(node = name, %address, token = token::id(&hash), "a node was admitted");
+        info!(node = name, %address, token = token::id(&hash), "admitted node {name} to the cluster");
         Ok(admission)
     }
 

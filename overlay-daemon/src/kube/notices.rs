@@ -61,9 +61,9 @@ pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>)
             let outcome = client.record(event(&notice)).await;
             if let Err(error) = outcome {
                 if has_warned {
-                    debug!("Event for {previous}: {error}");
+                    debug!("cannot record an Event for {previous}: {error}");
                 } else {
-                    warn!("Event for {previous}: {error}");
+                    warn!("cannot record an Event for {previous}: {error}");
                     has_warned = true;
                 }
                 // An Event that the server has rejected is not tried again in this interval.

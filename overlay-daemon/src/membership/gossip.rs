@@ -247,7 +247,7 @@ async fn wait_for_state(
             Ok(state) => return state,
             Err(problem) => {
                 if logged.as_ref() != Some(&problem) {
-                    tracing::warn!("{problem}");
+                    tracing::error!("{problem}");
                     logged = Some(problem.clone());
                 }
                 publish_problem(out, problem);
@@ -480,7 +480,7 @@ impl GossipDriver {
                 malformed = counters.malformed,
                 duplicate_name = counters.duplicate_name,
                 wrong_sender = counters.wrong_sender,
-                "gossip datagrams were rejected"
+                "rejected gossip datagrams from other hosts"
             );
             self.rejections_logged_at = Instant::now();
             self.rejections_logged = counters.rejected();

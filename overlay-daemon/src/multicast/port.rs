@@ -151,7 +151,7 @@ fn attach(handle: &mut Handle, config: &Config, device: u32, bridge: u32) -> net
     ])?;
     info!(
         device = MULTICAST_DEVICE,
-        "port for multicast added to the bridge"
+        "added the multicast device to the bridge"
     );
     Ok(())
 }

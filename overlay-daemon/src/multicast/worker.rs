@@ -17,7 +17,7 @@ use node_api::Problem;
 use node_api::config::Config;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::error;
 
 use super::MULTICAST_TABLE;
 use super::exchange::Exchange;
@@ -312,7 +312,7 @@ fn report_problem(output: &watch::Sender<MulticastReport>, problem: Problem) {
     output.send_if_modified(|report| {
         let is_new = report.problem.as_ref() != Some(&problem);
         if is_new {
-            warn!(%problem, "cannot set up multicast between nodes");
+            error!(%problem, "cannot set up multicast between nodes");
             report.problem = Some(problem);
         }
         is_new

@@ -95,7 +95,7 @@ impl StoredDirectory {
                     None => {
                         warn!(
                             node = node.name,
-                            "ignoring the damaged copy of a node's names"
+                            "ignored the damaged copy of node {}'s names", node.name
                         );
                         content.is_complete = false;
                     }

@@ -15,7 +15,7 @@ use netlink::nft::{Handle, Notification, Notifications, Table, TablePart};
 use nix::libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
 use parking_lot::Mutex;
 use socket2::{SockFilter, SockRef};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
 use super::table::{Expectation, KernelTable};
 use crate::core::SharedLayer;
@@ -345,7 +345,7 @@ impl Subject {
             false
         };
         if is_drift {
-            info!(table, "another program has changed the nftables table");
+            warn!(table, "another program has changed the nftables table");
         } else {
             debug!(table, "nftables table verified");
         }

@@ -206,7 +206,7 @@ impl Limiter {
         })?;
         let most = counts.values().copied().max();
         let duration = start.elapsed();
-        debug!(size, most, ?duration, "connections of pods counted");
+        debug!(size, most, ?duration, "counted the containers' connections");
         self.last = Some(ConnectionCount {
             most: most.unwrap_or(0),
             opened,
@@ -288,10 +288,10 @@ fn block(
         Ok(blocked)
     })?;
     for pod in wanted.difference(&previous) {
-        warn!(%pod, "the pod has reached \"max_connections_per_pod\": its new connections are dropped");
+        warn!(%pod, "{pod} has reached \"max_connections_per_pod\": its new connections are dropped");
     }
     for pod in previous.difference(wanted) {
-        info!(%pod, "the pod is below \"max_connections_per_pod\" again");
+        info!(%pod, "{pod} is below \"max_connections_per_pod\" again");
     }
     Ok(())
 }

@@ -54,7 +54,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
         debug!(
             revision,
             nodes = membership.nodes.len(),
-            "membership changed"
+            "the cluster's membership has changed"
         );
         let now = Instant::now();
         let view = if membership.is_known {

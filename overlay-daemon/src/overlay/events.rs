@@ -147,21 +147,31 @@ fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
             text,
             remedy,
         };
+        let objects = count_objects(increase, kind);
         events.push(if has_cause {
-            event(
-                Severity::Ok,
-                format!("{increase} written to the kernel"),
-                None,
-            )
+            event(Severity::Ok, format!("updated {objects}"), None)
         } else {
             event(
                 Severity::Warning,
-                format!("{increase} repaired after a change by another program"),
+                format!("repaired {objects} after a change by another program"),
                 Some("`heddle doctor` names programs that manage all interfaces".to_owned()),
             )
         });
     }
     events
+}
+
+/// A number of kernel objects of one kind, such as `2 FDB entries`.
+fn count_objects(count: u64, kind: &str) -> String {
+    let regular_plural = format!("{kind}s");
+    let (singular, plural) = match kind {
+        "address" => ("address", "addresses"),
+        "fdb" => ("FDB entry", "FDB entries"),
+        "nftables" => ("nftables object", "nftables objects"),
+        "wireguard" => ("WireGuard setting", "WireGuard settings"),
+        _ => (kind, regular_plural.as_str()),
+    };
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 /// Whether the properties of this node on which the kernel objects depend are unchanged.

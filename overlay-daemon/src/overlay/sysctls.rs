@@ -77,7 +77,7 @@ pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
     }
     for key in keys {
         if let Err(problem) = ensure(config, &key, "0") {
-            WARNING.call_once(|| warn!("pods can miss ICMP errors: {problem}"));
+            WARNING.call_once(|| warn!("containers can miss ICMP errors: {problem}"));
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
         if context.config.encryption == Encryption::Required {
             return Err(Error::Host(error.into()));
         }
-        warn!(%error, "cannot remove the barriers for unencrypted packets");
+        warn!(%error, "cannot remove the rules that block unencrypted packets");
     }
     check_kernel(&mut context.config).map_err(Error::Configuration)?;
     let config = context.config.clone();

@@ -57,7 +57,7 @@ impl Host for KernelHost {
     fn maintain(&mut self) -> usize {
         self.answers.retry();
         if let Err(error) = self.ports.update() {
-            warn!(%error, "cannot change the isolation of the ports of pods");
+            warn!(%error, "cannot change the isolation of the pods' bridge ports");
         }
         self.ports.unprotected()
     }

@@ -168,7 +168,7 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         self.statistics
             .send_modify(|statistics| statistics.record(&compiler, &changes, start.elapsed()));
         if changes.has_new_inputs {
-            debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "Services updated");
+            debug!(frontends = changes.routes.len(), duration = ?start.elapsed(), "updated the rules of the Services");
         }
         let is_node_leaving = inputs.nodes().borrow().own.is_leaving;
         self.publish_health_answers(&compiler, &changes, is_node_leaving);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use netlink::nft::{Expr, Handle, RuleHandle, Table, Transaction};
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::error;
 
 use super::outputs::{HealthAnswers, wait_until_written};
 use crate::core::State;
@@ -49,7 +49,7 @@ async fn run(state: State, mut nft: Handle, chain_changed: Arc<Notify>) -> Infal
             written = match apply(&mut nft, &ports) {
                 Ok(_) => Some(ports),
                 Err(error) => {
-                    warn!(%error, "cannot open the health check ports in the iptables chain INPUT");
+                    error!(%error, "cannot open the health check ports in the iptables chain INPUT");
                     None
                 }
             };

@@ -132,7 +132,7 @@ fn lose_key(mut cluster: Cluster) -> Result {
     cluster.members[0].node.run(|| fs::remove_file(KEY_FILE))?;
     cluster.members[0].start()?;
     // The device keeps the old key until then.
-    wait_for_log(&cluster.members[0], "WireGuard device changed")?;
+    wait_for_log(&cluster.members[0], "updated the WireGuard device")?;
     expect_repair(&pods, "lost key")?;
     cluster.ready()?;
     ensure!(

@@ -90,7 +90,7 @@ pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
         let is_complete = wait::until(wait::TIMEOUT, "end of the start", || {
             let is_running = member.running()?.is_running();
             let is_complete =
-                member.log().contains("nftables table updated") && ping_others(&pods).is_ok();
+                member.log().contains("updated the nftables table") && ping_others(&pods).is_ok();
             ensure!(is_complete || !is_running, "{}", member.log());
             Ok(is_complete)
         })?;

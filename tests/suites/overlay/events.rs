@@ -26,7 +26,7 @@ pub fn changes_are_reported_with_object_and_remedy() -> Result {
         ),
         ("peer_state", "n2", "established"),
         ("peer_state", "n3", "established"),
-        ("kernel", "route", "4 written to the kernel"),
+        ("kernel", "route", "updated 4 routes"),
         ("conflist", conflist, "written"),
         ("health", "n1", "ready"),
     ] {
@@ -54,7 +54,7 @@ pub fn changes_are_reported_with_object_and_remedy() -> Result {
     );
 
     sh(member.node.space(), "ip route del 10.32.3.0/24 proto 176")?;
-    let text = "1 repaired after a change by another program";
+    let text = "repaired 1 route after a change by another program";
     let repair = wait_for_event(member, "kernel", "route", text)?;
     ensure!(
         repair["verdict"] == "note" && repair["remedy"].is_string(),
@@ -72,14 +72,40 @@ pub fn changes_are_reported_with_object_and_remedy() -> Result {
     ensure!(output.contains("BAD  n3: unreachable"), "{output}");
     ensure!(output.contains("-> `heddle doctor`"), "{output}");
     let log = member.log();
-    ensure!(
-        log.contains("WARN") && log.contains("unreachable: no reply to probes"),
-        "{log}"
-    );
+    for (level, sentence) in [
+        (" INFO ", "node n1 is ready"),
+        (" WARN ", "repaired 1 route"),
+        (" ERROR ", "peer n3 is unreachable: no reply to probes"),
+    ] {
+        let is_logged = |line: &str| line.contains(level) && line.contains(sentence);
+        ensure!(log.lines().any(is_logged), "{level}{sentence}: {log}");
+    }
     cluster.fabric.plugged(&cluster.members[2].node, true)?;
 
     cluster.write_nodes(&NODES[..2])?;
     wait_for_event(member, "peer_gone", "n3", "removed").map(drop)
+}
+
+/// systemd marks the journal by putting the device and inode of stderr into `JOURNAL_STREAM`.
+pub fn journal_gets_priorities_despite_an_unknown_level() -> Result {
+    let mut cluster = Cluster::new("membership = \"static\"")?;
+    cluster.write_nodes(&NODES)?;
+    let own_stderr = "$(stat -L -c %d:%i /proc/$$/fd/2)";
+    for (index, stream, prefixes) in [(0, own_stderr, ["<4>", "<6>"]), (1, "1:1", ["20", "20"])] {
+        let member = &mut cluster.members[index];
+        let script = format!("HEDDLE_LOG=verbose JOURNAL_STREAM={stream} exec \"$@\"");
+        member.start_by(&["sh", "-c", &script, "-"])?;
+        let texts = ["unknown level \"verbose\"", "started on node"];
+        for (prefix, text) in prefixes.into_iter().zip(texts) {
+            wait::until(TIMEOUT, text, || {
+                let log = member.log();
+                let is_logged = |line: &str| line.starts_with(prefix) && line.contains(text);
+                ensure!(log.lines().any(is_logged), "{log}");
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Waits for an event of this kind and object that has a text with this beginning.

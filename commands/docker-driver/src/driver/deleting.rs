@@ -96,7 +96,11 @@ impl Driver {
             };
             match self.delete(is_same) {
                 Ok(()) => {
-                    info!(id, name = endpoint.name(), "stale endpoint deleted");
+                    info!(
+                        id,
+                        name = endpoint.name(),
+                        "deleted a container's stale endpoint"
+                    );
                     deleted += 1;
                 }
                 Err(error) => warn!(id, %error, "cannot delete a stale endpoint"),

@@ -135,7 +135,7 @@ impl Driver {
         let driver = Arc::clone(self);
         let complete = move || {
             if let Err(error) = driver.complete_at_start(&id) {
-                warn!(endpoint = id, %error, "the network of a container is completed after its start");
+                warn!(endpoint = id, %error, "cannot finish setting up a container's network before it starts, so this is done afterwards");
             }
         };
         base::spawn_thread("container-start", complete).map_err(Error::io("start a thread"))?;

@@ -175,7 +175,7 @@ impl Machine {
         let is_permitted = self.check_replacement(record, sender, now);
         let is_authentic = is_permitted && record.is_signed();
         if !is_authentic {
-            tracing::debug!(node = record.node.name, ?sender, "record rejected");
+            tracing::debug!(node = record.node.name, ?sender, "rejected a node's record");
         }
         is_authentic
     }

@@ -54,7 +54,7 @@ impl Machine {
         if self.removals.contains(key) {
             return;
         }
-        tracing::info!(node = name, "the node is removed from the cluster");
+        tracing::info!(node = name, "removed node {name} from the cluster");
         let removal = self.removals.next(key, name, slot);
         // The removal is sent before it is applied: afterwards, the removed node is no member, and
         // would not get it.

@@ -34,7 +34,7 @@ pub fn is_accepted(record: &Record, sender: &Sender, now: Time) -> bool {
         && is_plausible(record, now)
         && (record.node.name != sender.name || is_own_address);
     if !is_accepted {
-        tracing::debug!(node = record.node.name, ?sender, "record rejected");
+        tracing::debug!(node = record.node.name, ?sender, "rejected a node's record");
     }
     is_accepted
 }

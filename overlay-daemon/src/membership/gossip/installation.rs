@@ -103,7 +103,7 @@ pub(super) fn forget_other_source(config: &Config) {
     if let Err(error) = std::fs::remove_file(&path)
         && !files::is_missing(&error)
     {
-        tracing::warn!(file = %path.display(), %error, "cannot delete the file");
+        tracing::warn!(file = %path.display(), %error, "cannot delete this node's outdated key");
     }
 }
 

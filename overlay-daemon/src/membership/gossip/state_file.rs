@@ -124,7 +124,7 @@ impl GossipFile {
         if let Some(problem) = &problem
             && self.problem.as_ref() != Some(problem)
         {
-            tracing::warn!("{problem}");
+            tracing::error!("{problem}");
         }
         self.problem = problem;
         released

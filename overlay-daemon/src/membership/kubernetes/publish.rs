@@ -121,9 +121,11 @@ pub(super) async fn run(
     if state.is_stopping() && config.network_policy && config.is_in_pod() {
         match timeout(EXIT_TIMEOUT, publisher.write_last_condition()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!("{error}"),
+            Ok(Err(error)) => tracing::warn!("cannot set {CONDITION} before exiting: {error}"),
             Err(_) => {
-                tracing::warn!("API server: cannot set {CONDITION} before the exit: no answer")
+                tracing::warn!(
+                    "cannot set {CONDITION} before exiting: the API server does not answer"
+                )
             }
         }
     }
@@ -248,7 +250,7 @@ impl Publisher<'_> {
             .await?;
         tracing::info!(
             endpoints = wanted.get(ENDPOINTS),
-            "annotations of the Node updated"
+            "updated the annotations of this Node"
         );
         self.annotations
             .record(&published.annotations, wanted, version);
@@ -350,8 +352,7 @@ impl Publisher<'_> {
         tracing::info!(
             status,
             reason,
-            message,
-            "condition {CONDITION} of the Node updated"
+            "set this Node's condition {CONDITION} to {status}: {message}"
         );
         Ok(())
     }

@@ -9,7 +9,7 @@
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
 use node_api::names::{DOCKER_CHAIN, TRANSLATED_MARK};
-use tracing::{info, warn};
+use tracing::{error, info};
 
 use super::Firewall;
 use crate::nft::{IPTABLES, Monitor};
@@ -74,9 +74,9 @@ impl ForwardRules {
         let written = apply(&mut self.nft, accepted);
         match &written {
             Ok(0) => {}
-            Ok(_) => info!("rules in the iptables chain FORWARD updated"),
+            Ok(_) => info!("updated Heddle's rules in the iptables chain FORWARD"),
             Err(_) if self.has_failed => {}
-            Err(error) => warn!(%error, "cannot change the iptables chain FORWARD"),
+            Err(error) => error!(%error, "cannot change the iptables chain FORWARD"),
         }
         self.has_failed = written.is_err();
         written.unwrap_or_default()

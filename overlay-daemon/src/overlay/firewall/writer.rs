@@ -121,7 +121,10 @@ impl<T: ManagedTable> TableWriter<T> {
         }
         self.table
             .replace(|transaction| desired.fill(transaction, &wanted, self.extras))?;
-        info!(table = TABLE.name, "nftables table updated");
+        info!(
+            table = TABLE.name,
+            "updated the nftables table {}", TABLE.name
+        );
         self.record(desired, wanted);
         Ok(1)
     }
@@ -181,7 +184,10 @@ impl<T: ManagedTable> TableWriter<T> {
         if !is_patched {
             return None;
         }
-        info!(table = TABLE.name, "nftables table updated");
+        info!(
+            table = TABLE.name,
+            "updated the nftables table {}", TABLE.name
+        );
         if let Some(written) = &mut self.written {
             for peer in &removed {
                 written.peers.remove(peer);

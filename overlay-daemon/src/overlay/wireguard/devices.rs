@@ -242,7 +242,7 @@ impl Tunnels {
         let name = device.name();
         let mtu = desired.mtu(device);
         route.execute(vec![Wireguard { name, mtu }.request()])?;
-        info!(name, "WireGuard device created");
+        info!(name, "created the WireGuard device {name}");
         sysctls::prepare_new_device(desired.config);
         self.read(route, name)
     }
@@ -279,7 +279,8 @@ impl Tunnels {
             info!(
                 name = device.name(),
                 count = changes.len(),
-                "WireGuard device changed"
+                "updated the WireGuard device {}",
+                device.name()
             );
             self.handle.change(index, &changes)?;
         }

@@ -46,7 +46,10 @@ pub fn apply(
     let has_changed = has_changed_routes || has_changed_rules;
     if has_changed {
         let is_required = config.encryption == Encryption::Required;
-        info!(is_required, "barriers for unencrypted packets updated");
+        info!(
+            is_required,
+            "updated the rules that block unencrypted packets"
+        );
     }
     Ok(has_changed)
 }

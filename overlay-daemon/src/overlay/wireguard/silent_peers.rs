@@ -123,7 +123,7 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
             Observation::Silent => {
                 info!(
                     peer = name,
-                    "a node behind NAT is silent: WireGuard forgets its last handshake"
+                    "peer {name} is silent behind NAT, so its WireGuard handshake is reset"
                 );
                 for (device, config, index) in izip!(Pair::Direct.devices(), &devices, &indices) {
                     let key = device.public_key(&suspect.keys);

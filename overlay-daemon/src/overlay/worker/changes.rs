@@ -30,10 +30,14 @@ pub(super) fn execute(
     }
     if changes.len() <= MAX_LOGGED_CHANGES {
         for change in changes {
-            info!(%change, "kernel object changed");
+            info!(%change, "sent `{change}` to the kernel");
         }
     } else {
-        info!(count = changes.len(), "kernel objects changed");
+        info!(
+            count = changes.len(),
+            "sent {} changes of links, routes and neighbours to the kernel",
+            changes.len()
+        );
     }
     result
 }

@@ -63,7 +63,9 @@ impl Learner {
                     book.lock().restore(grant, Instant::now());
                 }
             }
-            Err(error) => warn!(%error, "pods have to resolve their domain names again"),
+            Err(error) => {
+                warn!(%error, "cannot restore the resolved addresses, so pods have to resolve their domain names again")
+            }
         }
         // This makes the first `refresh_cluster` read the membership.
         membership.mark_changed();

@@ -1,0 +1,103 @@
+//! Finds the shell commands in a message, so that wrapping doesn't break them.
+//!
+//! A command is either in backticks, or bare at the end of the message. Bare commands come from
+//! remedies, which scripts run as they are, and which the daemon appends to its problems.
+
+use textwrap::core::Word;
+
+/// Programs whose first argument is not always an option.
+#[rustfmt::skip]
+const PROGRAMS: &[&str] = &[
+    "apt", "chmod", "chown", "cp", "crictl", "docker", "echo", "etcdctl", "heddle", "helm", "ip",
+    "journalctl", "kubectl", "mkdir", "modprobe", "mv", "networkctl", "nft", "nmcli", "podman",
+    "printf", "rc-service", "rc-update", "resolvectl", "restorecon", "rm", "snap", "ssh", "sudo",
+    "systemctl", "tailscale", "tc", "timedatectl", "touch", "ufw", "wg",
+];
+/// Words that introduce a command, as punctuation does.
+const LEAD_INS: &[&str] = &["or", "run", "then", "with"];
+
+/// Splits a line into the parts between which it may be wrapped: words and whole commands.
+pub fn unbreakable_parts(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
+    let mut parts = Vec::new();
+    let mut rest = line;
+    let mut starts_clause = true;
+    while !rest.is_empty() {
+        let length = if starts_clause && starts_with_command(rest) {
+            rest.len()
+        } else {
+            word_length(rest)
+        };
+        let (part, after) = rest.split_at(length);
+        let word = part.trim_end();
+        starts_clause = word.ends_with([':', ';', ',']) || LEAD_INS.contains(&word);
+        parts.push(Word::from(part));
+        rest = after;
+    }
+    Box::new(parts.into_iter())
+}
+
+/// Whether the text starts with a known program and an argument, or with any program and an option.
+fn starts_with_command(text: &str) -> bool {
+    let mut words = text.split(' ');
+    let (Some(program), Some(argument)) = (words.next(), words.next()) else {
+        return false;
+    };
+    if PROGRAMS.contains(&program) {
+        // "podman 5.8.2" and "heddle 0.6.0" start sentences.
+        let is_version = argument.starts_with(char::is_numeric) && argument.contains('.');
+        return !is_version;
+    }
+    let is_name = program.starts_with(char::is_lowercase) && !program.contains('`');
+    is_name && argument.len() > 1 && argument.starts_with('-') && argument != "->"
+}
+
+/// The length of the first word with the spaces after it. Text in backticks is part of the word.
+fn word_length(text: &str) -> usize {
+    let mut is_quoted = false;
+    let mut has_ended = false;
+    for (index, character) in text.char_indices() {
+        match character {
+            ' ' => has_ended = !is_quoted,
+            _ if has_ended => return index,
+            '`' => is_quoted = !is_quoted,
+            _ => {}
+        }
+    }
+    text.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::output::wrapped;
+
+    #[test]
+    fn commands_stay_on_one_line_at_any_width() {
+        #[rustfmt::skip]
+        let messages = [
+            ("", "mkdir -p /etc/a.d && printf '[Network]\\nA=no' >/etc/a.d/b; systemctl restart a", ""),
+            ("", "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptables -I FORWARD -j ACCEPT", ""),
+            ("", "chmod 600 /etc/heddle/heddle.toml", ""),
+            ("eth0: another network left a link: ", "ip link delete flannel.1", ""),
+            ("recreate them, or: ", "modprobe br_netfilter; sysctl -w net.bridge.a=1", ""),
+            ("stop the containers and run ", "`docker network rm docker_gwbridge`", "; it returns"),
+        ];
+        for (before, command, after) in messages {
+            let message = format!("{before}{command}{after}");
+            for columns in 10..120 {
+                let text = wrapped(columns, "  -> ", &message);
+                assert!(text.contains(command), "{columns}:\n{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn prose_that_names_programs_is_wrapped() {
+        for message in [
+            "n1: iptables chain FORWARD drops the packets that the network heddle has to forward",
+            "podman 5.8.2: its network is missing, as after `podman prune`, so no container starts",
+        ] {
+            let text = wrapped(40, "BAD  ", message);
+            assert!(text.lines().all(|line| line.len() <= 40), "{text}");
+        }
+    }
+}
