@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 pub use egress::{EXCLUDE_ANNOTATION as EGRESS_EXCLUDE_ANNOTATION, Treatment as EgressTreatment};
+use ipnetwork::IpNetwork;
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
@@ -15,6 +16,7 @@ pub use crate::egress::{
 pub use crate::membership::gossip::keys_in_force;
 pub use crate::overlay::firewall::accepted_peers;
 pub use crate::overlay::firewall::limits::blocked_addresses;
+pub use crate::overlay::firewall::vpn_only::vpn_only_drops;
 pub use crate::overlay::overlap::foreign_routes;
 pub use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::overlay::underlay::Underlay;
@@ -23,7 +25,7 @@ pub use crate::overlay::wireguard::keys::key_age_days;
 pub use crate::services::{
     ClientOrigin, EndpointChoice, InstalledTable, Treatment, service_settings, stored_service_names,
 };
-pub use crate::system::vpn::Vpn;
+pub use crate::system::vpn::{Vpn, is_vpn};
 
 /// The interface that connects this node to the underlay.
 #[derive(Clone, Debug)]
@@ -33,10 +35,19 @@ pub struct Uplink {
     pub endpoints: Vec<IpAddr>,
     /// Whether the interface is that of a VPN.
     pub is_vpn: bool,
+    /// The ranges of that VPN's members.
+    pub vpn_ranges: Vec<IpNetwork>,
     /// Whether the daemon keeps the traffic between nodes inside that VPN.
     pub is_confined: bool,
     /// The problem of an MTU that is too small for the cluster's IPv6 range.
     pub small_mtu: Option<Problem>,
+}
+
+impl Uplink {
+    /// Whether the uplink is a VPN, and the address belongs to one of its members.
+    pub fn is_in_vpn(&self, ip: IpAddr) -> bool {
+        self.vpn_ranges.iter().any(|range| range.contains(ip))
+    }
 }
 
 /// The uplink that the VXLAN devices use, or else the one that a daemon would choose without a
@@ -47,7 +58,8 @@ pub struct Uplink {
 pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
     let underlay = Underlay::find(handle, config)?;
     Ok(Uplink {
-        is_vpn: underlay.is_vpn,
+        is_vpn: underlay.vpn.is_some(),
+        vpn_ranges: underlay.vpn.iter().flat_map(Vpn::ranges).collect(),
         is_confined: underlay.confinement.is_some(),
         small_mtu: underlay.small_mtu(&config.cluster_cidrs, config.membership),
         name: underlay.name,

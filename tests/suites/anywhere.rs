@@ -38,6 +38,9 @@ pub fn cases() -> Vec<Case> {
         vpn::containers_keep_the_internet_during_an_outage: lab::vpn::NEEDS,
         vpn::small_mtu_and_missing_underlay_are_reported: lab::vpn::NEEDS,
         vpn::laptop_is_not_tied_to_its_vpn: lab::vpn::NEEDS,
+        vpn::tailscale_connects_but_does_not_tunnel_through_the_overlay: lab::vpn::NEEDS,
+        vpn::tailscale_does_not_tunnel_through_wireguard: [&lab::vpn::NEEDS[..], &[Need::Link("wireguard")]].concat(),
+        vpn::other_vpns_leave_the_mark_of_tailscale_alone: lab::vpn::NEEDS,
         vpn::ranges_avoid_that_of_tailscale: lab::vpn::NEEDS,
     ]
 }

@@ -6,7 +6,8 @@ use node_api::status::Status;
 use overlay_daemon::commands::is_private;
 use overlay_daemon::inspect;
 
-/// Whether a cluster of hosts does not encrypt, although this node or a peer uses a public address.
+/// Whether a cluster of hosts does not encrypt, although this node or a peer uses a public address
+/// outside a VPN.
 pub fn has_plain_public_traffic(config: &Config, status: Option<&Status>) -> bool {
     if config.encryption != Encryption::Off || config.membership != MembershipKind::Gossip {
         return false;
@@ -19,8 +20,8 @@ pub fn has_plain_public_traffic(config: &Config, status: Option<&Status>) -> boo
         return false;
     };
     // Hosts in a LAN often have a global IPv6 address too, so only the first address counts.
-    let own = uplink.endpoints.into_iter().take(1);
+    let own = uplink.endpoints.iter().copied().take(1);
     let peers = status.iter().flat_map(|status| status.peers.values());
     let mut addresses = own.chain(peers.filter_map(|peer| peer.endpoint));
-    config.public_address.is_some() || addresses.any(|ip| !is_private(ip))
+    config.public_address.is_some() || addresses.any(|ip| !is_private(ip) && !uplink.is_in_vpn(ip))
 }

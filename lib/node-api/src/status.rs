@@ -57,6 +57,9 @@ pub struct Status {
     pub pod_cidrs: Vec<IpNetwork>,
     /// The name of the uplink.
     pub underlay: Option<String>,
+    /// The name of the uplink if it is a VPN; omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vpn: Option<String>,
     /// This node's underlay addresses.
     pub endpoints: Vec<IpAddr>,
     /// The MTU of the overlay in bytes.

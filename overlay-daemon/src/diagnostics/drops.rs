@@ -12,11 +12,15 @@ use async_util::ticks;
 use netlink::nft;
 use node_api::Guard;
 use node_api::names::DEVICES;
-use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, SOURCE_CHECK, VXLAN};
+use node_api::status::drops::{
+    CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, SOURCE_CHECK, VXLAN,
+};
 use node_host::source_check;
 use node_host::tables::TABLE;
 use parking_lot::Mutex;
 use tracing::debug;
+
+use crate::overlay::firewall::vpn_only::VPN_ONLY;
 
 /// The counters are read at this interval, and for each request unless the last reading is younger
 /// than [`MAX_AGE`].
@@ -120,12 +124,13 @@ fn increases(
     increases.collect()
 }
 
-/// The packets that each guard and the source check have dropped. The counter of a guard without
-/// rules is 0, and an unreadable one is left out.
+/// The packets that each guard, the source check and the VPN's chain have dropped. The counter of a
+/// chain without rules is 0, and an unreadable one is left out.
 fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
     let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
     let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
-    let all = guards.into_iter().chain([source_check]);
+    let vpn_only = (OUTSIDE_VPN, TABLE, VPN_ONLY);
+    let all = guards.into_iter().chain([source_check, vpn_only]);
     let counters = all.filter_map(|(name, table, chain)| {
         let rules = nft
             .rule_handles(table, chain)

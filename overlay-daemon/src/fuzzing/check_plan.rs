@@ -41,7 +41,7 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
         }],
         vxlan_port: config.vxlan_port,
         uses_vxlan: true,
-        is_vpn: false,
+        vpn: None,
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),

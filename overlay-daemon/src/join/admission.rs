@@ -73,7 +73,7 @@ impl Admission {
             .borrow()
             .underlay
             .as_ref()
-            .map(|underlay| underlay.is_vpn);
+            .map(|underlay| underlay.vpn.is_some());
         Ok(Self {
             settings,
             is_in_vpn,

@@ -108,7 +108,7 @@ fn underlay() -> Underlay {
         ],
         vxlan_port: 8472,
         uses_vxlan: true,
-        is_vpn: false,
+        vpn: None,
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),

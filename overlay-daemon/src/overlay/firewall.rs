@@ -5,6 +5,7 @@
 //! - `drops`: what happens to their packets
 //! - `masquerade`: source NAT
 //! - `vpn_only`: keeps the traffic between nodes inside a VPN
+//! - `tailscale`: keeps Tailscale's tunnel out of the overlay that runs over it
 //!
 //! `writer` writes the table, and [`forward`] the rules in that of iptables.
 //!
@@ -24,7 +25,8 @@ mod masquerade;
 pub mod overlay_ports;
 mod rules;
 mod sources;
-mod vpn_only;
+mod tailscale;
+pub mod vpn_only;
 pub(super) mod writer;
 
 use std::collections::BTreeSet;
@@ -44,6 +46,7 @@ use crate::nft::log_limit;
 use crate::overlay::confinement::Confinement;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
+use crate::system::vpn::Vpn;
 
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
@@ -102,6 +105,7 @@ pub struct Firewall {
     bridge: String,
     uplink: String,
     confinement: Option<Confinement>,
+    is_over_tailscale: bool,
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
@@ -131,6 +135,7 @@ impl Firewall {
             local_vxlan_port: underlay.vxlan_port,
             endpoint: underlay.endpoints.first().copied(),
             confinement: underlay.confinement.clone(),
+            is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
             ..Self::configured(own, &underlay.name, config)
         };
         firewall.with_rules_id()
@@ -174,6 +179,7 @@ impl Firewall {
             bridge: config.bridge.clone(),
             uplink: uplink.to_owned(),
             confinement: None,
+            is_over_tailscale: false,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
@@ -232,7 +238,8 @@ impl Firewall {
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
             .chain(masquerade::CHAINS)
-            .chain(vpn_only::CHAINS);
+            .chain(vpn_only::CHAINS)
+            .chain(tailscale::CHAINS);
         // A base chain costs time even if it is empty.
         let has_rules = |name: &str| rules.iter().any(|(chain, _)| *chain == name);
         for (name, hook) in chains {
@@ -261,6 +268,7 @@ impl Firewall {
         self.add_access_guard(&mut rules);
         self.add_source_nat(&mut rules);
         self.add_vpn_only(&mut rules);
+        self.add_tailscale_rules(&mut rules);
         rules.into_list()
     }
 

@@ -86,6 +86,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     }
     if let Some(underlay) = &report.underlay {
         status.underlay = Some(underlay.name.clone());
+        status.vpn = underlay.vpn.as_ref().map(|vpn| vpn.name.clone());
         status.endpoints.clone_from(&underlay.endpoints);
     }
     status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);

@@ -28,8 +28,8 @@ pub struct Underlay {
     pub mtu: u32,
     /// The addresses that peers can reach: at most one of each family, IPv4 first.
     pub endpoints: Vec<IpAddr>,
-    /// Whether the interface is that of a VPN.
-    pub is_vpn: bool,
+    /// `None` unless the interface belongs to a VPN.
+    pub vpn: Option<Vpn>,
     /// `None` unless the traffic between nodes must stay inside that VPN.
     pub confinement: Option<Confinement>,
     /// The routes through this interface.
@@ -159,7 +159,7 @@ impl Underlay {
             None => None,
         };
         Ok(Self {
-            is_vpn: vpn.is_some(),
+            vpn,
             confinement,
             index: link.index,
             name: link.name,

@@ -70,6 +70,14 @@ impl Vpn {
             .filter_map(|address| range_of(*address))
             .collect()
     }
+
+    /// Whether this is Tailscale. Users can change its interface name, and with Headscale its
+    /// ranges, so either one is enough.
+    pub fn is_tailscale(&self) -> bool {
+        let is_tailscale_range =
+            |range: &IpNetwork| TAILSCALE_RANGES.contains(&(range.ip(), range.prefix()));
+        self.name.starts_with("tailscale") || self.ranges().iter().any(is_tailscale_range)
+    }
 }
 
 /// Whether a link is the tunnel device of another program.
@@ -101,6 +109,24 @@ pub fn range_of(address: IpNetwork) -> Option<IpNetwork> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tailscale_is_recognised_by_its_name_or_its_addresses() {
+        for (name, address, expected) in [
+            ("tailscale0", "10.99.0.2/32", true),
+            ("ts0", "100.90.1.2/32", true),
+            ("ts0", "fd7a:115c:a1e0::2/128", true),
+            // NetBird uses a part of the same range.
+            ("wt0", "100.90.1.2/16", false),
+            ("wg0", "10.8.0.2/32", false),
+        ] {
+            let vpn = Vpn {
+                name: name.to_owned(),
+                addresses: vec![address.parse().unwrap()],
+            };
+            assert_eq!(vpn.is_tailscale(), expected, "{name} {address}");
+        }
+    }
 
     #[test]
     fn single_addresses_stand_for_a_range() {

@@ -1,18 +1,23 @@
 //! Hosts that meet in a VPN, or merely have one.
 
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Internet, Machine, Member, Place};
-use lab::probe::{Capture, ping, ping_within};
+use lab::probe::{Capture, TcpEcho, ping, ping_within};
 use lab::vpn::{Client, Vpn, is_for_container};
 use lab::{Result, Space, wait};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::join::expect_refusal;
 
 /// For pings that must get no answer.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// The mark of tailscaled's sockets.
+const BYPASS_MARK: u32 = 0x80000;
 
 pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
     let internet = Internet::new()?;
@@ -44,6 +49,14 @@ pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
     home.sh("ip route flush table 52; ip -6 route flush table 52")?;
     ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
     home.sh("nft list chain inet heddle vpn-only | grep '100.64.0.0/10 counter packets [1-9]'")?;
+    wait::until(wait::TIMEOUT, "the drops in doctor", || {
+        ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
+        let findings = home.member()?.heddle("doctor --json").output()?.stdout;
+        for text in ["VPN tailscale0: ", "would have left the VPN were dropped"] {
+            ensure!(findings.contains(text), "{findings}");
+        }
+        Ok(())
+    })?;
 
     drop(tunnel);
     home.power_off()?;
@@ -240,6 +253,83 @@ pub fn ranges_avoid_that_of_tailscale() -> Result {
     let output = server.heddle("init --no-install --node-name server").ok()?;
     ensure!(output.contains("range is 198.18.0.0/15, fd00:"), "{output}");
     Ok(())
+}
+
+pub fn tailscale_connects_but_does_not_tunnel_through_the_overlay() -> Result {
+    expect_marked_packets("")
+}
+
+pub fn tailscale_does_not_tunnel_through_wireguard() -> Result {
+    expect_marked_packets("--encrypt")
+}
+
+fn expect_marked_packets(init_options: &str) -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::Tailscale)?;
+    let mut server = internet.server("server", 11)?;
+    let mut home = internet.server("home", 12)?;
+    let _server_tunnel = vpn.connect(server.node.space(), 1)?;
+    let _tunnel = vpn.connect(home.node.space(), 2)?;
+    server.init(format!("--underlay tailscale0 {init_options}").trim())?;
+    home.join(&server)?;
+    home.wait_ready(1)?;
+    server.wait_ready(1)?;
+    let web = server.add_pod("web")?;
+    let local = home.add_pod("local")?;
+    let echo = TcpEcho::start(web.pod.space(), (web.addresses[0], 80).into())?;
+    let host = home.node.space();
+    let capture = Capture::start(internet.fabric.space(), None)?;
+
+    // SOL_SOCKET is 1, and SO_MARK is 36.
+    let proxied = format!(
+        "socat -u /dev/null TCP:{},connect-timeout=5,setsockopt-listen=1:36:i{BYPASS_MARK}",
+        echo.address()
+    );
+    wait::until(wait::TIMEOUT, "a marked connection", || sh(host, &proxied))?;
+    ensure!(is_datagram_dropped(host, web.addresses[0], BYPASS_MARK)?);
+    ensure!(!is_datagram_dropped(host, local.addresses[0], BYPASS_MARK)?);
+    ensure!(!is_datagram_dropped(
+        host,
+        web.addresses[0],
+        BYPASS_MARK | 0x10_0000
+    )?);
+    assert_eq!(capture.stop()?.into_iter().find(is_for_container), None);
+
+    // A subnet router enables forwarding, which cannot cost tailscale0 a default route.
+    sh(
+        host,
+        "sysctl -qw net.ipv6.conf.all.forwarding=1 net.ipv6.conf.tailscale0.accept_ra=1",
+    )?;
+    let findings = home.heddle("doctor --json").output()?.stdout;
+    for text in ["accept_ra", "would have left the VPN"] {
+        ensure!(!findings.contains(text), "{findings}");
+    }
+    let status = home.heddle("status").output()?.stdout;
+    let relies_on_vpn = status.contains("relies on the VPN tailscale0");
+    ensure!(relies_on_vpn == init_options.is_empty(), "{status}");
+    Ok(())
+}
+
+pub fn other_vpns_leave_the_mark_of_tailscale_alone() -> Result {
+    let internet = Internet::new()?;
+    let vpn = Vpn::new(Client::WgQuick)?;
+    let mut server = internet.server("server", 11)?;
+    let _tunnel = vpn.connect(server.node.space(), 1)?;
+    server.init("--underlay wg0")?;
+    let rules = sh(server.node.space(), "nft list table inet heddle")?;
+    ensure!(!rules.contains("0x00080000"), "{rules}");
+    Ok(())
+}
+
+/// Whether a rule of the sender drops a datagram from a socket with this mark.
+fn is_datagram_dropped(sender: &Space, to: IpAddr, mark: u32) -> Result<bool> {
+    let socket = sender.run(|| UdpSocket::bind("0.0.0.0:0"))?;
+    setsockopt(&socket, sockopt::Mark, &mark)?;
+    match socket.send_to(b"probe", (to, 41641)) {
+        Ok(_) => Ok(false),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn has_underlay(host: &Member) -> Result<bool> {

@@ -8,7 +8,7 @@ use itertools::Itertools;
 use node_api::Guard;
 use node_api::config::Config;
 use node_api::names::DEVICE;
-use node_api::status::drops::{CHECKSUM, CONNTRACK, REVERSE_PATH, VXLAN};
+use node_api::status::drops::{CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, VXLAN};
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -20,7 +20,9 @@ const ALMOST_FULL_PERCENT: u64 = 90;
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = connection_tracking(context).into_iter().collect();
     if let Some(status) = context.daemon_status() {
-        let uplink = context.uplink.as_deref().unwrap_or("IFACE");
+        // The interface of a stopped VPN is known only from the configuration.
+        let uplink = context.uplink.as_ref().or(context.config.underlay.as_ref());
+        let uplink = uplink.map_or("IFACE", String::as_str);
         for (reason, count) in &status.drops {
             problems.extend(explain(reason, *count, uplink));
         }
@@ -75,6 +77,11 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<NodeProblem> {
             DEVICE,
             dropped,
             "heddle peers shows which peer loses packets, and ip -s -s link show type vxlan the kind of error",
+        ),
+        OUTSIDE_VPN => NodeProblem::warning(
+            format!("VPN {uplink}"),
+            format!("{dropped}: they were cluster traffic, and would have left the VPN"),
+            "check that the VPN is connected, and that `heddle peers` lists the destination's host; `nft list chain inet heddle vpn-only` shows the counters",
         ),
         _ => return None,
     })

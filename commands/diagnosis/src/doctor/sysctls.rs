@@ -8,6 +8,7 @@ use netlink::nft::{Family, Table};
 use node_api::names::{DEVICES, TUNNELS};
 use node_host::forwarding::{disabled_by, global_key};
 use node_host::own_conflist::OwnConflist;
+use overlay_daemon::inspect::is_vpn;
 
 use super::context::Context;
 use super::pods;
@@ -82,8 +83,13 @@ fn reverse_path_filter(context: &Context) -> Option<NodeProblem> {
 
 /// Reports an uplink that accepts router advertisements only while the node does not forward IPv6,
 /// although it does.
-fn router_advertisements(context: &Context) -> Option<NodeProblem> {
-    let key = format!("net/ipv6/conf/{}/accept_ra", context.uplink.as_ref()?);
+fn router_advertisements(context: &mut Context) -> Option<NodeProblem> {
+    let uplink = context.route.link(context.uplink.as_ref()?).ok()??;
+    // A layer 3 VPN configures its addresses and routes itself.
+    if is_vpn(&uplink) && uplink.mac.is_none() {
+        return None;
+    }
+    let key = format!("net/ipv6/conf/{}/accept_ra", uplink.name);
     let forwards = context.sysctl("net/ipv6/conf/all/forwarding")? == "1";
     (forwards && context.sysctl(&key)? == "1").then(|| {
         let cause = "the value is 1, so a forwarding node ignores router advertisements, and its default route expires";

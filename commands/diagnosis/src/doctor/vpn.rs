@@ -1,4 +1,4 @@
-//! A node that relies on a VPN for encryption, but would choose another uplink without it.
+//! Whether a node that relies on a VPN for encryption keeps its traffic inside that VPN.
 
 use node_api::config::Encryption;
 use overlay_daemon::inspect;
@@ -15,7 +15,9 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         return None;
     }
     if config.underlay.is_some() {
-        return uplink.is_confined.then(Vec::new);
+        return uplink
+            .is_confined
+            .then(|| past_drops(context, &uplink.name));
     }
     let name = &uplink.name;
     Some(vec![NodeProblem::warning(
@@ -23,4 +25,17 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         "\"underlay\" is not set, so if this VPN stops, container traffic takes the default route unencrypted",
         format!("if the nodes connect only through this VPN: heddle config set underlay {name}"),
     )])
+}
+
+/// Every outage of the VPN causes some drops, so old ones are not a problem. The check `drops` warns
+/// about recent ones.
+fn past_drops(context: &mut Context, interface: &str) -> Vec<NodeProblem> {
+    match inspect::vpn_only_drops(&mut context.nft) {
+        Ok(0) => Vec::new(),
+        Ok(count) => vec![NodeProblem::ok(
+            interface,
+            format!("{count} packets that would have left the VPN were dropped"),
+        )],
+        Err(error) => vec![NodeProblem::unknown("dropped packets", error)],
+    }
 }

@@ -86,16 +86,19 @@ fn encryption(status: &Status) -> String {
         .values()
         .filter(|peer| peer.tunnel.is_some())
         .count();
-    match mode {
-        Encryption::Off => "traffic between nodes is not encrypted".to_owned(),
-        Encryption::Preferred if encrypted < all => {
-            format!(
-                "traffic is not encrypted to {} of {}",
-                all - encrypted,
-                counted(all, "peer")
-            )
+    let plain_peers = format!("{} of {}", all - encrypted, counted(all, "peer"));
+    match (mode, &status.vpn) {
+        (Encryption::Off, None) => "traffic between nodes is not encrypted".to_owned(),
+        (Encryption::Off, Some(vpn)) => {
+            format!("traffic between nodes relies on the VPN {vpn} for encryption")
         }
-        Encryption::Preferred | Encryption::Required => {
+        (Encryption::Preferred, None) if encrypted < all => {
+            format!("traffic is not encrypted to {plain_peers}")
+        }
+        (Encryption::Preferred, Some(vpn)) if encrypted < all => {
+            format!("traffic to {plain_peers} relies on the VPN {vpn} for encryption")
+        }
+        (Encryption::Preferred | Encryption::Required, _) => {
             "traffic between nodes is encrypted with WireGuard".to_owned()
         }
     }

@@ -12,3 +12,5 @@ pub const VXLAN: &str = "vxlan";
 /// Frames dropped by the source check of the plugin `bridge`. The other guards have [their
 /// names](crate::Guard::name).
 pub const SOURCE_CHECK: &str = "source_check";
+/// Packets between nodes that would have left the VPN in the setting `underlay`.
+pub const OUTSIDE_VPN: &str = "outside_vpn";

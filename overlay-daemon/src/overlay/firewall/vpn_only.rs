@@ -5,15 +5,22 @@
 //! VPN has withdrawn its own routes. Unreachable routes would stop them too, but also the host's
 //! other traffic to these ranges.
 
-use netlink::nft::{Expr, Hook, Op};
+use netlink::nft::{Expr, Handle, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
+use node_host::tables::TABLE;
 
 use super::Firewall;
 use super::rules::FirewallRules;
 
-const VPN_ONLY: &str = "vpn-only";
+pub const VPN_ONLY: &str = "vpn-only";
 /// After source NAT, which gives the host's own connections to pods an address of its pod CIDR.
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(VPN_ONLY, Some(Hook::LAST_POSTROUTING))];
+
+/// The number of packets that the chain has dropped since the table was written.
+pub fn vpn_only_drops(nft: &mut Handle) -> netlink::Result<u64> {
+    let rules = nft.rule_handles(TABLE, VPN_ONLY)?;
+    Ok(rules.iter().map(|rule| rule.packets).sum())
+}
 
 impl Firewall {
     pub(super) fn add_vpn_only(&self, rules: &mut FirewallRules) {

@@ -31,7 +31,7 @@ fn underlay(own: &Node) -> Underlay {
         routes: Vec::new(),
         vxlan_port: 8472,
         uses_vxlan: true,
-        is_vpn: false,
+        vpn: None,
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),

@@ -208,7 +208,7 @@ fn underlay() -> Underlay {
         routes: Vec::new(),
         vxlan_port: Config::default().vxlan_port,
         uses_vxlan: true,
-        is_vpn: false,
+        vpn: None,
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Arc::default(),

@@ -109,10 +109,15 @@ impl Expr {
 
     /// `meta mark & BITS == BITS`.
     pub fn mark_has_bits(bits: u32) -> Self {
+        Self::mark_bits_equal(bits, bits)
+    }
+
+    /// `meta mark & BITS == VALUE`.
+    pub fn mark_bits_equal(bits: u32, value: u32) -> Self {
         Self(vec![
             load_meta(MetaKey::Mark),
             mask(bits.to_ne_bytes().to_vec()),
-            compare(bits.to_ne_bytes().to_vec()),
+            compare(value.to_ne_bytes().to_vec()),
         ])
     }
 
