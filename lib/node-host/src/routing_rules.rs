@@ -1,6 +1,6 @@
 //! Routing rules that take packets away from the main table, which has Heddle's routes.
 
-use std::fmt;
+use std::{cmp, fmt};
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
@@ -67,11 +67,14 @@ pub fn diversion(
 }
 
 impl Diversion {
-    /// The command that leads packets to `network` to the main table.
-    pub fn remedy(&self, network: IpNetwork) -> String {
+    /// The command that sends the diverted part of `range` to the main table.
+    pub fn remedy(&self, range: IpNetwork) -> String {
+        // All three overlap, so the longest prefix is their intersection.
+        let diverted = cmp::max_by_key(self.rule.destination, self.route.dst, IpNetwork::prefix);
+        let network = cmp::max_by_key(diverted, range, IpNetwork::prefix);
         let family = if network.is_ipv4() { "" } else { " -6" };
         format!(
-            "ip{family} route show table {}; remove that route, or ip{family} rule add to {network} lookup main priority {}",
+            "ip{family} route show table {}; remove that route, or until the next reboot: ip{family} rule add to {network} lookup main priority {}",
             self.rule.table,
             self.rule.priority.saturating_sub(1)
         )

@@ -127,6 +127,16 @@ pub fn routing_rule_of_a_vpn_does_not_take_the_cluster() -> Result {
         ensure!(is_named && !output.status.success(), "{output:?}");
     }
 
+    // For a subnet route to the whole cluster, a single command covers all nodes.
+    sh(
+        &node,
+        "ip route add 10.32.0.0/16 dev vpn0 table 53; ip rule add priority 90 lookup 53",
+    )?;
+    let findings = cluster.members[0].heddle("doctor --json").output()?.stdout;
+    let remedy = "ip rule add to 10.32.0.0/16 lookup main priority 89";
+    ensure!(findings.contains(remedy), "{findings}");
+    sh(&node, "ip rule delete priority 90")?;
+
     sh(&node, "ip -6 rule delete priority 5270")?;
     wait_for_rules(1)?;
     cluster.members[0].delete_pod(&pods[0].pod)?;

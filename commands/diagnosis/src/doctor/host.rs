@@ -135,7 +135,11 @@ fn diversions(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
         let subject = diversion.to_string();
         if problems.iter().all(|known| known.subject != subject) {
             let cause = format!("another program's rule diverts the packets for {cidr}");
-            problems.push(NodeProblem::error(subject, cause, diversion.remedy(*cidr)));
+            // One command should cover all nodes, including those that join later.
+            let mut ranges = context.config.cluster_cidrs.iter();
+            let range = ranges.find(|range| range.contains(cidr.ip()));
+            let remedy = diversion.remedy(*range.unwrap_or(cidr));
+            problems.push(NodeProblem::error(subject, cause, remedy));
         }
     }
     Ok(problems)
