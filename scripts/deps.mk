@@ -1,5 +1,5 @@
 # The programs that builds and tests need.
-.PHONY: rust compiler test-deps deps reference-plugins
+.PHONY: rust compiler test-deps deps reference-plugins tailscale
 
 # Programs or files, each with its Debian package: for a build, for `make test`, and for all other tests.
 COMPILER := cc:gcc /usr/include/stdio.h:libc6-dev
@@ -21,6 +21,10 @@ PLUGINS := github.com/containernetworking/plugins
 PLUGINS_VERSION := v1.10.0
 # Not in TOOLS, which is on the PATH of the tests: the reference's `bridge` would hide iproute2's.
 PEERS := $(TOOLS)/reference
+# The tags leave out everything that would contact other machines.
+TAILSCALE_VERSION := v1.102.5
+TAILSCALE_TAGS := $(addprefix ts_omit_,cloud aws kube captiveportal clientupdate portmapper debugportmapper logtail netlog systray webclient \
+                  drive tpm flashappliance identityfederation oauthkey)
 
 rust:
 	@test "$$(uname -s)" = Linux || { echo "Heddle needs Linux, and this is $$(uname -s): use a virtual machine with Linux" >&2; exit 1; }
@@ -48,3 +52,8 @@ deps: ## The programs for `make test-all`: Debian's packages, cnitool, the refer
 reference-plugins:
 	@grep -qsxF $(PLUGINS_VERSION) $(PEERS)/VERSION && test -x $(PEERS)/dhcp || { \
 	 GOBIN=$(PEERS) go install $(foreach group,ipam main meta,$(PLUGINS)/plugins/$(group)/...@$(PLUGINS_VERSION)) && echo $(PLUGINS_VERSION) > $(PEERS)/VERSION; }
+
+tailscale:
+	@grep -qsxF $(TAILSCALE_VERSION) $(TOOLS)/tailscale.version || { \
+	 GOBIN=$(TOOLS) CGO_ENABLED=0 go install -tags '$(TAILSCALE_TAGS)' $(patsubst %,tailscale.com/cmd/%@$(TAILSCALE_VERSION),tailscale tailscaled testcontrol) && \
+	 echo $(TAILSCALE_VERSION) > $(TOOLS)/tailscale.version; }

@@ -30,7 +30,8 @@ runtime-deps: machine-deps # The container runtimes of the machines with systemd
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 
-test-runtimes: runtime-deps programs packages previous-release programs-of-0b3aa207 ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+test-runtimes: runtime-deps tailscale programs packages previous-release programs-of-0b3aa207 ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+	@scripts/require.sh socat:socat
 	@$(AS_ROOT) tests/fresh.sh examples
 	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" \
 	HEDDLE_EXAMPLES="$(CURDIR)/target/fresh/examples" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
@@ -40,6 +41,7 @@ firewall-system: runtime-deps # The system of the machines with firewalls.
 	@$(AS_ROOT) tests/fresh.sh firewalls
 
 test-firewalls: firewall-system programs packages ## Machines with ufw, firewalld and nftables.service, beside twins without Heddle
+	@scripts/require.sh socat:socat iptables:iptables
 	HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(call run_part,firewalls)
 
 # Without optimisation, so that most dependencies are already built. No directory in TOOLS may have the name of a

@@ -14,9 +14,11 @@ mod publishing;
 mod restrictions;
 mod runtimes;
 mod shutdown;
+mod tailnet;
 mod tutorial;
 mod unit;
 mod vpn;
+mod vpn_ports;
 
 use lab::releases::{PREVIOUS, V0_3};
 use lab::{Case, Need, cases, systemd};
@@ -56,6 +58,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(examples::cases());
     cases.extend(vpn::cases());
     cases.extend(firewalls::cases());
+    cases.extend(vpn_ports::cases());
     cases.extend(publishing_cases());
     cases
 }

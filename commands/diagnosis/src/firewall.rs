@@ -1,11 +1,13 @@
 //! What a node needs from the host's firewall, and the chains of other programs that refuse it.
 //!
 //! [`openings`] derives the needs from the configuration. `syntax` writes them as rules of each
-//! firewall, and [`blockades`] evaluates the kernel's rules for them.
+//! firewall, and [`blockades`] evaluates the kernel's rules for them. Over a VPN,
+//! [`vpn_interface`] narrows the openings for other nodes.
 
 mod blockades;
 pub mod firewalld;
 mod syntax;
+mod vpn;
 
 use base::Protocol;
 use feature_types::members::TRANSIT_PREFIX;
@@ -15,6 +17,7 @@ use node_api::ports::{BFD, BGP};
 
 pub use self::blockades::{Blockade, blockades};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
+pub use self::vpn::vpn_interface;
 
 /// Packets that the firewall has to accept.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,31 +4,47 @@
 //!
 //! An *opening* describes packets that the firewall has to accept: those to ports of this host, or
 //! the forwarded ones of a cluster CIDR. The mark is a comment in ufw, and a priority in firewalld.
+//!
+//! A cluster that runs over a VPN opens its ports only there. Ports that we have opened to everybody
+//! stay that way, because a node may depend on it.
 
 mod firewalld;
 mod ufw;
 
 use cli_common::output::{Failure, Result};
-use diagnosis::firewall::openings;
+use diagnosis::firewall::{openings, vpn_interface};
+use netlink::Handle;
 use node_api::config::Config;
 
 use super::status;
 
 /// Updates our rules in each active firewall, and prints the changes.
 pub async fn open(config: &Config) -> Result<()> {
-    // Only a running daemon knows the node's CIDRs.
-    let own_cidrs = status::request(config)
-        .await
-        .map(|status| status.pod_cidrs)
-        .unwrap_or_default();
+    // Only a running daemon knows the node's CIDRs and its peers.
+    let status = status::request(config).await.ok();
+    let vpn = vpn_interface(&mut Handle::new()?, config, status.as_ref());
+    let own_cidrs = status.map(|status| status.pod_cidrs).unwrap_or_default();
     let needed = openings(config);
     let remedy = |error: Failure| {
         Failure::new(format!(
             "{error}: fix that, or open the ports yourself and use --no-firewall"
         ))
     };
-    ufw::open(&needed).map_err(remedy)?;
-    firewalld::open(config, &needed, &own_cidrs).map_err(remedy)
+    ufw::open(&needed, vpn.as_deref()).map_err(remedy)?;
+    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref()).map_err(remedy)
+}
+
+/// Whether a change of the configuration needs other rules.
+pub fn needs_update(old: &Config, new: &Config) -> bool {
+    if openings(old) != openings(new) {
+        return true;
+    }
+    // `open` reports this error.
+    let Ok(mut route) = Handle::new() else {
+        return true;
+    };
+    let old_vpn = vpn_interface(&mut route, old, None);
+    old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None)
 }
 
 /// Removes our rules, and returns what was removed.

@@ -1,12 +1,13 @@
 //! Two machines with Docker follow the guide for VPNs: `make test-runtimes`.
 use anyhow::{Context, ensure};
-use lab::probe::Capture;
+use lab::probe::{Capture, Packet};
 use lab::systemd::Machine;
 use lab::vpn::{self, Client, Vpn, is_for_container};
-use lab::{Case, Fabric, Need, Result, guide, tutorial, wait};
+use lab::{Case, Daemon, Fabric, Need, Result, guide, tutorial, wait};
 
 use crate::systemd::host::TIMEOUT;
 use crate::systemd::runtimes::CURRENT_DOCKER;
+use crate::systemd::tailnet::{self, Tailnet};
 use crate::systemd::tutorial::prepared_machine;
 
 /// No registry is reachable, so BusyBox stands in for nginx. It also serves a file of 20 MB.
@@ -18,32 +19,55 @@ const CLIENT: &str = "docker run --rm --network heddle busybox busybox";
 
 pub fn cases() -> Vec<Case> {
     let needs = [Need::Variable(CURRENT_DOCKER), Need::Link("vxlan")];
-    let case =
-        |name, body: fn() -> Result| Case::new(name, body).needs([needs, vpn::NEEDS].concat());
     vec![
-        case("vpn::guide_works_with_tailscale", || {
-            follow_guide(Client::Tailscale)
-        }),
-        case("vpn::guide_works_with_wg_quick", || {
-            follow_guide(Client::WgQuick)
-        }),
+        Case::new("vpn::guide_works_with_tailscale", || {
+            follow_guide(&Network::Tailscale(Tailnet::new()?))
+        })
+        .needs([&needs[..], &tailnet::NEEDS].concat()),
+        Case::new("vpn::guide_works_with_wg_quick", || {
+            follow_guide(&Network::WgQuick(Vpn::new(Client::WgQuick)?))
+        })
+        .needs([needs, vpn::NEEDS].concat()),
     ]
 }
 
-fn follow_guide(client: Client) -> Result {
+/// The VPN between the machines. Tailscale is real, and wg-quick is imitated.
+enum Network {
+    Tailscale(Tailnet),
+    WgQuick(Vpn),
+}
+
+impl Network {
+    /// Returns the processes that the connection needs.
+    fn connect(&self, machine: &Machine, number: u8) -> Result<Vec<Daemon>> {
+        match self {
+            Self::Tailscale(tailnet) => tailnet.connect(machine),
+            Self::WgQuick(vpn) => Ok(vec![vpn.connect(machine.space()?, number)?]),
+        }
+    }
+
+    fn disconnect(&self, machine: &Machine, processes: Vec<Daemon>) -> Result {
+        if let Self::Tailscale(_) = self {
+            machine.sh("systemctl stop tailscaled")?;
+        }
+        drop(processes);
+        Ok(())
+    }
+}
+
+fn follow_guide(vpn: &Network) -> Result {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     fabric.switch(2)?;
-    let vpn = Vpn::new(client)?;
     let mut first = prepared_machine(&fabric, "first", 1, 11)?;
     let mut second = prepared_machine(&fabric, "second", 2, 12)?;
     first.sh(WEB_IMAGE)?;
     second.sh(WEB_IMAGE)?;
-    let first_tunnel = vpn.connect(first.space()?, 1)?;
-    let second_tunnel = vpn.connect(second.space()?, 2)?;
+    let first_tunnel = vpn.connect(&first, 1)?;
+    let second_tunnel = vpn.connect(&second, 2)?;
     let capture = Capture::start(fabric.space(), None)?;
 
-    create_cluster(&first, &second, client)?;
+    create_cluster(&first, &second, vpn)?;
     let commands = guide::commands("vpn", "Try it")?;
     first.sh(&commands[0])?;
     let page = wait::until(TIMEOUT, "the page", || second.sh(&commands[1]))?;
@@ -52,11 +76,17 @@ fn follow_guide(client: Client) -> Result {
     expect_cluster(&first, &second)?;
     let web = address_of(&first, "web")?;
     let blog = address_of(&second, "blog")?;
+    if let Network::Tailscale(_) = vpn {
+        first.sh(&format!("tailscale serve --bg --tcp 81 tcp://{blog}:80"))?;
+        wait::until(TIMEOUT, "the page that Tailscale proxies", || {
+            second.sh("timeout 10 busybox wget -qO- http://100.64.0.1:81")
+        })?;
+    }
 
-    drop(second_tunnel);
+    vpn.disconnect(&second, second_tunnel)?;
     expect_alone(&second, "blog", &web)?;
     expect_alone(&first, "web", &blog)?;
-    drop(first_tunnel);
+    vpn.disconnect(&first, first_tunnel)?;
     for machine in [&mut first, &mut second] {
         machine.power_off()?;
         machine.boot()?;
@@ -71,8 +101,8 @@ fn follow_guide(client: Client) -> Result {
         second.sh("docker run --rm --network shop busybox wget -qO- http://cart")
     })?;
 
-    let _first_tunnel = vpn.connect(first.space()?, 1)?;
-    let _second_tunnel = vpn.connect(second.space()?, 2)?;
+    let _first_tunnel = vpn.connect(&first, 1)?;
+    let _second_tunnel = vpn.connect(&second, 2)?;
     expect_cluster(&first, &second)?;
     let packets = capture.stop()?;
     ensure!(
@@ -81,18 +111,24 @@ fn follow_guide(client: Client) -> Result {
             .any(|packet| matches!(packet.ports, Some((_, 8080)))),
         "the capture has missed the published ports"
     );
-    assert_eq!(packets.into_iter().find(is_for_container), None);
+    assert_eq!(packets.into_iter().find(is_leak), None);
     Ok(())
 }
 
-fn create_cluster(first: &Machine, second: &Machine, client: Client) -> Result {
+/// Tailscale probes the bridge addresses of its peers, through the default route while the overlay
+/// has no route to them. Those packets contain no traffic of containers.
+fn is_leak(packet: &Packet) -> bool {
+    is_for_container(packet) && !matches!(packet.ports, Some((tailnet::PORT, _)))
+}
+
+fn create_cluster(first: &Machine, second: &Machine, vpn: &Network) -> Result {
     let commands = guide::commands("vpn", "Create the cluster")?;
     let run = |machine: &Machine, command: String| {
         machine.sh(&command.replace("sudo heddle", "sudo /root/heddle"))
     };
-    let (interface, is_ipv4_only) = match client {
-        Client::Tailscale => ("tailscale0", true),
-        Client::WgQuick | Client::SingleAddress => ("wg0", false),
+    let (interface, is_ipv4_only) = match vpn {
+        Network::Tailscale(_) => ("tailscale0", true),
+        Network::WgQuick(_) => ("wg0", false),
     };
     let output = run(first, commands[0].replace("tailscale0", interface))?;
     assert_eq!(output.contains("IPv4-only"), is_ipv4_only, "{output}");

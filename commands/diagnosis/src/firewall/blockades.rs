@@ -3,8 +3,8 @@
 //! Each opening is turned into sample packets. The chains that refuse a sample become
 //! [`Blockade`]s, which collect the refused openings and know the commands that would accept them.
 
-use std::fmt;
 use std::net::IpAddr;
+use std::{fmt, iter};
 
 use base::IpFamily;
 use foreign_rules::{FilterHook, FirstPacket};
@@ -13,9 +13,9 @@ use itertools::Itertools;
 use netlink::{Handle, nft};
 use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
-use overlay_daemon::inspect;
+use overlay_daemon::inspect::{self, Uplink};
 
-use super::{Opening, firewalld, openings};
+use super::{Opening, firewalld, openings, vpn};
 use crate::addresses::{first_pod, unspecified};
 use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
@@ -27,23 +27,24 @@ pub struct Blockade {
     pub openings: Vec<Opening>,
     /// False if a rule that cannot be evaluated may accept each of these packets.
     pub is_certain: bool,
+    /// See [`vpn::vpn_interface`].
+    vpn_interface: Option<String>,
 }
 
 /// The chains that refuse what the node needs. `status` supplies the addresses of the peers.
 pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Vec<Blockade>> {
+    let mut route = Handle::new()?;
     let mut evaluation = Evaluation {
         nft: nft::Handle::new()?,
+        vpn_interface: vpn::vpn_interface(&mut route, config, status),
         found: Vec::new(),
     };
-    let mut route = Handle::new()?;
     // Without an uplink, the ports for other hosts are not evaluated. The daemon reports a missing
     // uplink.
-    let uplink = inspect::uplink(&mut route, config).ok();
-    let uplink_families: Vec<IpFamily> = uplink
-        .iter()
-        .flat_map(|uplink| &uplink.endpoints)
-        .map(|address| IpFamily::of(*address))
-        .collect();
+    let from_nodes = match inspect::uplink(&mut route, config) {
+        Ok(uplink) => arrivals_from_nodes(&mut route, &uplink, config, status),
+        Err(_) => Vec::new(),
+    };
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
     // A port with a source range is tested with a pod on the bridge, and any other port with a peer
     // on the uplink.
@@ -52,12 +53,16 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
             Opening::Ports {
                 from: Some(range), ..
             } => {
-                evaluation.evaluate_ports(&opening, first_pod(*range), Some(&config.bridge))?;
+                let from_pod = Arrival {
+                    source: first_pod(*range),
+                    destination: unspecified(IpFamily::of(range.ip())),
+                    input: config.bridge.clone(),
+                };
+                evaluation.evaluate_ports(&opening, &from_pod)?;
             }
             Opening::Ports { from: None, .. } => {
-                for family in &uplink_families {
-                    let input = uplink.as_ref().map(|uplink| &uplink.name);
-                    evaluation.evaluate_ports(&opening, peer_address(status, *family), input)?;
+                for arrival in &from_nodes {
+                    evaluation.evaluate_ports(&opening, arrival)?;
                 }
             }
             Opening::Forwarding(range) => evaluation.evaluate_forwarding(*range, &from_peers)?,
@@ -90,6 +95,43 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     Ok(evaluation.found)
 }
 
+/// How a packet for this host arrives. The unspecified address stands for any.
+struct Arrival {
+    source: IpAddr,
+    destination: IpAddr,
+    input: String,
+}
+
+/// A sample for each address family of the uplink, and for each interface with nodes outside a VPN.
+fn arrivals_from_nodes(
+    route: &mut Handle,
+    uplink: &Uplink,
+    config: &Config,
+    status: Option<&Status>,
+) -> Vec<Arrival> {
+    let outside = vpn::nodes_outside(route, uplink, config, status);
+    let mut arrivals = Vec::new();
+    for &endpoint in &uplink.endpoints {
+        let family = IpFamily::of(endpoint);
+        // Our rules in firewalld recognise a VPN's packets by their destination.
+        let destination = if uplink.is_vpn {
+            endpoint
+        } else {
+            unspecified(family)
+        };
+        let on_uplink = (peer_address(status, family), uplink.name.clone());
+        let elsewhere = outside.iter().filter(|(ip, _)| IpFamily::of(*ip) == family);
+        for (source, input) in iter::once(on_uplink).chain(elsewhere.cloned()) {
+            arrivals.push(Arrival {
+                source,
+                destination,
+                input,
+            });
+        }
+    }
+    arrivals
+}
+
 /// The underlay address of some peer, or else the unspecified address, which stands for any source.
 fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
     let peers = status.iter().flat_map(|status| status.peers.values());
@@ -102,18 +144,14 @@ fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
 /// Collects the blockades while the openings are evaluated one by one.
 struct Evaluation {
     nft: nft::Handle,
+    vpn_interface: Option<String>,
     found: Vec<Blockade>,
 }
 
 impl Evaluation {
-    /// Records the chains that refuse a packet from `source`, on the interface `input`, to any port
-    /// of the opening. An [`Opening::Forwarding`] has no ports, and is ignored.
-    fn evaluate_ports(
-        &mut self,
-        opening: &Opening,
-        source: IpAddr,
-        input: Option<&String>,
-    ) -> netlink::Result<()> {
+    /// Records the chains that refuse such a packet to any port of the opening. An
+    /// [`Opening::Forwarding`] has no ports, and is ignored.
+    fn evaluate_ports(&mut self, opening: &Opening, arrival: &Arrival) -> netlink::Result<()> {
         let Opening::Ports {
             protocol,
             ports,
@@ -123,12 +161,11 @@ impl Evaluation {
             return Ok(());
         };
         for port in ports {
-            // The unspecified destination stands for any address, and a packet without an output is
-            // for the host itself.
+            // A packet without an output is for the host itself.
             let packet = FirstPacket {
-                source,
-                destination: unspecified(IpFamily::of(source)),
-                input: input.cloned(),
+                source: arrival.source,
+                destination: arrival.destination,
+                input: Some(arrival.input.clone()),
                 output: None,
                 protocol: protocol.number(),
                 port: Some(*port),
@@ -184,6 +221,7 @@ impl Evaluation {
                     chain,
                     openings: vec![opening.clone()],
                     is_certain,
+                    vpn_interface: self.vpn_interface.clone(),
                 }),
             }
         }
@@ -239,9 +277,10 @@ impl Blockade {
             }
         }
         let each = refused.iter();
+        let interface = self.vpn_interface.as_deref();
         let commands = match self.chain.filter() {
             Filter::Ufw => each
-                .map(|opening| format!("ufw {}", opening.ufw_rule()))
+                .map(|opening| format!("ufw {}", opening.ufw_rule(interface)))
                 .collect(),
             Filter::Firewalld => firewalld::commands(&refused, config.direct_access.is_some()),
             Filter::Other(Program::Iptables(program)) => {

@@ -24,9 +24,23 @@ pub fn has_own_rule(text: &str) -> bool {
 
 /// The rich rule that opens a port, to everybody or to a range.
 pub fn port_rule(from: Option<IpNetwork>, protocol: Protocol, port: u16) -> String {
-    let source = from.map(source).unwrap_or_default();
+    accepting_rule(&from.map(source).unwrap_or_default(), protocol, port)
+}
+
+/// The rich rule that opens a port on this host's addresses in a range. It restricts a port to a
+/// VPN: rich rules cannot match an interface, and the VPN's usually shares its zone with the others.
+pub fn port_rule_to(to: IpNetwork, protocol: Protocol, port: u16) -> String {
+    accepting_rule(&address_match("destination", to), protocol, port)
+}
+
+/// Whether a rich rule is ours, and opens a port to everybody on all addresses.
+pub fn is_unrestricted_port_rule(rule: &str) -> bool {
+    rule.starts_with(&format!("rule {ACCEPTING} port "))
+}
+
+fn accepting_rule(addresses: &str, protocol: Protocol, port: u16) -> String {
     let protocol = protocol.keyword();
-    format!(r#"rule {ACCEPTING} {source}port port="{port}" protocol="{protocol}" accept"#)
+    format!(r#"rule {ACCEPTING} {addresses}port port="{port}" protocol="{protocol}" accept"#)
 }
 
 /// The rich rules of the trusted zone, which close the host's ports to the cluster again, except
@@ -64,8 +78,12 @@ pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
 }
 
 fn source(range: IpNetwork) -> String {
+    address_match("source", range)
+}
+
+fn address_match(side: &str, range: IpNetwork) -> String {
     let family = IpFamily::of(range.ip()).choose("ipv4", "ipv6");
-    format!(r#"family="{family}" source address="{range}" "#)
+    format!(r#"family="{family}" {side} address="{range}" "#)
 }
 
 /// The commands for the refused openings.

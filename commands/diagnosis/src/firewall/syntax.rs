@@ -28,7 +28,8 @@ impl Opening {
     }
 
     /// The arguments of `ufw`, as `ufw show added` prints them. ufw accepts replies by itself.
-    pub fn ufw_rule(&self) -> String {
+    /// With an `interface`, the ports for other nodes are opened only there.
+    pub fn ufw_rule(&self, interface: Option<&str>) -> String {
         match self {
             Self::Ports {
                 protocol,
@@ -37,9 +38,12 @@ impl Opening {
             } => {
                 let ports = ports.iter().join(",");
                 let protocol = protocol.keyword();
-                match from {
-                    None => format!("allow {ports}/{protocol}"),
-                    Some(range) => {
+                match (from, interface) {
+                    (None, None) => format!("allow {ports}/{protocol}"),
+                    (None, Some(name)) => {
+                        format!("allow in on {name} to any port {ports} proto {protocol}")
+                    }
+                    (Some(range), _) => {
                         format!("allow from {range} to any port {ports} proto {protocol}")
                     }
                 }

@@ -8,7 +8,6 @@ use std::{env, io};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::firewall::openings;
 use itertools::Itertools;
 use node_api::config::{Config, ConfigText, MembershipKind, SettingKey};
 use node_api::host::identity::StoredIdentity;
@@ -100,7 +99,7 @@ impl Change {
         let is_unapplied_edit = !is_edited && daemon.as_ref().is_some_and(|it| !it.is_up_to_date());
         let has_other_ports = old
             .as_ref()
-            .is_none_or(|old| openings(old) != openings(&new));
+            .is_none_or(|old| firewall::needs_update(old, &new));
         let changes_firewall =
             is_of_this_node && !self.options.no_firewall && (has_other_ports || is_unapplied_edit);
         if is_edited {

@@ -5,31 +5,42 @@
 
 use std::fs;
 
+use base::Protocol;
 use cli_common::output::{Failure, Result, print, print_error};
 use dbus::{Argument, Bus, Method, Reply};
 use diagnosis::firewall::Opening;
 use diagnosis::firewall::firewalld::{
-    TRUSTED_ZONE, ZONE_FILES, has_own_rule, port_rule, trusted_rules,
+    TRUSTED_ZONE, ZONE_FILES, has_own_rule, is_unrestricted_port_rule, port_rule, port_rule_to,
+    trusted_rules,
 };
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::Config;
-use overlay_daemon::inspect;
+use overlay_daemon::inspect::{self, Uplink};
 
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 const ROOT: &str = "/org/fedoraproject/FirewallD1";
 
 /// Adds the missing rules and sources if firewalld runs.
 ///
-/// Ports are opened by rich rules in the zone of the uplink. Forwarding is allowed by making the
-/// range of the cluster a source of the trusted zone.
-pub(super) fn open(config: &Config, needed: &[Opening], own_cidrs: &[IpNetwork]) -> Result<()> {
+/// Ports are opened by rich rules in the zone of the uplink; with a `vpn` interface, only on its
+/// addresses. Forwarding is allowed by making the range of the cluster a source of the trusted zone.
+pub(super) fn open(
+    config: &Config,
+    needed: &[Opening],
+    own_cidrs: &[IpNetwork],
+    vpn: Option<&str>,
+) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(());
     };
     restrict_trusted_zone(&mut firewalld, config, own_cidrs)?;
-    let uplink = inspect::uplink(&mut Handle::new()?, config)?.name;
-    let uplink_zone = firewalld.zone_of(&uplink)?;
+    let uplink = inspect::uplink(&mut Handle::new()?, config)?;
+    let uplink_zone = firewalld.zone_of(&uplink.name)?;
+    let present = firewalld.list(&Zone::Running(uplink_zone.clone()), ZoneItem::RichRule)?;
+    let is_open = present.iter().any(|rule| is_unrestricted_port_rule(rule));
+    let destinations = (vpn.is_some() && !is_open).then(|| vpn_destinations(&uplink));
     for opening in needed {
         let (zone, item, values) = match opening {
             Opening::Forwarding(range) => (TRUSTED_ZONE, ZoneItem::Source, vec![range.to_string()]),
@@ -38,20 +49,51 @@ pub(super) fn open(config: &Config, needed: &[Opening], own_cidrs: &[IpNetwork])
                 ports,
                 from: None,
             } => {
-                let rules = ports.iter().map(|port| port_rule(None, *protocol, *port));
-                (uplink_zone.as_str(), ZoneItem::RichRule, rules.collect())
+                let rules = port_rules(*protocol, ports, destinations.as_deref());
+                (uplink_zone.as_str(), ZoneItem::RichRule, rules)
             }
             // The trusted zone has these ports. Access needs a reload, so its commands are printed.
             Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
         let is_new = firewalld.add(zone, item, &values)?;
         if is_new {
+            let restriction = match (opening, &destinations) {
+                (Opening::Ports { .. }, Some(_)) => format!(" on the addresses of {}", uplink.name),
+                _ => String::new(),
+            };
             print(&format!(
-                "opened in firewalld: {opening}, in the zone {zone}"
+                "opened in firewalld: {opening}{restriction}, in the zone {zone}"
             ))?;
         }
     }
     Ok(())
+}
+
+/// The addresses to which other nodes send. The VPN's ranges stand in for this host's addresses in
+/// them, so that the rules still match after the VPN has assigned new ones.
+fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {
+    let others = uplink.endpoints.iter().filter(|ip| !uplink.is_in_vpn(**ip));
+    let ranges = uplink.vpn_ranges.iter().copied();
+    ranges
+        .chain(others.map(|ip| (*ip).into()))
+        .unique()
+        .collect()
+}
+
+/// The rules that open ports to other nodes, on these addresses of the host or on all.
+fn port_rules(
+    protocol: Protocol,
+    ports: &[u16],
+    destinations: Option<&[IpNetwork]>,
+) -> Vec<String> {
+    let mut rules = Vec::new();
+    for &port in ports {
+        match destinations {
+            Some(ranges) => rules.extend(ranges.iter().map(|to| port_rule_to(*to, protocol, port))),
+            None => rules.push(port_rule(None, protocol, port)),
+        }
+    }
+    rules
 }
 
 /// Adds the [`trusted_rules`], and removes those of an earlier configuration or node CIDR.

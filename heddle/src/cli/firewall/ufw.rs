@@ -12,8 +12,9 @@ use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 /// that one.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
-/// Adds the missing rules if ufw is enabled, and deletes ours that forward too much.
-pub(super) fn open(needed: &[Opening]) -> Result<()> {
+/// Adds the missing rules if ufw is enabled, and deletes ours that forward too much. With a
+/// `vpn` interface, the ports for other nodes are opened only there.
+pub(super) fn open(needed: &[Opening], vpn: Option<&str>) -> Result<()> {
     if !is_set("/etc/ufw/ufw.conf", "ENABLED")? || !is_installed()? {
         return Ok(());
     }
@@ -23,15 +24,17 @@ pub(super) fn open(needed: &[Opening]) -> Result<()> {
         .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
-    let wanted: Vec<String> = supported.map(Opening::ufw_rule).collect();
-    // An existing rule for the same packets is kept whatever its action is, because ours would
-    // replace the administrator's.
-    for rule in wanted
-        .iter()
-        .filter(|rule| !existing.contains(&packets_of(rule)))
-    {
-        run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
-        print(&format!("opened in ufw: {rule}"))?;
+    let interface = vpn.filter(|_| !has_unrestricted_ports(&added));
+    let mut wanted = Vec::new();
+    for opening in supported {
+        let rule = opening.ufw_rule(interface);
+        // An existing rule for the same packets is kept whatever its action is, because ours would
+        // replace the administrator's.
+        if !existing.contains(&packets_of(&rule)) {
+            run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
+            print(&format!("opened in ufw: {rule}"))?;
+        }
+        wanted.push(rule);
     }
     // Ports stay open: the daemon may use them until it has read the configuration.
     for rule in own_rules(&added) {
@@ -61,6 +64,14 @@ fn own_rules(added: &str) -> Vec<&str> {
         .filter(|(_, comment)| *comment == Some(UFW_COMMENT))
         .map(|(rule, _)| rule)
         .collect()
+}
+
+/// Whether one of our rules opens ports to everybody on all interfaces. ufw prints only those in
+/// its short syntax, such as `allow 7946/tcp`.
+fn has_unrestricted_ports(added: &str) -> bool {
+    own_rules(added)
+        .iter()
+        .any(|rule| packets_of(rule).len() == 1)
 }
 
 fn delete(rule: &str) -> Result<()> {
@@ -149,6 +160,18 @@ mod tests {
         assert!(is_set(directory, "ENABLED").is_err());
         let missing = format!("{directory}/ufw.conf");
         assert!(matches!(is_set(&missing, "ENABLED"), Ok(false)));
+    }
+
+    #[test]
+    fn only_our_rules_without_an_interface_or_source_are_unrestricted() {
+        let restricted = "ufw allow 22/tcp\n\
+                          ufw allow in on wg0 to any port 7946 proto tcp comment 'heddle'\n\
+                          ufw allow from 10.32.0.0/12 to any port 7947 proto udp comment 'heddle'\n\
+                          ufw route allow from 10.32.0.0/12 comment 'heddle'\n";
+        assert!(!has_unrestricted_ports(restricted));
+        assert!(has_unrestricted_ports(
+            "ufw allow 7946/tcp comment 'heddle'"
+        ));
     }
 
     #[test]
