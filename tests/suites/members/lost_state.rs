@@ -46,6 +46,8 @@ pub fn first_host_founds_no_cluster_after_a_new_key() -> Result {
         ensure_fails_with(member.attach(&refused, ""), "heddle-bridge")?;
         member.delete_pod(&refused)?;
         ensure!(!member.heddle("doctor").output()?.status.success());
+        let rotation = member.heddle("gossip-key rotate").output()?;
+        ensure!(!rotation.status.success(), "{fault}: {rotation:?}");
 
         join_again(&mut n1, &n2)?;
         n1.member()?.wait_ready(2)?;

@@ -4,7 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use gossip::{
-    AbsentNodes, Electors, Gossip, Input, Key, Liveness, Member, PublicKey, Reach, Refusal, Time,
+    AbsentNodes, Arrival, ClaimState, Electors, Gossip, Input, Key, Liveness, Member, PublicKey,
+    Reach, Refusal, Time,
 };
 use node_api::Problem;
 use node_api::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
@@ -236,8 +237,25 @@ fn identify(gossip: &Gossip, node: &str, key: PublicKey) -> KeyStanding {
 
 /// Checks that a rotation can begin, and returns the input that begins it with a new random key.
 fn rotate_key(gossip: &Gossip, absent: AbsentNodes) -> Outcome<()> {
+    if is_outside_its_cluster(gossip) {
+        let cause = "this node has not joined its cluster yet or has lost its state, so the other nodes would not get the new key";
+        return Err(
+            Problem::new("cannot replace the gossip key", cause).with_remedy(
+                "wait until `heddle status` succeeds, or run the command on another node",
+            ),
+        );
+    }
     let checked = gossip.check_rotation(absent);
     checked.map_err(|refusal| Problem::new("cannot replace the gossip key", refusal))?;
     let key = Key::from_random(random()?);
     Ok(((), Some(Input::RotateKey(key, absent))))
+}
+
+/// Whether this node still has to meet its cluster. It would rotate the key among the nodes that it
+/// happens to know.
+fn is_outside_its_cluster(gossip: &Gossip) -> bool {
+    let has_no_subnet = matches!(gossip.claim(), ClaimState::Searching { .. });
+    let own_key = Some(gossip.record().key);
+    let is_alone = gossip.nodes().all(|member| member.key == own_key);
+    has_no_subnet && (is_alone || gossip.arrival() == Arrival::Lost)
 }
