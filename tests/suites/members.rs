@@ -27,6 +27,7 @@ pub fn cases() -> Vec<Case> {
         lost_state::host_returns_with_its_containers,
         lost_state::first_host_founds_no_cluster_after_a_new_key,
         mistakes::namesake_gets_a_suffix,
+        mistakes::replacement_of_a_failed_host_is_told_how_to_get_its_name,
         mistakes::join_repairs_a_refused_edit,
         mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
         mistakes::init_avoids_the_site_and_warns_of_public_addresses,

@@ -51,6 +51,33 @@ pub fn namesake_gets_a_suffix() -> Result {
     Ok(())
 }
 
+/// The first host is admitted, but never starts its daemon.
+pub fn replacement_of_a_failed_host_is_told_how_to_get_its_name() -> Result {
+    let internet = Internet::new()?;
+    let mut first = internet.server("n1", 11)?;
+    first.init("")?;
+    let token = first.heddle("token create").ok()?;
+    let run = |host: &Member, words: &str| {
+        let mut command = host.node.command("env");
+        command.args(AS_NAMESAKE).arg(PROGRAM);
+        command.args(words.split_whitespace()).ok()
+    };
+    let join = format!("join --no-install {token}");
+    run(&internet.server("n2", 12)?, &join)?;
+
+    let mut replacement = internet.server("n3", 13)?;
+    let output = run(&replacement, &join)?;
+    let advice = "run `heddle leave`, then join with --node-name raspberrypi\n";
+    ensure!(output.contains(advice), "{output}");
+    run(&replacement, "leave --force")?;
+    wait::until(wait::TIMEOUT, "the end of the reservation", || {
+        run(&replacement, &format!("{join} --node-name raspberrypi"))
+    })?;
+    replacement.start_by(&AS_NAMESAKE)?;
+    assert_eq!(replacement.wait_ready(1)?["node"], "raspberrypi");
+    Ok(())
+}
+
 pub fn join_repairs_a_refused_edit() -> Result {
     let [n1, mut n2] = hosts("")?;
     let (before, file) = (cidrs(&n2, 1)?, n2.sh(&format!("cat {FILE}"))?);

@@ -23,8 +23,11 @@ pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()>
     let wanted = &host.node_name;
     let name = &admission.node_name;
     if name != wanted {
+        // The other host may never have become a node, and then `heddle forget` does not know it.
         print(&format!(
-            "another node is named {wanted}, so this host joins as {name}\nif it replaces that node, run `heddle forget {wanted}` on another node"
+            "another host is named {wanted}, or has just tried to join under that name\n\
+             this host joins as {name}\n\
+             to replace that host, run `heddle leave`, then join with --node-name {wanted}"
         ))?;
         admission
             .settings
