@@ -2,16 +2,54 @@
 
 use std::io;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use itertools::Itertools;
+use node_api::config::SettingKey;
 
 use super::Cli;
 
+/// The subcommands of `heddle config` whose positional argument is a setting.
+const KEY_COMMANDS: [&str; 3] = ["get", "set", "unset"];
+
 pub fn completion_script(shell: Shell) -> Vec<u8> {
+    // clap takes only static strings without its feature `string`.
+    let keys: Vec<&'static str> = SettingKey::all()
+        .iter()
+        .map(|key| &*key.to_string().leak())
+        .collect();
+    let mut command = Cli::command().mut_subcommand("config", |config| offer_keys(config, &keys));
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "heddle", &mut script);
+    clap_complete::generate(shell, &mut command, "heddle", &mut script);
+    // clap_complete writes no values of positional arguments for fish.
+    if shell == Shell::Fish {
+        let line = format!(
+            "complete -c heddle -n '__fish_seen_subcommand_from config; and __fish_seen_subcommand_from {}' -f -a '{}'\n",
+            KEY_COMMANDS.join(" "),
+            keys.iter().join(" ")
+        );
+        script.extend(line.bytes());
+    }
     script
+}
+
+/// Only completion uses this list. The parser accepts any key, so that an unknown one gets the
+/// configuration's own message.
+fn offer_keys(mut config: Command, keys: &[&'static str]) -> Command {
+    for name in KEY_COMMANDS {
+        config = config.mut_subcommand(name, |command| {
+            command.mut_args(|argument| {
+                if argument.is_positional() {
+                    argument.value_parser(PossibleValuesParser::new(keys.to_vec()))
+                } else {
+                    argument
+                }
+            })
+        });
+    }
+    config
 }
 
 /// The manual pages of `heddle` and all its commands, with their file names.
@@ -32,4 +70,20 @@ fn add_pages(command: Command, pages: &mut Vec<(String, Vec<u8>)>) -> io::Result
     manual.render(&mut page)?;
     pages.push((manual.get_filename(), page));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn completion_offers_the_settings() {
+        for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
+            let script = String::from_utf8(completion_script(shell)).unwrap();
+            for key in [" masquerade_exclude ", " public_address ", " bgp.asn "] {
+                assert!(script.contains(key), "{shell}: {key}");
+            }
+            assert!(!script.contains("direct_routing"), "{shell}");
+        }
+    }
 }

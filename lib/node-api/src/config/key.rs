@@ -33,6 +33,32 @@ impl SettingKey {
         Self { tables, name }
     }
 
+    /// All settings, without former names. A table is followed by its keys.
+    pub fn all() -> Vec<Self> {
+        Self::all_in(&[])
+    }
+
+    /// The settings in a table. serde lists them in its error for an unknown key.
+    fn all_in(tables: &[String]) -> Vec<Self> {
+        let key = |name: &str| Self {
+            tables: tables.to_vec(),
+            name: name.to_owned(),
+        };
+        let error = key("?").type_error(&Value::Boolean(true));
+        let Some(Kind::UnknownField(_, names)) = error.map(|error| error.kind) else {
+            return Vec::new();
+        };
+        let mut keys = Vec::new();
+        for name in names {
+            if tables.is_empty() && ALIASES.iter().any(|(former, _)| former == name) {
+                continue;
+            }
+            keys.push(key(name));
+            keys.extend(Self::all_in(&[tables, &[(*name).to_owned()]].concat()));
+        }
+        keys
+    }
+
     /// The part before the first dot.
     pub fn top_level(&self) -> &str {
         self.tables.first().unwrap_or(&self.name)
