@@ -34,6 +34,7 @@ mod overview;
 mod peers;
 mod pods;
 mod policy;
+mod process;
 mod remote;
 mod removal;
 mod report;
@@ -45,6 +46,8 @@ mod status;
 mod suggestions;
 mod systemd;
 mod trace;
+mod uninstall;
+mod upgrade;
 mod version;
 
 use std::path::{Path, PathBuf};

@@ -14,6 +14,8 @@ from mkdocs.structure.pages import Page
 RESULTS = Path(__file__).resolve().parents[2] / "docs/develop/benchmarks"
 GLOBAL_OPTIONS = "Configuration options:"
 SUBCOMMAND = re.compile(r"^  ([a-z][a-z-]*) ", re.MULTILINE)
+# `heddle --help` omits the commands that only systemd, Kubernetes or packagers run.
+UNLISTED = ["daemon", "docker", "controller", "block-unencrypted", "man"]
 COLUMNS = {
     "what": "figure",
     "unit": "unit",
@@ -43,7 +45,7 @@ def command_sections(command: list[str]) -> Iterator[str]:
     yield " ".join(["## heddle", *command])
     yield "```text\n" + "\n\n".join(paragraphs) + "\n```"
     listing = next((paragraph for paragraph in paragraphs if paragraph.startswith("Commands:")), "")
-    for name in SUBCOMMAND.findall(listing):
+    for name in SUBCOMMAND.findall(listing) + ([] if command else UNLISTED):
         if name != "help":
             yield from command_sections([*command, name])
 

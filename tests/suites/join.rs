@@ -249,6 +249,10 @@ fn output_is_in_order_and_fits_80_columns() -> Result {
     n1.wait_ready(0)?;
     let parts = ["n1 is ready", "range is", "caution: ", "| heddle join -"];
     expect_layout(n1, init, &parts)?;
+    let tokens = || Result::<_>::Ok(n1.heddle("token list").ok()?.lines().count());
+    let before = tokens()?;
+    let output = n1.heddle(&format!("{init} --no-token")).ok()?;
+    ensure!(!output.contains("join") && tokens()? == before, "{output}");
 
     let join = join(&token(n1, "")?, "n2");
     expect_layout(n2, &join, &["wrote ", "caution: ", "next: "])?;

@@ -21,6 +21,7 @@
 //! - `shadowing`: keeps the plugins in use that a runtime finds in other directories
 //! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
+//! - `version`: reads and compares the versions of binaries
 //! - [`upkeep`]: finds later damage, for `heddle doctor`
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
@@ -46,6 +47,7 @@ mod runtimes;
 mod shadowing;
 mod signals;
 pub mod upkeep;
+mod version;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,6 +62,7 @@ use plan::Content;
 use program::Program;
 use runtimes::Directories;
 pub use runtimes::{find_in_path, installed_plugins, resolve};
+pub use version::{is_newer, version_of};
 
 const EXAMPLE_CONFLIST: &str = include_str!("../../../conf/10-heddle.conflist");
 const CONFLIST_NAME: &str = "10-heddle.conflist";

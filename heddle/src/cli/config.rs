@@ -109,16 +109,7 @@ fn check_files(config: &Config) -> Result<Vec<Problem>> {
 /// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
 /// verdict is a comment, so that the output is TOML.
 async fn check(config: &Config, path: &Path) -> Result {
-    config.check_mistakes().map_err(Failure::configuration)?;
-    let mut warnings = check_files(config)?;
-    match reload_refusal(config, path).await {
-        Ok(None) => {}
-        Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
-        Err(error) => warnings.push(Problem::new(
-            "cannot tell whether a reload would be refused",
-            error,
-        )),
-    }
+    let warnings = validate(config, path).await?;
     print(&config.to_toml()?)?;
     for warning in &warnings {
         print_error(&format!("warning: {warning}"));
@@ -129,6 +120,22 @@ async fn check(config: &Config, path: &Path) -> Result {
     };
     print(&format!("# {} is valid{with_warnings}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the warnings, or the first error. An edit that the running daemon would refuse is an
+/// error too.
+pub async fn validate(config: &Config, path: &Path) -> Result<Vec<Problem>> {
+    config.check_mistakes().map_err(Failure::configuration)?;
+    let mut warnings = check_files(config)?;
+    match reload_refusal(config, path).await {
+        Ok(None) => {}
+        Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
+        Err(error) => warnings.push(Problem::new(
+            "cannot tell whether a reload would be refused",
+            error,
+        )),
+    }
+    Ok(warnings)
 }
 
 /// Why the daemon that runs with this file would not reload it; `None` if it would, or if no daemon

@@ -13,6 +13,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Create a token for one node, valid for an hour", "token create --uses 1 --ttl 1h"),
     ("Remove this node from its cluster", "leave"),
     ("Install only the plugins, with a network for this host", "install --with-conf"),
+    ("Return to the version of this binary, although the host has a newer one", "upgrade --force"),
+    ("Remove Heddle from this host, but keep its settings", "uninstall --keep-config"),
     ("Show what uninstalling would delete", "install --uninstall --dry-run"),
     ("Change a setting, and reload the daemon", "config set multicast true"),
     ("Set a list", "config set direct_access 192.168.1.0/24,10.8.0.0/24"),

@@ -1,14 +1,17 @@
 //! `heddle install`: its options and output.
 
 mod daemon_files;
+pub(super) mod location;
 pub(super) mod next_step;
 mod node;
 
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use cli_common::output::{Result, print};
+use cli_common::output::{Result, print, print_error};
+pub(super) use daemon_files::UNIT_DIRECTORY;
 use daemon_files::daemon_files;
 use installer::{Notice, Options};
 use node_api::escape;
@@ -43,7 +46,7 @@ pub struct Install {
     #[arg(long)]
     daemon: bool,
     /// Installation prefix for --daemon
-    #[arg(long, value_name = "DIR", default_value = node::DEFAULT_PREFIX)]
+    #[arg(long, value_name = "DIR", default_value = location::DEFAULT_PREFIX)]
     prefix: PathBuf,
     /// Replace existing plugins of the same name, and back each up as NAME.before-heddle
     #[arg(long)]
@@ -55,6 +58,21 @@ pub struct Install {
     /// node, and restore the backups; with --bin-dir, remove only the files in that directory
     #[arg(long)]
     uninstall: bool,
+}
+
+/// The option of the commands that summarise their changes.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Listing {
+    /// List each changed file and firewall rule
+    #[arg(short, long)]
+    pub verbose: bool,
+}
+
+impl Listing {
+    /// Prints a line that only `--verbose` shows.
+    pub fn print(self, line: &str) -> Result<()> {
+        if self.verbose { print(line) } else { Ok(()) }
+    }
 }
 
 impl Install {
@@ -69,7 +87,9 @@ impl Install {
                 .as_deref()
                 .is_some_and(installer::is_installed);
         if removes_daemon {
-            remove_daemon_objects(settings).await?;
+            for removed in remove_daemon_objects(settings).await? {
+                print(&format!("removed {removed}"))?;
+            }
         }
         // The installer's advice is for a host that is in a cluster, and belongs on the last line.
         let mut step_of_node = None;
@@ -109,45 +129,83 @@ impl Install {
     }
 }
 
-/// Removes Docker's network and what the daemon created on this node, and prints each object.
-async fn remove_daemon_objects(settings: &Settings) -> Result<()> {
+/// Removes Docker's network and what the daemon created on this node. Returns what was removed.
+pub(super) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<String>> {
     let config = settings.load_optional()?;
     removal::expect_stopped_daemon(&config).await?;
     removal::check_cleanup(&config)?;
     systemd::stop_docker_driver(settings);
+    let mut removed = Vec::new();
     if installer::has_docker() {
         let was_removed = docker_driver::remove(&config).await?;
         if was_removed {
-            print("removed Docker's network \"heddle\"")?;
+            removed.push("Docker's network \"heddle\"".to_owned());
         }
     }
-    for removed in removal::clean_node(&config)? {
-        print(&format!("removed {removed}"))?;
-    }
-    Ok(())
+    removed.extend(removal::clean_node(&config)?);
+    Ok(removed)
 }
 
 /// Installs what this machine lacks to be a node, and prints only changes and problems. This is for
 /// `heddle init` and `heddle join`, which write the configuration themselves.
-pub(super) fn install_node(settings: &Settings) -> Result<()> {
+pub(super) fn install_node(settings: &Settings, listing: Listing) -> Result<()> {
     let options = Options {
         conflist: conflist(settings),
         ..node::options()?
     };
-    run_installer(&options, |notice| {
-        matches!(
-            notice,
-            Notice::Done(_) | Notice::PrecedingConf(_) | Notice::MissingFeature(_)
-        )
-    })?;
+    install_and_summarise(&options, listing)?;
     if let Some(note) = options.daemon_dir.as_deref().and_then(next_step::path_note) {
         print(&note)?;
     }
     Ok(())
 }
 
+/// Replaces the `installed` binary with this one, and the plugins with `plugins`.
+pub(super) fn replace_node(
+    settings: &Settings,
+    installed: &Path,
+    plugins: PathBuf,
+    listing: Listing,
+) -> Result<()> {
+    let prefix = location::prefix(installed).unwrap_or(Path::new(location::DEFAULT_PREFIX));
+    let options = Options {
+        conflist: conflist(settings),
+        ..node::options_for(prefix, plugins)?
+    };
+    install_and_summarise(&options, listing)?;
+    for file in &options.daemon_files {
+        let is_unit = file.path.starts_with(UNIT_DIRECTORY);
+        if is_unit && fs::read(&file.path).is_ok_and(|bytes| bytes != file.bytes) {
+            print_error(&format!(
+                "warning: {} was edited, so it was not updated: move your changes to a drop-in, delete the file, and run `heddle install --daemon`",
+                file.path.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Runs the installer, and prints its problems and one line for all changes.
+fn install_and_summarise(options: &Options, listing: Listing) -> Result<()> {
+    let mut has_changed = false;
+    run_installer(options, |notice| match notice {
+        Notice::Done(_) => {
+            has_changed = true;
+            listing.verbose
+        }
+        _ => matches!(notice, Notice::PrecedingConf(_) | Notice::MissingFeature(_)),
+    })?;
+    if has_changed {
+        print(concat!("installed Heddle ", env!("CARGO_PKG_VERSION")))?;
+    }
+    Ok(())
+}
+
 /// Runs the installer, and prints the notices that `is_printed` selects.
-fn run_installer(options: &Options, mut is_printed: impl FnMut(&Notice) -> bool) -> Result<()> {
+pub(super) fn run_installer(
+    options: &Options,
+    mut is_printed: impl FnMut(&Notice) -> bool,
+) -> Result<()> {
     // A failure to print must not interrupt the installation, so the first one is returned at the
     // end.
     let mut output = Ok(());

@@ -1,5 +1,8 @@
 //! The list of commands in `heddle --help`, in groups. clap can only list them all under one
 //! heading.
+//!
+//! The list omits the commands that only systemd, Kubernetes or packagers run. clap does not hide
+//! them, so they keep their man pages and their completion.
 
 /// A title, and the commands with a summary that fits a line of 80 columns. `heddle COMMAND --help`
 /// has the full description.
@@ -7,7 +10,7 @@ type Group = (&'static str, &'static [(&'static str, &'static str)]);
 
 /// The first three groups have the everyday commands, and fit a terminal of 24 lines.
 #[rustfmt::skip]
-const GROUPS: [Group; 8] = [
+const GROUPS: [Group; 7] = [
     ("Set up", &[
         ("init", "Create a cluster with this host as its first node"),
         ("join", "Join this host to a cluster, using a token"),
@@ -43,11 +46,12 @@ const GROUPS: [Group; 8] = [
         ("check-takeover", "Preview what changes if Heddle replaces kube-proxy"),
     ]),
     ("Install and configure", &[
-        ("install", "Install or remove the CNI plugins and the daemon"),
+        ("install", "Install the CNI plugins, and optionally the daemon"),
+        ("upgrade", "Replace this host's Heddle with this binary"),
+        ("uninstall", "Leave the cluster, and remove Heddle from this host"),
         ("config", "Show, change or check this host's settings"),
         ("import", "Import the nodes' pod CIDRs from another network plugin"),
         ("completion", "Print a shell completion script"),
-        ("man", "Write the man pages to a directory"),
     ]),
     ("Maintain", &[
         ("electors", "Show or change the nodes that assign pod CIDRs"),
@@ -55,12 +59,6 @@ const GROUPS: [Group; 8] = [
         ("rotate-key", "Rotate this node's WireGuard key"),
         ("gc", "Clean up leftover resources of deleted pods"),
         ("cleanup", "Remove everything that the daemon created"),
-    ]),
-    ("Services (run by systemd or Kubernetes)", &[
-        ("daemon", "Run the node daemon"),
-        ("docker", "Run the network and IPAM driver for Docker"),
-        ("controller", "Assign addresses to LoadBalancer Services"),
-        ("block-unencrypted", "Drop unencrypted packets until the daemon starts"),
     ]),
 ];
 
@@ -92,6 +90,8 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
+    const UNLISTED: [&str; 5] = ["block-unencrypted", "controller", "daemon", "docker", "man"];
+
     #[test]
     fn first_screen_has_the_everyday_commands() {
         let help = Cli::command().render_long_help().to_string();
@@ -106,7 +106,7 @@ mod tests {
         let cli = Cli::command();
         let visible = cli
             .get_subcommands()
-            .filter(|command| !command.is_hide_set());
+            .filter(|command| !command.is_hide_set() && !UNLISTED.contains(&command.get_name()));
         let listed = GROUPS.iter().flat_map(|(_, commands)| commands.iter());
         assert_eq!(
             listed.map(|(name, _)| *name).sorted().collect_vec(),

@@ -1,5 +1,5 @@
 //! `heddle init`, `join`, `token` and `leave`: set up a cluster with gossip, and take a node out of
-//! it.
+//! it. `upgrade` and `uninstall` are listed with them, because they also require root.
 //!
 //! `init` and `join` build the configuration in `draft`. `service` then installs the programs,
 //! writes the file and starts the daemon, and `readiness` waits until the node works. `join`
@@ -16,14 +16,17 @@ mod leave;
 mod private_token;
 mod readiness;
 mod rejoin;
-mod service;
+pub(super) mod service;
 mod summary;
 mod token;
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Result};
 
+pub(super) use self::leave::Leave;
 use super::Settings;
+use super::uninstall::Uninstall;
+use super::upgrade::Upgrade;
 
 #[derive(Debug, Subcommand)]
 pub enum SetupCommand {
@@ -36,7 +39,12 @@ pub enum SetupCommand {
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Remove this node from its cluster, and release its node CIDRs
-    Leave(leave::Leave),
+    Leave(Leave),
+    /// Replace this host's Heddle with this binary, restart it, and check that it still reaches its
+    /// peers
+    Upgrade(Upgrade),
+    /// Leave the cluster, stop the services, and remove Heddle from this host
+    Uninstall(Uninstall),
 }
 
 impl SetupCommand {
@@ -49,6 +57,8 @@ impl SetupCommand {
             Self::Join(join) => join.run(settings).await,
             Self::Token(command) => command.run(&settings.load_optional()?).await,
             Self::Leave(leave) => leave.run(settings).await,
+            Self::Upgrade(upgrade) => upgrade.run(settings).await,
+            Self::Uninstall(uninstall) => uninstall.run(settings).await,
         }
     }
 }

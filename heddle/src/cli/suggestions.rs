@@ -13,7 +13,7 @@ const SYNONYMS: [(&str, &str); 6] = [
     ("remove", "forget"),
     ("rm", "forget"),
     ("delete", "forget"),
-    ("uninstall", "install --uninstall"),
+    ("update", "upgrade"),
     ("logs", "events"),
     ("ping", "trace"),
 ];
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn suggestions_lead_to_the_intended_command() {
-        assert!(message("uninstall").contains("'install --uninstall'"));
+        assert!(message("update").contains("'upgrade'"));
         assert!(
             message("remove n1").contains("'forget'") && !message("remove n1").contains("leave")
         );

@@ -4,17 +4,65 @@ use std::path::Path;
 use std::process::Command;
 
 use cli_common::output::{Failure, Result};
+use nix::unistd::Pid;
 
 use super::Settings;
+use super::install::UNIT_DIRECTORY;
 
 /// The file that the unit's daemon reads.
 pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
+pub const DOCKER_DRIVER: &str = "heddle-docker.service";
+/// In the order in which they are stopped.
+const UNITS: [&str; 3] = [DOCKER_DRIVER, "heddle.service", "heddle-early.service"];
+
+/// The state of a service. One that does not exist counts as stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unit {
+    /// Whether the service is running, or systemd is trying to start it.
+    pub is_started: bool,
+    pub process: Option<Pid>,
+}
+
+impl Unit {
+    pub fn find(name: &str) -> Result<Self> {
+        let mut unit = Self::default();
+        if !installer::has_systemd() {
+            return Ok(unit);
+        }
+        let properties = query(&["show", "--property=ActiveState,MainPID", name])?;
+        for line in properties.lines() {
+            match line.split_once('=') {
+                Some(("ActiveState", "active" | "activating" | "reloading")) => {
+                    unit.is_started = true;
+                }
+                Some(("MainPID", id)) if id != "0" => {
+                    unit.process = Some(Pid::from_raw(id.parse()?));
+                }
+                _ => {}
+            }
+        }
+        Ok(unit)
+    }
+}
+
+/// Stops and disables the units that Heddle has installed.
+pub fn disable_units() -> Result<()> {
+    if !installer::has_systemd() {
+        return Ok(());
+    }
+    for unit in UNITS {
+        if Path::new(UNIT_DIRECTORY).join(unit).is_file() {
+            systemctl(&["disable", "--now", unit])?;
+        }
+    }
+    Ok(())
+}
 
 pub fn stop_docker_driver(settings: &Settings) {
     if has_unit(settings) && installer::has_docker() {
         // The command fails if Docker was installed after Heddle. The unit is then missing, and
         // there is no driver to stop.
-        let _ = systemctl(&["stop", "heddle-docker"]);
+        let _ = systemctl(&["stop", DOCKER_DRIVER]);
     }
 }
 
@@ -23,13 +71,20 @@ pub fn has_unit(settings: &Settings) -> bool {
     installer::has_systemd() && settings.config == Path::new(UNIT_CONFIG)
 }
 
+pub fn systemctl(arguments: &[&str]) -> Result<()> {
+    query(arguments).map(drop)
+}
+
+/// Runs systemctl, and returns its output.
 #[allow(
     clippy::disallowed_methods,
     reason = "systemctl is the interface of systemd that needs no D-Bus daemon"
 )]
-pub fn systemctl(arguments: &[&str]) -> Result<()> {
+fn query(arguments: &[&str]) -> Result<String> {
     let cause = match Command::new("systemctl").args(arguments).output() {
-        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
         Ok(output) => {
             let stderr = String::from_utf8_lossy(&output.stderr);
             stderr.lines().next().unwrap_or_default().to_owned()

@@ -97,4 +97,6 @@ catalog! {
     DOCKER_ADDRESSES = file("docker-addresses.json", "0.3.0");
     /// With `flow_history`: the recorded connections.
     FLOWS = file("flows.json.gz", "0.1.0 build 3");
+    /// Until `heddle upgrade` succeeds: the peers that the node reached before it.
+    UPGRADE = file("upgrade.json", "0.6.0");
 }

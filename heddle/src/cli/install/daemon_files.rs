@@ -11,7 +11,7 @@ use node_api::config::new_configuration;
 use crate::cli::documents::{completion_script, manual_pages};
 
 pub const CONFIG: &str = "/etc/heddle/heddle.toml";
-const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const UNITS: [(&str, &str); 2] = [
     (
         "heddle.service",

@@ -24,6 +24,7 @@ use super::service::Start;
 use super::summary::Summary;
 use super::token::Limits;
 use crate::cli::Settings;
+use crate::cli::install::Listing;
 
 /// The second bytes of the candidates in 10.0.0.0/8, without the defaults of podman (10.88) and of
 /// Kubernetes (10.96, 10.244).
@@ -62,6 +63,9 @@ pub struct Init {
     /// none, so only published ports are open]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     direct_access: Vec<IpNetwork>,
+    /// Do not create a join token; `heddle token create` prints one when you need it
+    #[arg(long)]
+    no_token: bool,
     #[command(flatten)]
     start: Start,
 }
@@ -84,10 +88,11 @@ impl Init {
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_gossip {
-            describe_cluster(&config, &mut summary)?;
+            describe_cluster(&config, self.start.listing, &mut summary)?;
         }
         // No host could use a token of a hidden one.
-        let can_invite = is_gossip && config.public_address != Some(PublicAddress::Hidden);
+        let is_hidden = config.public_address == Some(PublicAddress::Hidden);
+        let can_invite = is_gossip && !is_hidden && !self.no_token;
         // Only a running daemon can create a token.
         if can_invite && status.is_none() {
             summary.next_steps.push(
@@ -98,7 +103,7 @@ impl Init {
         summary.print()?;
         if can_invite && status.is_some() {
             let token = Limits::default().create(&config).await?;
-            print(&format!("\n{}", invitation(&token)))?;
+            print(&format!("\n{}", invitation(&token).trim_end()))?;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -184,7 +189,7 @@ impl Init {
 }
 
 /// Adds what the operator should know before other hosts join.
-fn describe_cluster(config: &Config, summary: &mut Summary) -> Result<()> {
+fn describe_cluster(config: &Config, listing: Listing, summary: &mut Summary) -> Result<()> {
     // The daemon reports a missing uplink.
     let uplink = inspect::uplink(&mut Handle::new()?, config).ok();
     let vpn = config
@@ -196,7 +201,7 @@ fn describe_cluster(config: &Config, summary: &mut Summary) -> Result<()> {
         && vpn.is_none()
         && let Some(uplink) = &uplink
     {
-        let advice = private_token::advice(&uplink.endpoints);
+        let advice = private_token::advice(&uplink.endpoints, listing);
         summary.warnings.extend(advice);
     }
     Ok(())

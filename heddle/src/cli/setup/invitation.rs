@@ -32,7 +32,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
         Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
         Some(networks) => format!(
             "hosts in {} can reach all container ports\n\
-             other hosts outside the cluster can reach only published ports",
+             other hosts can reach only published ports",
             networks.iter().join(", ")
         ),
     };
@@ -57,8 +57,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
     format!(
         "the cluster's range is {}\n\
          if this range overlaps your other networks, recreate the cluster with --cidr\n\
-         {access}\n\
-         to change that, see the \"direct_access\" setting\n\
+         {access} (see \"direct_access\")\n\
          traffic between the nodes {encryption}\n\
          firewalls between nodes must allow {}",
         config.cluster_cidrs.iter().join(", "),
@@ -117,7 +116,7 @@ fn text(token: &str, sudo: &str, programs: &Programs) -> String {
     let download = |env_prefix: &str, url: &str| {
         let script = format!("{env_prefix}sh -c \"$(curl -fsSL {url}/install.sh)\" sh");
         format!(
-            "use this command, which also installs Heddle:\n\n{}",
+            "use this command, which also installs Heddle:\n{}",
             as_root(&script)
         )
     };
@@ -125,8 +124,7 @@ fn text(token: &str, sudo: &str, programs: &Programs) -> String {
         Programs::Release(url) => download("", url),
         Programs::Mirror(url) => download(&format!("env {RELEASE_URL}={url} "), url),
         Programs::Files { heddle, plugins } => format!(
-            "first copy these two {} binaries to it.\n\
-             Then run the command from their directory, with ./heddle instead of heddle:\n\n\
+            "copy these {} binaries there and use ./heddle:\n\
              {COMMAND_INDENT}{}\n{COMMAND_INDENT}{}\n",
             env::consts::ARCH,
             heddle.display(),
@@ -134,7 +132,7 @@ fn text(token: &str, sudo: &str, programs: &Programs) -> String {
         ),
     };
     format!(
-        "To add a node, run this command on it within 24 hours:\n\n{}\nOn a host without Heddle, {without_heddle}",
+        "To add a node, run this command on it within 24 hours:\n{}On a host without Heddle, {without_heddle}",
         as_root("heddle")
     )
 }

@@ -35,7 +35,7 @@ pub struct Leave {
     /// Leave even if the daemon is not running, or if the electors (the nodes that assign pod
     /// CIDRs) would lose their quorum
     #[arg(long)]
-    force: bool,
+    pub force: bool,
 }
 
 impl Leave {

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use overlay_daemon::commands::is_private;
 
+use crate::cli::install::Listing;
+
 /// What the firmware says about the machine.
 const FIRMWARE: &str = "/sys/class/dmi/id";
 /// The clouds whose servers often have only a private address, each with a file in [`FIRMWARE`] and
@@ -36,7 +38,7 @@ const LOCAL_IDS: [&str; 8] = [
 
 /// The text for a node with these underlay addresses and without `public_address`; `None` if one of
 /// them is public.
-pub fn advice(endpoints: &[IpAddr]) -> Option<String> {
+pub fn advice(endpoints: &[IpAddr], listing: Listing) -> Option<String> {
     let address = endpoints.first()?;
     if !endpoints.iter().all(|ip| is_private(*ip)) {
         return None;
@@ -48,7 +50,8 @@ pub fn advice(endpoints: &[IpAddr]) -> Option<String> {
         Some(cloud) => format!(
             "warning: {fact}\n  This is a cloud server ({cloud}), so only its own network can join.\n{remedy}"
         ),
-        None => format!("note: {fact}\n{remedy}"),
+        None if listing.verbose => format!("note: {fact}\n{remedy}"),
+        None => format!("note: {fact} (see --verbose)"),
     })
 }
 

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::readiness::{self, Role};
 use super::summary::Summary;
+use crate::cli::install::Listing;
 use crate::cli::status::is_daemon_running;
 use crate::cli::systemd::{self, UNIT_CONFIG, has_unit, systemctl};
 use crate::cli::{Settings, firewall, install};
@@ -44,6 +45,8 @@ pub struct Start {
     /// Wait up to this many seconds for the node to become ready
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     wait: u32,
+    #[command(flatten)]
+    pub listing: Listing,
 }
 
 impl Start {
@@ -78,7 +81,7 @@ impl Start {
         role: Role,
     ) -> Result<(Option<Status>, Summary)> {
         if !self.no_install {
-            install::install_node(settings)?;
+            install::install_node(settings, self.listing)?;
         }
         if let Some(text) = new_text {
             text.write()?;
@@ -203,7 +206,7 @@ pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
 
 /// Sends SIGTERM to the daemon that listens on the socket, if there is one, and waits until it has
 /// ended.
-async fn terminate(config: &Config) -> Result<()> {
+pub async fn terminate(config: &Config) -> Result<()> {
     if let Some(process) = diagnosis::client::daemon_process(&config.run_dir).await {
         kill(process, Signal::SIGTERM)?;
     }
@@ -211,7 +214,7 @@ async fn terminate(config: &Config) -> Result<()> {
     while is_daemon_running(config).await {
         if Instant::now() >= deadline {
             return Err(Failure::new(
-                "the daemon is still running: stop it, then run the command again (for `heddle leave`, add --force)",
+                "the daemon is still running: stop it, then run the command again (for `heddle leave` or `uninstall`, add --force)",
             ));
         }
         sleep(POLL_INTERVAL).await;

@@ -76,6 +76,8 @@ const COMMANDS: [&str; 20] = [
 ];
 /// Commands whose JSON has no schema.
 const WITHOUT_SCHEMA: [&str; 2] = ["policy", "version"];
+/// The commands that `heddle --help` omits.
+const UNLISTED: [&str; 5] = ["block-unencrypted", "controller", "daemon", "docker", "man"];
 
 /// Commands, flags, plugins, keys with their defaults, JSON fields and Helm values. `read` returns
 /// a file of the version's source tree.
@@ -83,6 +85,13 @@ pub fn of_programs(programs: &Programs, read: impl Fn(&str) -> Option<String>) -
     let node = Node::new("n1")?;
     let mut lines = Lines::new();
     add_command(&node, programs, &[], &mut lines)?;
+    for name in UNLISTED {
+        let mut command = node.command(&programs.heddle);
+        // An earlier release may not have the command.
+        if command.args([name, "--help"]).output()?.status.success() {
+            add_command(&node, programs, &[name], &mut lines)?;
+        }
+    }
     let plugins = node.command(&programs.heddle_cni).arg("--list").ok()?;
     lines.extend(plugins.lines().map(|name| format!("plugin {name}")));
     let mut keys = configurations::effective(&node, programs, MINIMAL)?;

@@ -1,0 +1,163 @@
+//! `heddle uninstall`: leaves the cluster, and removes the services, binaries and configuration.
+//!
+//! The binary goes last, so that an interrupted command can be repeated.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::Args;
+use cli_common::output::{Failure, Result, print};
+use cni::files;
+use installer::{Notice, Options};
+use node_api::config::{Config, ConfigText, MembershipKind};
+use overlay_daemon::commands::check_cleanup;
+
+use super::install::{self, Listing, location};
+use super::setup::{Leave, service};
+use super::systemd::{self, UNIT_CONFIG, systemctl};
+use super::{Settings, process};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Leaves the cluster as `heddle leave` does, stops the services, and removes the network, the \
+binaries, the plugins and /etc/heddle/heddle.toml. While containers are attached, it refuses and \
+changes nothing.")]
+pub struct Uninstall {
+    /// Leave the cluster even if the daemon is not running, or if the electors (the nodes that
+    /// assign subnets) would lose their quorum
+    #[arg(long)]
+    force: bool,
+    /// Keep the configuration file
+    #[arg(long)]
+    keep_config: bool,
+    #[command(flatten)]
+    listing: Listing,
+}
+
+impl Uninstall {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        let has_default_path = settings.config == Path::new(UNIT_CONFIG);
+        // With a mistyped path, the node would be removed without leaving its cluster.
+        let config = if has_default_path {
+            settings.load_optional()?
+        } else {
+            settings.load()?
+        };
+        let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let daemon = process::host_daemon(&config).await?;
+        let binary = location::installed_binary();
+        let is_node = text.names_cluster();
+        expect_own_installation(binary.as_deref(), is_node || daemon.is_some())?;
+        let options = Options {
+            daemon_dir: binary.as_deref().and_then(Path::parent).map(Path::to_owned),
+            uninstall: true,
+            ..Options::default()
+        };
+        let has_files = check_removal(&config, &options)?;
+        if !has_files {
+            print("nothing to remove: Heddle is not installed")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        let is_gossip = config.membership == MembershipKind::Gossip;
+        if is_node && is_gossip {
+            Leave { force: self.force }.run(settings).await?;
+        }
+        if binary.is_some() {
+            systemd::disable_units()?;
+            service::terminate(&config).await?;
+            for removed in install::remove_daemon_objects(settings).await? {
+                self.listing.print(&format!("removed {removed}"))?;
+            }
+            if has_default_path && !self.keep_config {
+                self.remove_configuration(&settings.config)?;
+            }
+        }
+        install::run_installer(&options, |notice| {
+            self.listing.verbose
+                || matches!(notice, Notice::Modified { .. } | Notice::PodsRemain(_))
+        })?;
+        if installer::has_systemd() {
+            systemctl(&["daemon-reload"])?;
+        } else if binary.is_some() {
+            print("next: remove Heddle's commands from this host's service manager")?;
+        }
+        if let Some(step) = departure_step(&config) {
+            print(&step)?;
+        }
+        print("Heddle is uninstalled")?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn remove_configuration(&self, path: &Path) -> Result<()> {
+        files::remove(path)
+            .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))?;
+        self.listing.print(&format!("removed {}", path.display()))?;
+        if let Some(directory) = path.parent()
+            && fs::remove_dir(directory).is_err()
+            && directory.exists()
+        {
+            print(&format!(
+                "kept {}, which has other files",
+                directory.display()
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails if a package manager or the operator has put the daemon on this host.
+fn expect_own_installation(binary: Option<&Path>, has_daemon: bool) -> Result<()> {
+    if location::has_package() {
+        return Err(Failure::new(
+            "cannot uninstall: Heddle was installed from a package: run `heddle leave`, then remove the package with apt-get or rpm",
+        ));
+    }
+    if binary.is_none() && has_daemon {
+        return Err(Failure::new(
+            "cannot uninstall: Heddle did not install this host's daemon: run `heddle leave` and `heddle install --uninstall`, then delete the binary",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns whether there is anything to remove.
+///
+/// # Errors
+/// If containers use the daemon's network or the plugins alone: only the plugins can delete them.
+fn check_removal(config: &Config, options: &Options) -> Result<bool> {
+    check_cleanup(config).map_err(|problem| {
+        let problem = problem.with_remedy(
+            "remove the containers that `heddle pods` lists, then run this command again",
+        );
+        Failure::new(format!("cannot uninstall: {problem}"))
+    })?;
+    let dry_run = Options {
+        dry_run: true,
+        ..options.clone()
+    };
+    let mut notices = Vec::new();
+    installer::run(&dry_run, &mut |notice| notices.push(notice.clone()))?;
+    match notices.first() {
+        Some(Notice::PodsRemain(_)) => Err(Failure::new(
+            "cannot uninstall: containers still use Heddle's plugins: remove them, or remove only the files with `heddle install --uninstall`",
+        )),
+        Some(Notice::NothingToRemove(_)) => Ok(false),
+        _ => Ok(true),
+    }
+}
+
+/// What takes a node out of a cluster that it cannot leave by itself.
+fn departure_step(config: &Config) -> Option<String> {
+    let node = &config.node_name;
+    match config.membership {
+        MembershipKind::Gossip | MembershipKind::Kubernetes => None,
+        MembershipKind::Static => Some(format!(
+            "next: remove {node} from the nodes file on the other nodes"
+        )),
+        MembershipKind::Etcd => Some(format!(
+            "next: run `heddle forget {node}` on another node to release this node's subnets"
+        )),
+    }
+}
