@@ -8,6 +8,7 @@ mod first_steps;
 mod host_settings;
 mod neighbours;
 mod other_rules;
+mod paths;
 mod sick_machine;
 
 use std::fs;
@@ -56,6 +57,7 @@ pub fn cases() -> Vec<Case> {
         removal_of_a_running_node_needs_force,
         check::all_connections_are_tested_and_nothing_remains: [Need::BridgeNetfilter],
         cluster::lost_packets_are_reported_with_direction_and_family,
+        paths::node_that_is_cut_off_fails_right_after_its_start,
         cluster::contradictory_and_hostile_reports_are_limited,
     ]
 }

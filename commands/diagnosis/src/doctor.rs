@@ -14,6 +14,7 @@ mod daemon;
 mod disks;
 mod drops;
 mod encryption;
+mod first_results;
 mod forward_policy;
 mod forwarding;
 mod heartbeats;
@@ -45,6 +46,7 @@ use node_api::status::Status;
 use serde::Serialize;
 
 use self::context::Context;
+pub use self::first_results::settled_status;
 pub use self::kernel::expect_usable_kernel;
 pub use self::names::dns_option_advice;
 use self::problem::NodeProblem;

@@ -14,9 +14,7 @@ use node_api::Severity;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, file: &Path, options: Doctor) -> Result {
-    // An idle daemon rarely sends large probes, so the path MTUs in its status could be outdated.
-    client::measure_mtus(&config.run_dir).await;
-    let status = client::get(&config.run_dir, "/status").await;
+    let status = doctor::settled_status(&config.run_dir).await;
     let mut findings = doctor::examine(config, status)?;
     if options.fix {
         for sysctl in doctor::fix(config, &findings)? {

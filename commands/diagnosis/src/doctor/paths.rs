@@ -36,7 +36,7 @@ const IPV6_EXTRA_HEADER: u32 = 20;
 const MAX_RESPONSE_LENGTH: usize = 1_500;
 const SEE_PEERS: &str = "heddle peers shows the reason";
 
-/// Reports at most one problem for each peer.
+/// Reports the peers that do not respond or have an unusual path.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     let own_blockade = context
@@ -76,7 +76,21 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             }
         }
     }
+    problems.extend(no_result(status));
     Some(problems)
+}
+
+/// An error if peers are still being probed and none has answered. In a large cluster, the first
+/// round takes longer than `heddle doctor` waits.
+fn no_result(status: &Status) -> Option<NodeProblem> {
+    let has = |state| status.peers.values().any(|peer| peer.state == state);
+    (has(PeerState::Probing) && !has(PeerState::Established)).then(|| {
+        NodeProblem::error(
+            "peers",
+            "none has answered a probe yet",
+            "run `heddle doctor` again in a minute",
+        )
+    })
 }
 
 /// What is unusual about the path to a peer that answers probes.
