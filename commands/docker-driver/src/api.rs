@@ -4,7 +4,7 @@ mod keep_alive;
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,6 +12,9 @@ use base::lenient;
 use cli_common::http::Connection;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -64,8 +67,13 @@ impl Api {
     /// is not tried, because a connection would make systemd start dockerd.
     pub fn start_time(&self) -> Option<SystemTime> {
         // Without access to the file, which is beside the socket, the API cannot be used either.
-        let file = fs::metadata(&self.pid_file);
-        file.and_then(|file| file.modified()).ok()
+        let started = fs::metadata(&self.pid_file).ok()?.modified().ok()?;
+        // A dockerd that systemd has killed leaves its PID file. If systemd isn't our init process,
+        // the PID may be from another namespace, and proves nothing.
+        if names_dead_process(&self.pid_file) && is_systemd_init() {
+            return None;
+        }
+        Some(started)
     }
 
     pub fn is_running(&self) -> bool {
@@ -153,6 +161,18 @@ impl Api {
     }
 }
 
+/// False if the file has no PID yet, as when dockerd is writing it.
+fn names_dead_process(pid_file: &Path) -> bool {
+    let text = fs::read_to_string(pid_file).unwrap_or_default();
+    // Without a signal, `kill` only checks that the process exists.
+    let is_dead = |pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH);
+    text.trim().parse().is_ok_and(is_dead)
+}
+
+fn is_systemd_init() -> bool {
+    fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim() == "systemd")
+}
+
 /// The body of a successful response; otherwise the error with Docker's message.
 fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
     if status.is_success() {
@@ -162,4 +182,22 @@ fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
     let body: ErrorResponse = serde_json::from_slice(&body).unwrap_or_default();
     let message = body.message.unwrap_or_else(|| status.as_str().to_owned());
     Err(Error::Docker(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pid_without_a_process_is_stale() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (content, is_dead) in [
+            (std::process::id().to_string(), false),
+            (String::new(), false),
+            (format!("{}\n", i32::MAX), true),
+        ] {
+            fs::write(&file, &content).unwrap();
+            assert_eq!(names_dead_process(file.path()), is_dead, "{content}");
+        }
+    }
 }

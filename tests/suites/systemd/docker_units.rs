@@ -94,6 +94,13 @@ fn stop_independently(system: &'static str) -> Result {
     let state = machine.sh("systemctl stop docker; sleep 2; systemctl is-active docker || true")?;
     assert_eq!(state.trim(), "inactive");
 
+    // A killed dockerd leaves its PID file. A new driver has not seen that dockerd stop.
+    machine.sh("systemctl start docker; cp /run/docker.pid /root; systemctl stop docker")?;
+    machine.sh("cp /root/docker.pid /run; systemctl restart heddle-docker")?;
+    let state =
+        machine.sh("heddle doctor >/dev/null || true; systemctl is-active docker || true")?;
+    assert_eq!(state.trim(), "inactive");
+
     machine.sh("systemctl start docker; docker start slow; docker rename slow renamed")?;
     wait::until(TIMEOUT, "the new name", || {
         machine.sh("heddle pods | grep renamed")
