@@ -11,8 +11,12 @@ service=app tag=shop:current name=shop-live network=public
 # In seconds: the time for a replica to become healthy, and for the old one to finish its requests.
 start_time=${START_TIME:-60} drain_time=${DRAIN_TIME:-3}
 
+# Compose also lists the one-off containers of `docker compose run`, which are not replicas.
 replicas() {
-    docker compose ps --all --format '{{.Name}}' "$service"
+    ids=$(docker compose ps --all --quiet "$service") || return
+    for id in $ids; do
+        docker ps --all --filter "id=$id" --filter label=com.docker.compose.oneoff=False --format '{{.Names}}'
+    done
 }
 
 # Whether a container is healthy, and Heddle's DNS lists it under the name.

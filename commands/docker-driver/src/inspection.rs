@@ -18,6 +18,8 @@ use super::healthy_name::{self, LABEL};
 use super::protocol::optional;
 
 const SERVICE_LABEL: &str = "com.docker.compose.service";
+/// `True` for a container of `docker compose run`, which inherits its service's labels.
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 /// The host ports by the container's port, such as `80/tcp`.
 type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
@@ -150,13 +152,14 @@ impl Inspection {
     }
 
     /// The name in the container's [`LABEL`], if it has that name at present. An empty value
-    /// switches off the label of an image.
+    /// switches off the label of an image. One-off containers usually serve nothing, so they don't
+    /// get the name, just as Compose withholds the service's name from them.
     fn healthy_name(&self, permanent: &[String]) -> Option<&String> {
-        let name = self
-            .config
-            .labels
-            .get(LABEL)
-            .filter(|name| !name.is_empty())?;
+        let labels = &self.config.labels;
+        if labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "True") {
+            return None;
+        }
+        let name = labels.get(LABEL).filter(|name| !name.is_empty())?;
         if let Err(reason) = healthy_name::check(name, permanent) {
             let container = self.name.trim_start_matches('/');
             warn!(container, "the label {LABEL}={name:?} is ignored: {reason}");
@@ -218,4 +221,25 @@ fn mapping(container_port: &str, host: &HostPort) -> Option<PortMapping> {
         container_port: port.parse().ok()?,
         protocol: Protocol::from_keyword(protocol)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn one_off_container_lacks_the_healthy_name() {
+        for (one_off, has_name) in [("False", true), ("True", false)] {
+            let inspection = json!({
+                "Name": "/app",
+                "Config": {"Labels": {LABEL: "live", ONE_OFF_LABEL: one_off}},
+                "NetworkSettings": {"Networks": {"heddle": {"EndpointID": "e"}}},
+            });
+            let inspection = Inspection::deserialize(inspection).unwrap();
+            let names = inspection.description("e").unwrap().names;
+            assert_eq!(names.contains(&"live".to_owned()), has_name, "{names:?}");
+        }
+    }
 }

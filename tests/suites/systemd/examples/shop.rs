@@ -135,9 +135,14 @@ fn follow_guide(examine: impl Fn(&mut Site) -> Result) -> Result {
 fn deploy_under_load(site: &Site, version: &str) -> Result<[Answers; 2]> {
     let proxied = Client::through_proxy(&site.laptop)?;
     let direct = Client::by_name(&site.host2.machine)?;
+    // A one-off container, such as a console, is no replica.
+    site.host1
+        .sh("cd /root/shop; docker compose run --detach --no-deps --name console app sleep 600")?;
     for host in [&site.host1, &site.host2] {
         host.sh(&format!("/root/shop/deploy.sh shop:{version}"))?;
     }
+    site.host1
+        .sh("docker exec console true; docker rm --force console")?;
     for client in [&proxied, &direct] {
         wait::until(5 * TIMEOUT, "enough requests", || {
             let answers = client.answers()?;
