@@ -204,6 +204,12 @@ fn add<'a>(
             Some(additional) => networks::configure(&interface, &mut handle, additional, connect)?,
             None => interface.configure(&mut handle, &result, connect)?,
         };
+        // The pod works without the preference, so a failure is only reported.
+        if conf.prefer_ipv4
+            && let Err(error) = handle.prefer_ipv4(&netns, interface.name, &ips)
+        {
+            cni::warn(format_args!("cannot apply \"preferIPv4\": {error}"));
+        }
         pod = Some((handle, index));
     }
     if conf.ip_masq && !addresses.is_empty() {

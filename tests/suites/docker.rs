@@ -10,6 +10,7 @@ mod mistakes;
 mod names;
 pub mod networks;
 mod ports;
+mod preference;
 pub mod site;
 mod volumes;
 
@@ -35,6 +36,8 @@ pub fn cases() -> Vec<Case> {
         internal::debians_resolves_no_outside_name: resolved::NEEDS,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
         addresses::node_without_ipv6_has_containers: [Release::NEED],
+        preference::current_one_prefers_ipv4: [Release::NEED],
+        preference::debians_prefers_ipv4,
         crowd::first_queries_succeed_with_the_current_one: both(),
         crowd::first_queries_succeed_with_debians: resolved::NEEDS,
     ]

@@ -5,6 +5,7 @@ pub mod access;
 mod blockades;
 mod forwarding;
 mod neighbours;
+pub mod preference;
 mod reload;
 mod saved_ruleset;
 
@@ -43,6 +44,9 @@ pub fn cases() -> Vec<Case> {
         access::upgrade_keeps_the_connections_of_the_lan: [Need::Release(V0_3)],
         access::advice_opens_no_published_port,
         access::new_cluster_gets_the_setting_unless_a_port_is_taken,
+        preference::new_cluster_prefers_ipv4_and_keeps_ipv6,
+        preference::host_without_ipv4_keeps_ipv6_first,
+        preference::previous_release_never_gets_the_key: [Need::Release(PREVIOUS)],
         blockades::join_fails_until_the_printed_rules_are_added,
         blockades::doctor_names_the_rule_of_its_own_host,
         blockades::unreadable_rules_are_no_success: [Need::Program("setpriv")],

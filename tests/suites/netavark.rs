@@ -15,6 +15,8 @@ use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram};
 use lab::releases::{PREVIOUS, V0_4};
 use lab::{Case, Need, Result, cases, find, wait};
 
+use crate::host::preference::set_preference;
+
 const MAC: &str = "02:00:00:00:00:05";
 /// The address of n1, which runs podman.
 const HOST: [u8; 4] = [192, 0, 1, 11];
@@ -50,6 +52,7 @@ fn cluster_with_podman() -> Result<(Cluster, Podman)> {
 fn containers_are_connected_from_installation_to_removal() -> Result {
     let (cluster, podman) = cluster_with_podman()?;
     let (host, other) = (&cluster.members[0], &cluster.members[1]);
+    set_preference(host, true)?;
     let db = other.add_pod_with_args("db", "IgnoreUnknown=1;K8S_POD_NAME=db")?;
 
     let [v4, v6] = free_addresses(host)?;
@@ -71,6 +74,7 @@ fn containers_are_connected_from_installation_to_removal() -> Result {
             ensure!(shown.contains(part), "{round}: no {part} in {shown}");
             ensure!(inspected.contains(part), "{round}: {inspected}");
         }
+        ensure!(shown.contains("deprecated"), "{round}: {shown}");
         exchange(other.node.space(), (HOST, 8081).into(), b"hello").context(round)?;
         exchange_datagram(other.node.space(), (HOST, 5353).into(), b"hello").context(round)?;
         for address in [v4, v6] {

@@ -28,7 +28,8 @@ pub fn cases() -> Vec<Case> {
 }
 
 fn allocations_are_connected_from_start_to_stop() -> Result {
-    let mut cluster = Cluster::new(&gossip_config(&[SERVER], "names = true"))?;
+    let settings = "names = true\nprefer_ipv4 = true";
+    let mut cluster = Cluster::new(&gossip_config(&[SERVER], settings))?;
     cluster.start()?;
     cluster.ready()?;
     let (near, far) = (&cluster.members[0].node, &cluster.members[2].node);
@@ -68,6 +69,8 @@ fn allocations_are_connected_from_start_to_stop() -> Result {
     }
     expect_answer(curl_in_allocation, &address(&other)?, "n3")?;
     ensure!(own["name"] == "default/shop.web", "{own}");
+    let shown = in_allocation("ip").arg("address").ok()?;
+    ensure!(shown.contains("deprecated"), "{shown}");
     // Tasks of the driver `raw_exec` have the resolv.conf of the host.
     let route = in_allocation("ip")
         .args(["route", "show", "default"])

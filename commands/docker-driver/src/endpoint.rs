@@ -2,6 +2,7 @@
 //! the attachment, so that DEL and GC of any runtime remove it.
 
 use std::net::IpAddr;
+use std::ops::Not;
 use std::path::PathBuf;
 
 use base::IpFamily;
@@ -44,6 +45,9 @@ pub struct Details {
     /// False if Docker's network lacks `--ipv6`, or is older than the IPv6 CIDR of the node.
     /// [`node_host::runtime::is_configured`] reads it too.
     pub has_ipv6: bool,
+    /// The conflist's `preferIPv4` at ADD. Later changes don't affect a running container.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub prefers_ipv4: bool,
     /// The path of the container's network namespace; `None` before Join.
     pub sandbox: Option<PathBuf>,
     /// The servers of `--dns`, or of `dns` in daemon.json. `None` if the driver of 0.1.0 build 3
@@ -150,6 +154,11 @@ impl Endpoint {
     /// Whether Docker has been told the gateways, and so sets and removes the default routes.
     pub fn has_named_gateway(&self) -> bool {
         !self.details.leaves_ports_to_docker && !self.is_deferred()
+    }
+
+    /// Whether the interface has an IPv6 address that programs should try last.
+    pub fn prefers_ipv4(&self) -> bool {
+        self.details.prefers_ipv4 && self.details.has_ipv6
     }
 
     pub fn has_mac(&self, mac: Mac) -> bool {

@@ -23,6 +23,7 @@ use nix::errno::Errno;
 use nix::libc::RTPROT_KERNEL;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use node_api::overlap;
+use tracing::warn;
 
 use self::side_tables::PARKED;
 use super::container::Container;
@@ -76,6 +77,30 @@ impl<'a> Sandbox<'a> {
         Ok(self
             .inside
             .execute(routes.iter().map(Route::delete).collect())?)
+    }
+
+    /// Applies `preferIPv4` to the interfaces that Docker adds: what the plugin has set was lost
+    /// when the link changed its namespace. Returns false if Docker has yet to add an interface.
+    pub fn prefer_ipv4(&mut self) -> Result<bool, Error> {
+        let endpoints = self.container.endpoints();
+        for endpoint in endpoints.iter().filter(|it| !it.is_deferred()) {
+            match self.link_of(endpoint)? {
+                Some(link) if link.up => self.apply_preference(endpoint, &link),
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// The container works without the preference, so a failure is only logged.
+    fn apply_preference(&mut self, endpoint: &Endpoint, link: &Link) {
+        if !endpoint.prefers_ipv4() {
+            return;
+        }
+        let own: Vec<_> = endpoint.leased().collect();
+        if let Err(error) = self.inside.prefer_ipv4(&self.netns, &link.name, &own) {
+            warn!(%error, "cannot apply \"prefer_ipv4\" to a container");
+        }
     }
 
     /// Adds the missing deferred interfaces and routes. When Docker removes the first interface, it
@@ -150,6 +175,7 @@ impl<'a> Sandbox<'a> {
         }
         let link = self.inside.link(&name)?.ok_or(Error::UnknownEndpoint)?;
         additional_interface(endpoint).configure(&self.netns, &mut self.inside, &link)?;
+        self.apply_preference(endpoint, &link);
         // A timeout is no error: the interface starts to work by itself, and only its first packets
         // can be lost.
         self.inside.wait_operational(&name, CARRIER_TIMEOUT)?;

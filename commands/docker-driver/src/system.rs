@@ -14,6 +14,7 @@ use ipam::NameStore;
 use netlink::netns::Netns;
 use netlink::{Handle, link};
 use node_api::config::{Config, SOCKET};
+use node_host::own_conflist::OwnConflist;
 use node_host::port_mapping::{self, PortMapping};
 use node_host::{leases, runtime};
 use parking_lot::Mutex;
@@ -135,6 +136,8 @@ impl Host for System {
 
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         let list = self.conflist()?;
+        let own = OwnConflist::of(&serde_json::from_slice(&list.bytes)?);
+        endpoint.details.prefers_ipv4 = own.bridge.prefer_ipv4;
         let added = self.add_and_move(&list, endpoint);
         if added.is_err() {
             let reverted = self.runtime.del(&list, &in_scratch(endpoint));
@@ -239,6 +242,13 @@ impl Host for System {
     }
 
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error> {
+        // This comes first because it restores subnet routes, which the next step may delete.
+        if container.endpoints().iter().any(Endpoint::prefers_ipv4) {
+            let is_complete = self.in_sandbox(container, Sandbox::prefer_ipv4)?;
+            if !is_complete {
+                return Ok(false);
+            }
+        }
         let mut endpoints = container.endpoints().iter();
         let has_additional = endpoints.any(|endpoint| endpoint.details.is_additional);
         // Docker alone sets up a container with one interface and a gateway.

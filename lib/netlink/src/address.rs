@@ -1,6 +1,7 @@
 //! Addresses of links.
 
 mod leased;
+mod preference;
 
 use std::net::Ipv4Addr;
 
@@ -10,6 +11,7 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 
 pub use self::leased::LeasedAddress;
+pub(crate) use self::preference::prefer_ipv4;
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
@@ -150,6 +152,11 @@ pub(crate) fn list(socket: &mut Socket, index: Option<u32>) -> Result<Vec<Addres
 
 /// Parses an address; `None` if it is neither a valid IPv4 nor a valid IPv6 address.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
+    Ok(parse_with_flags(payload)?.map(|(address, _)| address))
+}
+
+/// Like [`parse`], but also returns all `IFA_F_*` flags.
+fn parse_with_flags(payload: &[u8]) -> Result<Option<(Address, u32)>> {
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     let [_family, prefix_length, first_flags, _scope, index @ ..] = *header;
     let mut local = None;
@@ -173,7 +180,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
     let Ok(network) = IpNetwork::new(own, prefix_length) else {
         return Ok(None);
     };
-    Ok(Some(Address {
+    let address = Address {
         index: u32::from_ne_bytes(index),
         network,
         // An optimistic address also has the tentative flag, but it can be used already.
@@ -182,5 +189,6 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Address>> {
         secondary: flags & IFA_F_SECONDARY != 0,
         deprecated: flags & IFA_F_DEPRECATED != 0,
         permanent: flags & IFA_F_PERMANENT != 0,
-    }))
+    };
+    Ok(Some((address, flags)))
 }

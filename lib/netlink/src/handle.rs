@@ -173,6 +173,14 @@ impl Handle {
         address::list(&mut self.0, index)
     }
 
+    /// Makes programs in `netns`, where this handle is open, try IPv4 before IPv6. It deprecates
+    /// the IPv6 addresses among `own`, the addresses of `link`, unless none of them is IPv4.
+    ///
+    /// The first call restores a subnet route that the kernel added and somebody has deleted.
+    pub fn prefer_ipv4(&mut self, netns: &Netns, link: &str, own: &[IpAddr]) -> Result<()> {
+        address::prefer_ipv4(&mut self.0, netns, link, own)
+    }
+
     /// The expiring addresses of all links that `LeasedAddress::replace` has added with this
     /// `mark`, which is their metric.
     pub fn leased_addresses(&mut self, mark: u32) -> Result<Vec<LeasedAddress>> {

@@ -89,6 +89,9 @@ pub struct Config {
     /// Number of addresses after the gateway of each node CIDR that are reserved for static IPs, as
     /// with `docker run --ip`.
     pub reserved_addresses: u16,
+    /// Whether new containers try IPv4 first when a name has both IPv4 and IPv6 addresses.
+    /// `heddle init` sets it.
+    pub prefer_ipv4: bool,
     /// Name of the CNI network. It identifies the pods' leases and rules.
     pub network: String,
     /// Bridge that pods are attached to.
@@ -344,6 +347,7 @@ impl Default for Config {
             names_domain: "heddle.internal".into(),
             names_port: 7954,
             reserved_addresses: 0,
+            prefer_ipv4: false,
             membership: MembershipKind::Gossip,
             nodes_file: "/etc/heddle/nodes.toml".into(),
             electors: Vec::new(),

@@ -27,6 +27,8 @@ pub struct BridgeEntry {
     pub mtu: u64,
     #[serde(deserialize_with = "lenient::field")]
     pub ipam: IpamEntry,
+    #[serde(rename = "preferIPv4", deserialize_with = "lenient::field")]
+    pub prefer_ipv4: bool,
     #[serde(deserialize_with = "lenient::field")]
     subnet_via_gateway: bool,
     #[serde(deserialize_with = "lenient::field")]

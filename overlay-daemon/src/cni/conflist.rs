@@ -39,6 +39,7 @@ pub struct Conflist {
     ingress_policy: Option<IngressPolicy>,
     cluster_cidrs: Vec<IpNetwork>,
     reserved_addresses: u16,
+    prefer_ipv4: bool,
     /// The socket of the daemon, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
     /// The socket of the daemon, if it isolates networks.
@@ -72,6 +73,7 @@ impl Conflist {
             ingress_policy: config.ingress_policy,
             cluster_cidrs: config.cluster_cidrs.clone(),
             reserved_addresses: config.reserved_addresses,
+            prefer_ipv4: config.prefer_ipv4,
             policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
             network_socket: config.names.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
@@ -305,6 +307,7 @@ impl Conflist {
             network_socket: self.network_socket.as_deref(),
             policy_socket: self.policy_socket.as_deref(),
             subnet_via_gateway,
+            prefer_ipv4: self.prefer_ipv4,
         }
     }
 

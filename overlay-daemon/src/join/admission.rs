@@ -78,6 +78,7 @@ impl Admission {
             settings,
             is_in_vpn,
             direct_access: config.direct_access.clone(),
+            prefer_ipv4: config.prefer_ipv4,
             nodes: peers + 1,
             older_nodes: Some(in_force.older_nodes),
             other_addresses: in_force.other_addresses,

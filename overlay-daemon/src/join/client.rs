@@ -232,6 +232,10 @@ fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admis
                     .settings
                     .insert("direct_access".into(), list.into());
             }
+            // Only `true` is written, so that a host of an older cluster can still be downgraded.
+            if admission.prefer_ipv4 {
+                admission.settings.insert("prefer_ipv4".into(), true.into());
+            }
             Ok(admission)
         }
         Some(key) => Err(shorten(problem(

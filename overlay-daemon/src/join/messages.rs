@@ -73,6 +73,9 @@ pub struct Admission {
     /// The setting of this name. Hosts of release 0.3.0 would refuse it among the others.
     #[serde(default)]
     pub(super) direct_access: Option<Vec<IpNetwork>>,
+    /// The setting of the same name. Hosts before 0.6.0 would reject it in `settings`.
+    #[serde(default)]
+    pub(super) prefer_ipv4: bool,
     /// The number of running nodes.
     pub nodes: usize,
     /// What the host is to the cluster; `None` if the issuer has release 0.2.0.

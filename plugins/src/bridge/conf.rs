@@ -62,6 +62,8 @@ pub struct BridgeConf {
     /// limit, which conflicts with it.
     pub clsact: bool,
     pub duplicate_address_detection: bool,
+    /// Make programs in a dual-stack pod try IPv4 first.
+    pub prefer_ipv4: bool,
     /// Leave the container interface down.
     pub disable_container_interface: bool,
     pub vlans: Vlans,
@@ -118,6 +120,8 @@ struct Raw {
     clsact: bool,
     #[serde(rename = "enabledad")]
     enable_dad: bool,
+    #[serde(rename = "preferIPv4")]
+    prefer_ipv4: bool,
     disable_container_interface: bool,
     port_isolation: bool,
     dns: Option<RawDns>,
@@ -244,6 +248,7 @@ impl BridgeConf {
             // An absent rate is read as 0.
             clsact: raw.clsact && call.conf.parse_key::<u64>(&EGRESS_RATE)? == 0,
             duplicate_address_detection: raw.enable_dad,
+            prefer_ipv4: raw.prefer_ipv4,
             disable_container_interface: raw.disable_container_interface,
             vlans: Vlans {
                 access: access_vlan(raw.vlan)?,

@@ -10,6 +10,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "node_prefix_v4",
             "node_prefix_v6",
             "reserved_addresses",
+            "prefer_ipv4",
         ],
     ),
     (

@@ -5,7 +5,7 @@ use overlay_daemon::commands::CLUSTER_KEYS;
 
 pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'static str> {
     let name = key.top_level();
-    let is_shared = CLUSTER_KEYS.contains(&name) || name == "direct_access";
+    let is_shared = CLUSTER_KEYS.contains(&name) || matches!(name, "direct_access" | "prefer_ipv4");
     if !is_in_cluster {
         return is_shared.then_some("`heddle join` takes this setting from the cluster instead");
     }
@@ -18,6 +18,9 @@ pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'stati
         }
         "direct_access" => {
             "set the same value on all other hosts, starting with those that run firewalld"
+        }
+        "prefer_ipv4" => {
+            "this applies only to containers that start from now on; set the same value on all other hosts that have IPv4"
         }
         "metrics_port" if new.metrics_port.is_some() => {
             "this port has no authentication, so it was not opened in the firewall: allow it for your monitoring server"

@@ -20,6 +20,7 @@ use crate::cli::status::is_daemon_running;
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const DIRECT_ACCESS: &str = "direct_access";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
+pub const PREFER_IPV4: &str = "prefer_ipv4";
 
 /// Stands in for the cluster CIDRs while they are unknown, because a configuration without any
 /// cannot be parsed.
@@ -105,7 +106,12 @@ impl Draft {
         mut self,
         values: &Table,
     ) -> std::result::Result<(ConfigText, Config), Problem> {
-        self.text.set(values)?;
+        let mut values = values.clone();
+        // Containers on a host without IPv4 reach other machines only over IPv6.
+        if !self.uplink(&values)?.endpoints.iter().any(IpAddr::is_ipv4) {
+            values.remove(PREFER_IPV4);
+        }
+        self.text.set(&values)?;
         let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
         let uplink = inspect::uplink(&mut handle, &config)?;

@@ -16,7 +16,9 @@ use overlay_daemon::commands::resolve_reach;
 use overlay_daemon::inspect::{self, Vpn};
 use toml::{Table, Value};
 
-use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, expect_free_ports, expect_unchanged};
+use super::draft::{
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, expect_free_ports, expect_unchanged,
+};
 use super::invitation::{conditions, invitation};
 use super::private_token;
 use super::readiness::Role;
@@ -148,7 +150,7 @@ impl Init {
         if !self.cidrs.is_empty() {
             values.insert("cluster_cidrs".into(), string_array(&self.cidrs));
         }
-        for key in ["names", AUTOMATIC_ELECTORS] {
+        for key in ["names", AUTOMATIC_ELECTORS, PREFER_IPV4] {
             if !text.has_own(key) {
                 values.insert(key.into(), true.into());
             }

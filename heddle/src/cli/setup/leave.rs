@@ -14,7 +14,7 @@ use node_api::status::PeerState;
 use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 
-use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PUBLIC_ADDRESS};
+use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
 use super::service;
 use crate::cli::{Settings, api, electors, firewall, removal, status};
 
@@ -72,6 +72,7 @@ impl Leave {
             text.unset(PUBLIC_ADDRESS)?;
             text.unset(AUTOMATIC_ELECTORS)?;
             text.unset(DIRECT_ACCESS)?;
+            text.unset(PREFER_IPV4)?;
             text.write()?;
         }
         let name = &config.node_name;

@@ -13,14 +13,22 @@ use overlay_daemon::inspect::keys_in_force;
 use toml::Table;
 
 use super::admission::{ENCRYPTION, accept_name, is_host_name, keep_encryption};
-use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, expect_unchanged, set_public_address};
+use super::draft::{
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, expect_unchanged, set_public_address,
+};
 use super::first_join::join_as_new;
 use super::readiness::Role;
 use super::service::{self, Start};
 use crate::cli::Settings;
 
 /// What a member does not take from the issuer. Other electors would count as a change by hand.
-const OWN_SETTINGS: [&str; 4] = ["electors", "network", "names_port", DIRECT_ACCESS];
+const OWN_SETTINGS: [&str; 5] = [
+    "electors",
+    "network",
+    "names_port",
+    DIRECT_ACCESS,
+    PREFER_IPV4,
+];
 
 /// Starts the daemon. Only if the node does not work, it asks the issuer and takes its settings.
 pub async fn run(
@@ -160,6 +168,8 @@ impl Repair<'_> {
             // `heddle init` sets this key on the first node only, and the host now joins as a
             // further one.
             text.unset(AUTOMATIC_ELECTORS)?;
+            // The first join has decided this for the host.
+            values.remove(PREFER_IPV4);
             text.set(&Table::try_from(settings)?)?;
             set_public_address(&mut text, start.public_address.as_ref())?;
         }

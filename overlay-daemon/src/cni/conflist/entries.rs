@@ -40,6 +40,8 @@ pub struct Bridge<'a> {
     pub policy_socket: Option<&'a Path>,
     #[serde(skip_serializing_if = "Not::not")]
     pub subnet_via_gateway: bool,
+    #[serde(rename = "preferIPv4", skip_serializing_if = "Not::not")]
+    pub prefer_ipv4: bool,
 }
 
 #[derive(Serialize)]

@@ -43,6 +43,7 @@ fn optional_keys_and_entries_are_written() {
         cluster_cidrs: networks(&["10.32.0.0/16"]),
         fast_path: FastPath::Off,
         ingress_policy: Some(IngressPolicy::Isolated),
+        prefer_ipv4: true,
         reserved_addresses: 5,
         services: true,
         source_exemptions: vec![SourceExemption {
@@ -71,6 +72,7 @@ fn optional_keys_and_entries_are_written() {
         "mtu": 1450,
         "multicastSnooping": false,
         "portIsolation": true,
+        "preferIPv4": true,
         "sourceCheck": true,
         "sourceExemptions": [{"namespaces": [], "ranges": [], "macs": true, "any": false}],
         "statusFile": "/run/heddle/cni-status",

@@ -112,6 +112,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         sysctl_dir,
         // Only containers that start later are affected.
         reserved_addresses: _,
+        prefer_ipv4: _,
         source_check: _,
         source_exemptions: _,
         ingress_policy: _,
