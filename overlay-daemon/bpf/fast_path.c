@@ -12,6 +12,10 @@
 // If the daemon enables it in the variable `permit`, packets of all connections take a shortcut
 // past the VXLAN devices (tunnel.h), by headers that are cached equally long for each peer.
 //
+// With encryption, the WireGuard devices have programs too, and a cached path into one is encrypted
+// like any other. There is no shortcut then. If encryption is required, `record` never caches a
+// plain path for the packets from or to a pod's address, even while the barriers are missing.
+//
 // Packets are equal if they arrive on the same link (other pods can forge the addresses) with the
 // same Ethernet header, DSCP, hop limit, mark and priority, and are not longer than the recorded
 // one (the path MTU may be smaller). Fragments, packets with IP options, TCP packets with SYN, FIN,
@@ -20,7 +24,7 @@
 // The programs that are attached to links only call these, through a map that the kernel empties
 // when the daemon ends. Then all packets take the slow path. Attaching by tcx would do the same,
 // but for each link the kernel would wait for an RCU grace period and change no other link
-// meanwhile, and it requires Linux 6.6. Only the uplink and the VXLAN devices use it.
+// meanwhile, and it requires Linux 6.6. Only the uplink and the overlay devices use it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers
 // (`allow_ptr_leaks` in kernel/bpf/verifier.c). Direct packet access needs that, hence the helpers
@@ -57,7 +61,7 @@ SEC("classifier") int learn_outbound(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	change_bits(skb, OWN_BITS, 0);
 	if (bits & TICKET)
-		learn(skb, scratch, bits & TICKET, 0);
+		learn(skb, scratch, bits & TICKET, PLAIN_LINK);
 	if (may_skip_device(skb->ifindex))
 		return send_to_peer(skb, scratch);
 	if (bits == IS_ON_TRIAL)
@@ -71,24 +75,41 @@ SEC("classifier") int learn_inbound(struct __sk_buff *skb)
 	struct scratch *scratch = own_scratch();
 	change_bits(skb, OWN_BITS, 0);
 	if (scratch && ticket)
-		learn(skb, scratch, ticket, 1);
+		learn(skb, scratch, ticket, POD_LINK);
 	return TC_ACT_UNSPEC;
 }
 
 SEC("classifier") int replay_outbound(struct __sk_buff *skb)
 {
-	return replay(skb, 1);
+	return replay(skb, POD_LINK);
 }
 
 SEC("classifier") int replay_inbound(struct __sk_buff *skb)
 {
-	return replay(skb, 0);
+	return replay(skb, PLAIN_LINK);
+}
+
+SEC("classifier") int learn_encrypted(struct __sk_buff *skb)
+{
+	__u32 ticket = skb->tc_index & TICKET;
+	if (!ticket)
+		return TC_ACT_UNSPEC;
+	struct scratch *scratch = own_scratch();
+	change_bits(skb, OWN_BITS, 0);
+	if (scratch)
+		learn(skb, scratch, ticket, WIREGUARD_LINK);
+	return TC_ACT_UNSPEC;
+}
+
+SEC("classifier") int replay_decrypted(struct __sk_buff *skb)
+{
+	return replay(skb, WIREGUARD_LINK);
 }
 
 // The programs above, in the order of PROGRAMS in overlay-daemon/src/fast_path/programs.rs.
 struct {
 	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
-	__uint(max_entries, 4);
+	__uint(max_entries, 6);
 	__type(key, __u32);
 	__type(value, __u32);
 } programs SEC(".maps");
@@ -105,5 +126,7 @@ ATTACHED(heddle_from_pod, 0, 1)
 ATTACHED(heddle_to_pod, 1, skb->tc_index & OWN_BITS)
 ATTACHED(heddle_from_peer, 2, 1)
 ATTACHED(heddle_to_peer, 3, skb->tc_index & OWN_BITS)
+ATTACHED(heddle_from_wg, 4, 1)
+ATTACHED(heddle_to_wg, 5, skb->tc_index & OWN_BITS)
 
 char _license[] SEC("license") = "Apache-2.0";

@@ -17,6 +17,14 @@
 //! Independently, a busy node can enable the *shortcut*: the programs then add and remove the VXLAN
 //! headers for all connections, so that packets skip the VXLAN devices.
 //!
+//! # Encryption
+//!
+//! A cached path can start or end at a WireGuard device, which encrypts and authenticates its
+//! packets as usual. With `encryption = "required"`, two checks keep plain packets out of the
+//! cache: a path is learned only from a packet that has passed the barriers, and the programs refuse
+//! a plain link for an address in the cluster CIDRs. The shortcut is off. A change of `encryption`
+//! restarts the daemon, so no cached path outlives it.
+//!
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
@@ -44,7 +52,7 @@ mod throttle;
 
 use base::spawn_thread;
 use node_api::Problem;
-use node_api::config::{Config, Encryption, FastPath};
+use node_api::config::{Config, FastPath};
 use node_api::status::{FastPathState, Status};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -73,8 +81,7 @@ impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
-        // The programs do not encrypt.
-        if config.fast_path == FastPath::Off || config.encryption != Encryption::Off {
+        if config.fast_path == FastPath::Off {
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
@@ -135,7 +142,7 @@ pub enum PluginChain {
 /// status gives the reason.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let flow_table = state.shared::<SharedFlowTable>();
-    match Programs::load(config.vxlan_port, &flow_table) {
+    match Programs::load(config, &flow_table) {
         Ok((programs, maps)) => {
             start_threads(config, state, programs, maps)?;
             Ok(Availability::On)
@@ -182,7 +189,8 @@ fn start_threads(
 }
 
 /// Registers a callback that makes the programs forget their cached paths and VXLAN headers. The
-/// overlay calls it before it deletes the FDB entry of a peer, to which these may lead.
+/// overlay calls it before it deletes the FDB entry of a peer, to which these may lead, and with
+/// encryption after it has moved a peer to another device.
 fn clear_caches_with_routes(state: &State, flow_table: SharedFlowTable, peers: PeerCache) {
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {

@@ -62,7 +62,7 @@ use axum::Router;
 use netlink::nft::Table;
 use node_api::config::Config;
 use node_api::status::Status;
-use node_host::tables::TABLE;
+use node_host::tables::{ENCRYPTION_TABLE, TABLE};
 
 pub use self::report::{OverlayReport, ReconcilerInput};
 use self::roster::RoutedNodes;
@@ -95,7 +95,7 @@ impl Feature for Overlay {
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[TABLE, forwarding::TABLE]
+        &[TABLE, forwarding::TABLE, ENCRYPTION_TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {

@@ -78,8 +78,7 @@ fn has_fast_path(node: &Node) -> bool {
         return false;
     };
     let fast_path = config.get("fast_path").and_then(toml::Value::as_bool);
-    let encryption = config.get("encryption").and_then(toml::Value::as_str);
-    fast_path != Some(false) && matches!(encryption, None | Some("off"))
+    fast_path != Some(false)
 }
 
 /// Sends datagrams until the sender of `ended` is dropped. Follows the bridge if a case deletes or

@@ -60,11 +60,23 @@ static __always_inline int observe(struct packet *packet, struct way *way, struc
 	return new_ends & RST || (way->is_dormant && (new_ends || way->retransmissions >= MAX_RETRANSMISSIONS));
 }
 
-static __always_inline void record(struct __sk_buff *skb, struct scratch *scratch, struct way *way, struct way *opposite, __u8 is_to_pod)
+// Whether the path is one that the barriers for unencrypted packets forbid. It can appear while they
+// are missing, or if a delayed packet has the ticket of a forged one. The source of the replies is
+// the destination after NAT.
+static __always_inline int evades_encryption(struct last_packet *last, struct way *way, struct way *opposite, enum link_kind to)
 {
+	return (last->is_unencrypted && way->needs_encryption) || (to == PLAIN_LINK && opposite->needs_encryption);
+}
+
+static __always_inline void record(struct __sk_buff *skb, struct scratch *scratch, struct way *way, struct way *opposite, enum link_kind to)
+{
+	__u8 is_to_pod = to == POD_LINK;
 	struct packet *packet = &scratch->packet;
 	struct last_packet *last = &scratch->last;
 	if (packet->unusual_flags || packet->has_zero_window || way->ends || opposite->ends)
+		return;
+	// This precedes all writes, because another CPU can renew the path at any time.
+	if (evades_encryption(last, way, opposite, to))
 		return;
 	// The packet has been changed in a way that `replay` does not repeat.
 	__u8 hops = last->arrival.hop_limit - packet->hop_limit;
@@ -84,7 +96,8 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 		return;
 	}
 	way->is_routed = hops;
-	if (bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
+	// A redirect to a WireGuard device removes the Ethernet header, whatever it contains.
+	if (to != WIREGUARD_LINK && bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
 		return;
 	__u64 now = bpf_ktime_get_coarse_ns();
 	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
@@ -122,14 +135,15 @@ static __always_inline void report_busy(struct __sk_buff *skb, struct scratch *s
 	bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
 }
 
-static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch, __u32 ticket, __u8 is_to_pod)
+static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch, __u32 ticket, enum link_kind to)
 {
+	__u8 is_to_pod = to == POD_LINK;
 	struct packet *packet = &scratch->packet;
 	struct last_packet *last = &scratch->last;
 	int is_last = last->ticket == ticket && (is_to_pod || last->arrival.is_from_pod);
 	if (is_last && last->is_busy)
 		report_busy(skb, scratch, is_to_pod);
-	if (!parse(skb, ETH_HLEN, skb->protocol, packet))
+	if (!parse(skb, network_offset(to), skb->protocol, packet))
 		return;
 	// Only the entry of the replies can be found by the flow after NAT.
 	struct way *opposite = way_of_replies(scratch, &packet->flow);
@@ -144,6 +158,6 @@ static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch
 		if (!bpf_ringbuf_output(&reports, &scratch->report, sizeof(scratch->report), 0))
 			way->is_dormant = 0;
 	} else if (way->is_permitted && is_last && is_same_flow(&scratch->key, &last->flow)) {
-		record(skb, scratch, way, opposite, is_to_pod);
+		record(skb, scratch, way, opposite, to);
 	}
 }

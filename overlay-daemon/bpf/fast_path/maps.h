@@ -8,6 +8,13 @@
 
 // The port of the peers' VXLAN devices in network byte order. The daemon sets it.
 const volatile __be16 vxlan_port = 0;
+// The first port of the WireGuard devices in host byte order, and the number of ports, which is 0
+// without encryption. The daemon sets them, so the verifier removes the code for the other case.
+const volatile __u16 wireguard_port = 0;
+const volatile __u16 wireguard_ports = 0;
+
+// A plain link is the uplink or a VXLAN device.
+enum link_kind { POD_LINK, PLAIN_LINK, WIREGUARD_LINK };
 
 // The VXLAN devices that packets may bypass. The daemon writes it. It is the only variable in the
 // section `.bss`.
@@ -156,6 +163,9 @@ struct way {
 	__u8 is_dormant;
 	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
 	__u8 has_stray_reset;
+	// Set by the daemon: whether packets from this source address, and to it, must not use a
+	// plain link.
+	__u8 needs_encryption;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
 };
@@ -232,7 +242,9 @@ struct last_packet {
 	struct arrival arrival;
 	__u32 ticket;
 	// Whether `learn` reports it.
-	__u32 is_busy;
+	__u16 is_busy;
+	// Whether it has arrived on a plain link.
+	__u16 is_unencrypted;
 };
 
 // The packets that wait in a queue of this CPU.
@@ -311,4 +323,5 @@ OFFSET(way, retransmissions, 113);
 OFFSET(way, is_permitted, 114);
 OFFSET(way, is_dormant, 115);
 OFFSET(way, has_stray_reset, 116);
+OFFSET(way, needs_encryption, 117);
 OFFSET(way, leaving, 120);

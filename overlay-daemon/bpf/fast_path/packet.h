@@ -69,8 +69,21 @@ static __always_inline int find_ports(struct __sk_buff *skb, __u32 offset, struc
 	return 0;
 }
 
+// Where the IP header starts. A WireGuard device has no Ethernet header.
+static __always_inline __u32 network_offset(enum link_kind kind)
+{
+	return kind == WIREGUARD_LINK ? 0 : ETH_HLEN;
+}
+
+// A missing Ethernet header is read as zeros.
 static __always_inline int load_headers(struct __sk_buff *skb, __u32 start, __u32 network, struct packet *packet)
 {
+	if (!start) {
+		((__u64 *)&packet->frame)[0] = ((__u64 *)&packet->frame)[1] = 0;
+		if (skb->len >= network + sizeof(union transport))
+			return !bpf_skb_load_bytes(skb, 0, &packet->frame.headers, network + sizeof(union transport));
+		return !bpf_skb_load_bytes(skb, 0, &packet->frame.headers, network + sizeof(struct udphdr));
+	}
 	if (skb->len >= start + network + sizeof(union transport))
 		return !bpf_skb_load_bytes(skb, start - ETH_HLEN, packet->frame.ethernet, ETH_HLEN + network + sizeof(union transport));
 	return !bpf_skb_load_bytes(skb, start - ETH_HLEN, packet->frame.ethernet, ETH_HLEN + network + sizeof(struct udphdr));

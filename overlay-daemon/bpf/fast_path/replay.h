@@ -60,7 +60,7 @@ static __always_inline __u64 ethernet_word(struct packet *packet, int position)
 }
 
 // Makes `learn` look at the packet. It never sees those of short connections.
-static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, __u8 is_from_pod)
+static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, enum link_kind from)
 {
 	struct last_packet *last = &scratch->last;
 	last->flow = scratch->packet.flow;
@@ -69,10 +69,11 @@ static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch
 	last->arrival.priority = skb->priority;
 	last->arrival.dscp = scratch->packet.dscp;
 	last->arrival.hop_limit = scratch->packet.hop_limit;
-	last->arrival.is_from_pod = is_from_pod;
+	last->arrival.is_from_pod = from == POD_LINK;
 	last->arrival.ethernet[0] = ethernet_word(&scratch->packet, 0);
 	last->arrival.ethernet[1] = ethernet_word(&scratch->packet, 1);
 	last->is_busy = is_busy;
+	last->is_unencrypted = from == PLAIN_LINK;
 	last->ticket = issue_ticket(skb, scratch);
 }
 
@@ -96,6 +97,12 @@ static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratc
 	       packet->dscp == arrival->dscp && packet->hop_limit == arrival->hop_limit && skb->mark == arrival->mark &&
 	       skb->priority == arrival->priority && ethernet_word(packet, 0) == arrival->ethernet[0] &&
 	       ethernet_word(packet, 1) == arrival->ethernet[1] && !has_damaged_header(packet);
+}
+
+// Adds room for the Ethernet header that a decrypted packet lacks. Returns 0 without memory.
+static __always_inline int make_frame(struct __sk_buff *skb, enum link_kind from)
+{
+	return from != WIREGUARD_LINK || !bpf_skb_change_head(skb, ETH_HLEN, 0);
 }
 
 // The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue
@@ -180,8 +187,17 @@ static __always_inline void hold_back(struct __sk_buff *skb, struct way *way)
 		way->expires = 0;
 }
 
-static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
+// With encryption, the outer packets of the overlay are only of interest on the device that unwraps
+// them. Relayed ones arrive on a WireGuard device.
+static __always_inline int is_for_overlay_device(struct packet *packet)
 {
+	__u16 position = bpf_ntohs(packet->flow.ports >> 16) - wireguard_port;
+	return is_vxlan(packet) || (packet->flow.protocol == IPPROTO_UDP && position < wireguard_ports);
+}
+
+static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
+{
+	__u8 is_from_pod = from == POD_LINK;
 	struct scratch *scratch = own_scratch();
 	if (!scratch)
 		return TC_ACT_UNSPEC;
@@ -192,20 +208,25 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	if (!is_from_pod && (bits & IS_DONE || skb->pkt_type != PACKET_HOST))
 		return TC_ACT_UNSPEC;
 	struct packet *packet = &scratch->packet;
-	int is_ordinary = parse(skb, ETH_HLEN, skb->protocol, packet);
+	int is_ordinary = parse(skb, network_offset(from), skb->protocol, packet);
 	if (!is_ordinary && !packet->has_flow)
 		return TC_ACT_UNSPEC;
+	int has_encryption = from == WIREGUARD_LINK || wireguard_ports;
+	if (has_encryption && !is_from_pod && is_for_overlay_device(packet))
+		return TC_ACT_UNSPEC;
 	scratch->now = bpf_ktime_get_coarse_ns();
-	if (is_from_pod || is_vxlan(packet))
-		ask_for_permit(scratch);
-	if (!is_from_pod && is_vxlan(packet))
-		return is_ordinary ? replay_tunnelled(skb, scratch) : leave_to_device(skb, scratch, ALL_FLOWS);
-	if (!is_from_pod && bits & IS_ON_TRIAL)
-		accept_peer(skb, scratch);
+	if (!has_encryption) {
+		if (is_from_pod || is_vxlan(packet))
+			ask_for_permit(scratch);
+		if (!is_from_pod && is_vxlan(packet))
+			return is_ordinary ? replay_tunnelled(skb, scratch) : leave_to_device(skb, scratch, ALL_FLOWS);
+		if (!is_from_pod && bits & IS_ON_TRIAL)
+			accept_peer(skb, scratch);
+	}
 	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
 	int is_admitted = 0;
 	if (way) {
-		if (is_ordinary && is_like_recorded(skb, scratch, way, skb->ifindex))
+		if (is_ordinary && is_like_recorded(skb, scratch, way, skb->ifindex) && make_frame(skb, from))
 			return forward(skb, scratch, way, is_from_pod);
 		hold_back(skb, way);
 		is_admitted = way->is_permitted;
@@ -213,6 +234,6 @@ static __always_inline int replay(struct __sk_buff *skb, __u8 is_from_pod)
 	scratch->hash = hash_of(&packet->flow);
 	int is_busy = is_ordinary && !is_admitted && count(scratch, 1);
 	if (is_ordinary && (is_busy || way))
-		watch(skb, scratch, is_busy, is_from_pod);
+		watch(skb, scratch, is_busy, from);
 	return TC_ACT_UNSPEC;
 }

@@ -50,6 +50,7 @@ pub mod way {
     pub const IS_PERMITTED: usize = 114;
     pub const IS_DORMANT: usize = 115;
     pub const HAS_STRAY_RESET: usize = 116;
+    pub const NEEDS_ENCRYPTION: usize = 117;
     pub const LEAVING: usize = 120;
 }
 
@@ -90,6 +91,7 @@ mod tests {
             ("OFFSET(way, is_permitted", way::IS_PERMITTED),
             ("OFFSET(way, is_dormant", way::IS_DORMANT),
             ("OFFSET(way, has_stray_reset", way::HAS_STRAY_RESET),
+            ("OFFSET(way, needs_encryption", way::NEEDS_ENCRYPTION),
             ("OFFSET(way, leaving", way::LEAVING),
         ] {
             let line = format!("{assertion}, {bytes});");

@@ -1,4 +1,4 @@
-//! Attaches the programs to the links of pods, to the VXLAN devices and to the uplink.
+//! Attaches the programs to the links of pods, to the overlay's devices and to the uplink.
 //!
 //! A thread follows the kernel's events. Each link that needs the programs passes through the
 //! [`AttachStage`]s, one in each round of the loop.
@@ -13,8 +13,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use netlink::{Event, Handle, Link, Monitor};
-use node_api::config::Config;
-use node_api::names::{DEVICE, DEVICES};
+use node_api::config::{Config, Encryption};
+use node_api::names::{DEVICE, DEVICES, TUNNELS};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
@@ -33,6 +33,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct Links {
     bridge: String,
+    /// Without encryption, the WireGuard devices of an earlier configuration get no programs.
+    has_encryption: bool,
     chain: watch::Receiver<PluginChain>,
     route: Handle,
     events: Monitor,
@@ -92,6 +94,7 @@ impl Links {
     ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
+            has_encryption: config.encryption != Encryption::Off,
             chain,
             route: Handle::new()?,
             events: Monitor::links_and_qdiscs()?,
@@ -132,7 +135,9 @@ impl Links {
         let bridge = self.route.link(&self.bridge)?.map(|bridge| bridge.index);
         let mut wanted = BTreeMap::new();
         for link in self.read_links(&changed)? {
-            if let Some(kind) = kind_of(&link, uplink, bridge) {
+            let kind = kind_of(&link, uplink, bridge)
+                .filter(|kind| self.has_encryption || *kind != LinkKind::Wireguard);
+            if let Some(kind) = kind {
                 wanted.insert(link.index, (link.name, kind));
             }
         }
@@ -212,7 +217,14 @@ impl Links {
             LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
                 (Hook::Filter, AttachStage::Waiting(now))
             }
-            LinkKind::Vxlan | LinkKind::Uplink => (Hook::Tcx, AttachStage::Prepared),
+            // On a kernel without tcx, the overlay adds `clsact` to a new WireGuard device. Adding
+            // it to one that is in use would drop packets.
+            LinkKind::Wireguard if self.route.has_ingress_qdisc(index)? => {
+                (Hook::Filter, AttachStage::Prepared)
+            }
+            LinkKind::Vxlan | LinkKind::Wireguard | LinkKind::Uplink => {
+                (Hook::Tcx, AttachStage::Prepared)
+            }
         })
     }
 
@@ -221,11 +233,17 @@ impl Links {
     fn describe(&self, state: &mut FastPathState) {
         state.links = 0;
         state.problem = None;
+        state.wireguard_obstacle = None;
         for link in self.links.values() {
             match (link.kind, &link.stage) {
                 (LinkKind::Pod, AttachStage::Attached { .. }) => state.links += 1,
                 (LinkKind::Vxlan, AttachStage::Failed(cause)) => {
                     state.problem = Some(cause.clone())
+                }
+                (LinkKind::Wireguard, AttachStage::Failed(cause)) => {
+                    state
+                        .wireguard_obstacle
+                        .get_or_insert_with(|| link.wireguard_obstacle(cause));
                 }
                 _ => {}
             }
@@ -258,6 +276,17 @@ impl Links {
 }
 
 impl KnownLink {
+    /// Explains why the programs could not be attached to this WireGuard device.
+    fn wireguard_obstacle(&self, cause: &str) -> String {
+        let name = &self.name;
+        match self.hook {
+            Hook::Tcx => format!(
+                "{name} was created while the fast path was off; before Linux 6.6, connections through it stay slow until the next reboot"
+            ),
+            Hook::Filter => format!("cannot attach the programs to {name}: {cause}"),
+        }
+    }
+
     /// Takes the link to its next stage, if that is due.
     fn advance(&mut self, programs: &mut Programs) {
         match self.stage {
@@ -307,6 +336,10 @@ impl KnownLink {
 fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<LinkKind> {
     if DEVICES.contains(&&*link.name) {
         return Some(LinkKind::Vxlan);
+    }
+    // The programs take what arrives on this device to have been encrypted, so the name is not enough.
+    if TUNNELS.contains(&&*link.name) && link.kind.as_deref() == Some("wireguard") {
+        return Some(LinkKind::Wireguard);
     }
     if Some(link.index) == uplink {
         // The programs expect an Ethernet header.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData, MapError};
+use ipnetwork::IpNetwork;
 use netlink::conntrack::{Connection, Tuple};
 use parking_lot::{Mutex, MutexGuard};
 use tracing::debug;
@@ -195,11 +196,14 @@ pub struct Observation {
 struct FlowEntry([u8; way::SIZE]);
 
 impl FlowEntry {
-    /// An entry without a cached path. `replies` is the flow with which the answers arrive, so its
-    /// opposite is the flow with which the packets of this entry leave, after NAT.
-    fn new(replies: &Flow) -> Self {
+    /// The entry for `arriving`, without a cached path. `replies` is the flow with which the
+    /// answers arrive, so its opposite is the flow with which the packets leave, after NAT.
+    fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
         let mut bytes = [0; way::SIZE];
         bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
+        let source = arriving.packets().source;
+        let needs_encryption = encrypted_cidrs.iter().any(|cidr| cidr.contains(source));
+        bytes[way::NEEDS_ENCRYPTION] = needs_encryption.into();
         Self(bytes)
     }
 
@@ -259,13 +263,22 @@ impl FlowEntry {
 
 /// The eBPF map `ways`. Its methods take both flows of a connection, as [`Flow::of`] returns them.
 #[derive(Debug)]
-pub struct FlowTable(HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>);
+pub struct FlowTable {
+    map: HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>,
+    /// The programs cache a path for packets from or to these addresses only if that end of it is
+    /// a local pod or a WireGuard device.
+    encrypted_cidrs: Vec<IpNetwork>,
+}
 
 impl FlowTable {
     /// Adds both directions of a connection, in the mode [`Mode::Slow`].
     pub fn add(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
         let [original, replies] = flows;
-        self.set(flows, [FlowEntry::new(replies), FlowEntry::new(original)])
+        let entries = [
+            FlowEntry::new(original, replies, &self.encrypted_cidrs),
+            FlowEntry::new(replies, original, &self.encrypted_cidrs),
+        ];
+        self.set(flows, entries)
     }
 
     pub fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError> {
@@ -281,7 +294,7 @@ impl FlowTable {
     pub fn remove(&mut self, flows: &[Flow; 2]) {
         for flow in flows {
             // The removal fails only if there is no entry.
-            let _ = self.0.remove(&flow.0);
+            let _ = self.map.remove(&flow.0);
         }
     }
 
@@ -295,7 +308,7 @@ impl FlowTable {
     /// out.
     fn translations(&self) -> Vec<(Flow, Flow)> {
         let mut translations = Vec::new();
-        for item in self.0.iter() {
+        for item in self.map.iter() {
             match item {
                 Ok((flow, entry)) => translations.push((Flow(flow), FlowEntry(entry).leaving())),
                 Err(error) => debug!(%error, "cannot list a recorded path"),
@@ -306,8 +319,8 @@ impl FlowTable {
 
     fn get(&self, [original, replies]: &[Flow; 2]) -> Result<[FlowEntry; 2], MapError> {
         Ok([
-            FlowEntry(self.0.get(&original.0, NO_FLAGS)?),
-            FlowEntry(self.0.get(&replies.0, NO_FLAGS)?),
+            FlowEntry(self.map.get(&original.0, NO_FLAGS)?),
+            FlowEntry(self.map.get(&replies.0, NO_FLAGS)?),
         ])
     }
 
@@ -315,7 +328,7 @@ impl FlowTable {
     /// lost.
     fn set(&mut self, flows: &[Flow; 2], entries: [FlowEntry; 2]) -> Result<(), MapError> {
         for (flow, entry) in flows.iter().zip(entries) {
-            self.0.insert(flow.0, entry.0, NO_FLAGS)?;
+            self.map.insert(flow.0, entry.0, NO_FLAGS)?;
         }
         Ok(())
     }
@@ -326,8 +339,11 @@ impl FlowTable {
 pub struct SharedFlowTable(Arc<Mutex<Option<FlowTable>>>);
 
 impl SharedFlowTable {
-    pub(super) fn set(&self, table: Map) -> Result<(), MapError> {
-        *self.lock() = Some(FlowTable(HashMap::try_from(table)?));
+    pub(super) fn set(&self, map: Map, encrypted_cidrs: Vec<IpNetwork>) -> Result<(), MapError> {
+        *self.lock() = Some(FlowTable {
+            map: HashMap::try_from(map)?,
+            encrypted_cidrs,
+        });
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
 use nix::net::if_::if_indextoname;
-use node_api::config::Config;
+use node_api::config::{Config, Encryption};
 use node_api::names::DEVICES;
 
 use super::dns_clients::DnsClients;
@@ -75,6 +75,7 @@ pub struct ObstacleFinder {
     bridge: Interface,
     qdiscs: Qdiscs,
     vxlan_port: u16,
+    has_encryption: bool,
     /// The UDP ports of the guard `overlay_ports`. Unlike our other rules, it depends on the
     /// content of a packet.
     guarded_ports: Vec<u16>,
@@ -126,6 +127,7 @@ impl ObstacleFinder {
             },
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
+            has_encryption: config.encryption != Encryption::Off,
             guarded_ports: config
                 .guarded_ports()
                 .into_iter()
@@ -221,6 +223,10 @@ impl ObstacleFinder {
     /// examination.
     pub fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
         let start = self.shortcut_throttle.start()?;
+        if self.has_encryption {
+            self.shortcut_throttle.finish(start);
+            return Some(Err(ShortcutObstacle::Encryption));
+        }
         if let Some(obstacle) = self.node_obstacle() {
             // Nothing was read, so no pause follows.
             return Some(Err(ShortcutObstacle::OfNode(obstacle.to_string())));

@@ -8,6 +8,7 @@ use aya::programs::tc::{
 use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use nix::errno::Errno;
+use node_api::config::{Config, Encryption};
 use node_api::{Problem, error_chain};
 use tracing::debug;
 
@@ -28,7 +29,17 @@ const PEERS: &str = "peers";
 const CALLED: &str = "programs";
 /// The programs, in the order of their positions in the map [`CALLED`], on which `bpf/fast_path.c`
 /// relies.
-const PROGRAMS: [ProgramPair; 4] = [FROM_POD, TO_POD, FROM_PEER, TO_PEER];
+const PROGRAMS: [ProgramPair; 6] = [
+    FROM_POD,
+    TO_POD,
+    FROM_PEER,
+    TO_PEER,
+    FROM_WIREGUARD,
+    TO_WIREGUARD,
+];
+/// The number of [`PROGRAMS`] that are loaded without encryption. The verifier's time for the
+/// others would delay each start.
+const PROGRAMS_WITHOUT_ENCRYPTION: usize = 4;
 const FROM_POD: ProgramPair = ProgramPair {
     caller: "heddle_from_pod",
     called: "replay_outbound",
@@ -44,6 +55,14 @@ const FROM_PEER: ProgramPair = ProgramPair {
 const TO_PEER: ProgramPair = ProgramPair {
     caller: "heddle_to_peer",
     called: "learn_outbound",
+};
+const FROM_WIREGUARD: ProgramPair = ProgramPair {
+    caller: "heddle_from_wg",
+    called: "replay_decrypted",
+};
+const TO_WIREGUARD: ProgramPair = ProgramPair {
+    caller: "heddle_to_wg",
+    called: "learn_encrypted",
 };
 /// The priority of our filters. The filters of others come first.
 const PRIORITY: u16 = u16::MAX;
@@ -64,6 +83,7 @@ struct ProgramPair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkKind {
     Vxlan,
+    Wireguard,
     /// The host end of a pod's veth pair.
     Pod,
     /// The link with the address of the VXLAN device.
@@ -105,17 +125,25 @@ impl Programs {
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
-    pub fn load(vxlan_port: u16, flow_table: &SharedFlowTable) -> Result<(Self, Maps), Problem> {
-        let vxlan_port = vxlan_port.to_be();
+    pub fn load(config: &Config, flow_table: &SharedFlowTable) -> Result<(Self, Maps), Problem> {
+        let vxlan_port = config.vxlan_port.to_be();
+        let relayed_ports = config.relayed_ports().map_or(0, |ports| ports.len());
+        let wireguard_ports = (config.wireguard_ports().len() + relayed_ports) as u16;
         let mut loader: EbpfLoader = ebpf::loader();
-        // The programs compare the port in network byte order. `true` makes a missing variable an
-        // error.
+        // The programs compare the VXLAN port in network byte order. `true` makes a missing
+        // variable an error.
         let loaded = loader
             .override_global("vxlan_port", &vxlan_port, true)
+            .override_global("wireguard_port", &config.wireguard_port, true)
+            .override_global("wireguard_ports", &wireguard_ports, true)
             .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
-        for (_, program) in loaded.programs_mut() {
-            let program = classifier(Some(program)).map_err(|error| problem(&error))?;
+        let pairs = match config.encryption {
+            Encryption::Off => &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION],
+            Encryption::Preferred | Encryption::Required => &PROGRAMS[..],
+        };
+        for name in pairs.iter().flat_map(|pair| [pair.caller, pair.called]) {
+            let program = classifier(loaded.program_mut(name)).map_err(|error| problem(&error))?;
             program.load().map_err(|error| load_problem(&error))?;
         }
         let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
@@ -127,8 +155,14 @@ impl Programs {
             shortcut: take_map(SHORTCUT_CONFIG)?,
             peers: take_map(PEERS)?,
         };
-        flow_table.set(flows).map_err(|error| problem(&error))?;
-        let called = register_called_programs(&mut loaded, called)?;
+        let encrypted_cidrs = match config.encryption {
+            Encryption::Required => config.cluster_cidrs.clone(),
+            Encryption::Off | Encryption::Preferred => Vec::new(),
+        };
+        flow_table
+            .set(flows, encrypted_cidrs)
+            .map_err(|error| problem(&error))?;
+        let called = register_called_programs(&mut loaded, called, pairs)?;
         let programs = Self {
             loaded,
             _called: called,
@@ -150,6 +184,7 @@ impl Programs {
         let (ingress, egress) = match kind {
             LinkKind::Pod => (FROM_POD, TO_POD),
             LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
+            LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
         };
         let ingress = self.attach_one(ingress, link, hook, TcAttachType::Ingress)?;
         let egress = self.attach_one(egress, link, hook, TcAttachType::Egress)?;
@@ -185,9 +220,13 @@ impl Programs {
 }
 
 /// Fills the map [`CALLED`] with the programs that the filters call.
-fn register_called_programs(loaded: &mut Ebpf, map: Map) -> Result<ProgramArray<MapData>, Problem> {
+fn register_called_programs(
+    loaded: &mut Ebpf,
+    map: Map,
+    pairs: &[ProgramPair],
+) -> Result<ProgramArray<MapData>, Problem> {
     let mut called = ProgramArray::try_from(map).map_err(|error| problem(&error))?;
-    for (position, pair) in (0..).zip(PROGRAMS) {
+    for (position, pair) in (0..).zip(pairs) {
         let program =
             classifier(loaded.program_mut(pair.called)).map_err(|error| problem(&error))?;
         let descriptor = program.fd().map_err(|error| problem(&error))?;

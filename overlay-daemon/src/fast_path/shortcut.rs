@@ -28,6 +28,9 @@ const CHECKSUM_OFFLOAD: &str = "tx-checksum-ip-generic";
 /// Why packets have to pass the VXLAN devices.
 #[derive(Debug, thiserror::Error)]
 pub enum ShortcutObstacle {
+    /// Its decapsulation would precede the barrier for unencrypted packets.
+    #[error("encryption is on")]
+    Encryption,
     #[error("no interface has the address of {}", DEVICES[0])]
     NoUplink,
     #[error("the uplink {name} is of the kind {kind}")]

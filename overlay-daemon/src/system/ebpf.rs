@@ -68,6 +68,11 @@ pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> nix::Result<u32> {
     zero_without_hook(query_tcx(link, hook))
 }
 
+/// Whether the kernel predates tcx. `link` is the index of any link.
+pub(crate) fn lacks_tcx(link: u32) -> bool {
+    query_tcx(link, TcxHook::Ingress) == Err(Errno::EINVAL)
+}
+
 /// Turns the two errors that prove the absence of programs into the count 0.
 fn zero_without_hook(count: nix::Result<u32>) -> nix::Result<u32> {
     match count {

@@ -27,7 +27,6 @@ const MACROS: [(&str, &str); 5] = [
 /// Arguments of `--set`, and a part of the chart's message.
 #[rustfmt::skip]
 const REFUSED: &[(&str, &str)] = &[
-    ("config.encryption=preferred,fastPath=true", "config.encryption=preferred cannot be combined with fastPath=true: set"),
     ("config.encryption=required,config.previous_devices={flannel.1}", "config.previous_devices=[\"flannel.1\"]"),
     ("config.encryption=false", "with quotes"),
     ("config.public_address=none", "config.public_address=none"),
@@ -64,7 +63,8 @@ const REFUSED: &[(&str, &str)] = &[
 /// Close neighbours of the refused values.
 #[rustfmt::skip]
 const ACCEPTED: &[&str] = &[
-    "config.encryption=off,fastPath=true,config.names=false,config.multicast=false",
+    "config.encryption=required,fastPath=true",
+    "config.encryption=off,config.names=false,config.multicast=false",
     "config.encryption=preferred,config.previous_devices={flannel.1},config.public_address=externalip",
     "EGRESS,config.routing=native,SECOND.name=b,SECOND.announce=none,SECOND.addresses={192.0.2.16-192.0.2.20,fd00::/120}",
     "POOL,config.routing=vxlan,config.direct_routing=never,networkPolicy=false,FIRST.interfaces={eth1}",
@@ -77,7 +77,7 @@ const ACCEPTED: &[&str] = &[
     "config.ingress_policy=null,config.public_address=null,config.vxlan_port=null",
     // Variables override the file.
     "EGRESS,config.routing=vxlan,env[0].name=HEDDLE_DIRECT_ROUTING,env[0].value=auto",
-    "config.encryption=required,fastPath=true,env[0].name=heddle_fast_path,env[0].value=auto",
+    "EGRESS,config.encryption=required,env[0].name=heddle_encryption,env[0].value=off",
     "metrics.enabled=true,metrics.port=7948,env[0].name=HEDDLE_HTTP,env[0].value=127.0.0.1:9000",
     // Peers that repeat an address for different nodes.
     "BGP,config.bgp.peers[0].nodes={a},config.bgp.peers[1].asn=3,config.bgp.peers[1].address=192.0.2.1,config.bgp.peers[1].nodes={b}",

@@ -19,7 +19,6 @@
 
 {{- $encryption := include "heddle.is" (list "config.encryption" $settings.encryption "preferred" "required") }}
 {{- $required := include "heddle.is" (list "config.encryption" $settings.encryption "required") }}
-{{- $fastPath := include "heddle.is" (list "fastPath" $settings.fast_path "true") }}
 {{- $policy := include "heddle.is" (list "networkPolicy" $settings.network_policy "true") }}
 {{- $noPolicy := include "heddle.is" (list "networkPolicy" $settings.network_policy "false") }}
 {{- $ingress := include "heddle.is" (list "config.ingress_policy" $settings.ingress_policy "open" "same-bridge" "isolated") }}
@@ -51,7 +50,6 @@
 {{- end }}
 {{- end }}
 
-{{- include "heddle.exclude" (list $encryption $fastPath "set fastPath=auto") }}
 {{- include "heddle.exclude" (list $required $previous "set config.encryption=preferred until the migration is complete") }}
 {{- include "heddle.exclude" (list $ingress $policy "remove config.ingress_policy, or set networkPolicy=false") }}
 {{- include "heddle.exclude" (list $egress $encryption "disable one of them") }}

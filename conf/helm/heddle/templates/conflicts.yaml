@@ -11,7 +11,6 @@ the validation in lib/node-api, and the suite `helm` compares the two.
   "vxlan_port" 8472 "gossip_port" 7946 "probe_port" 7947 "wireguard_port" 7950
   "cluster_cidrs" (include "heddle.clusterCidrs" . | fromJsonArray)
   "network_policy" .Values.networkPolicy
-  "fast_path" .Values.fastPath
   "http" .Values.http.port
 }}
 {{- if .Values.metrics.enabled }}{{ $_ := set $settings "metrics_port" .Values.metrics.port }}{{ end }}

@@ -2,7 +2,7 @@
 //! from this table.
 
 use super::validate::invalid;
-use super::{Announce, Config, Encryption, FastPath, MembershipKind, PublicAddress, Routing};
+use super::{Announce, Config, Encryption, MembershipKind, PublicAddress, Routing};
 use crate::Problem;
 
 /// Two settings that a configuration must not combine.
@@ -28,13 +28,6 @@ pub struct Setting {
 
 /// All exclusions, in the order in which they are checked.
 pub const EXCLUSIONS: &[Exclusion] = &[
-    Exclusion {
-        key: "encryption",
-        setting: ENCRYPTION,
-        excludes: FAST_PATH,
-        cause: |_| r#"the fast path does not encrypt, but "fast_path" is true"#.into(),
-        remedy: r#"set "fast_path" to "auto""#,
-    },
     Exclusion {
         key: "encryption",
         setting: ENCRYPTION,
@@ -344,10 +337,6 @@ const ENCRYPTION: Setting = Setting {
 const REQUIRED_ENCRYPTION: Setting = Setting {
     text: r#"`encryption = "required"`"#,
     holds: |config| config.encryption == Encryption::Required,
-};
-const FAST_PATH: Setting = Setting {
-    text: "`fast_path = true`",
-    holds: |config| config.fast_path == FastPath::On,
 };
 const ETCD: Setting = Setting {
     text: r#"`membership = "etcd"`"#,

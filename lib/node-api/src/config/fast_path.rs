@@ -14,8 +14,7 @@ const AUTO: &str = "auto";
 pub enum FastPath {
     /// Where the kernel and the capabilities of the daemon allow it.
     Auto,
-    /// As `Auto`, but the daemon logs a warning where the fast path is not possible, and encryption
-    /// is refused.
+    /// As `Auto`, but the daemon logs a warning where the fast path is not possible.
     On,
     /// Never.
     Off,

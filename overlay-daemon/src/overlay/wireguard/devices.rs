@@ -14,11 +14,11 @@ use gossip::TunnelKeys;
 use ipnetwork::IpNetwork;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, DeviceChange, DeviceConfig, Peer, PrivateKey, PublicKey};
-use netlink::{Handle, Link, address};
+use netlink::{Handle, Link, address, tc};
 use nix::errno::Errno;
-use node_api::config::Config;
+use node_api::config::{Config, FastPath};
 use node_api::names::TUNNELS;
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::sysctls;
@@ -26,6 +26,7 @@ use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
 use crate::overlay::wireguard::removals::Removals;
 use crate::overlay::wireguard::state::{Endpoint, TunnelPeer, TunnelState};
+use crate::system::ebpf::lacks_tcx;
 use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
@@ -244,7 +245,13 @@ impl Tunnels {
         route.execute(vec![Wireguard { name, mtu }.request()])?;
         info!(name, "created the WireGuard device {name}");
         sysctls::prepare_new_device(desired.config);
-        self.read(route, name)
+        let created = self.read(route, name)?;
+        if let Some(created) = &created
+            && desired.config.fast_path != FastPath::Off
+        {
+            prepare_for_fast_path(route, &created.link);
+        }
+        Ok(created)
     }
 
     /// Writes the port, the link settings, the key and the peers of one existing device. Returns
@@ -318,6 +325,17 @@ impl Tunnels {
             Err(error) => Err(error),
             Ok(()) => Ok(true),
         }
+    }
+}
+
+/// Without tcx, the fast path needs the qdisc `clsact`. Adding it drops packets for a moment, so a
+/// device gets it before its first peer.
+fn prepare_for_fast_path(route: &mut Handle, link: &Link) {
+    if !lacks_tcx(link.index) {
+        return;
+    }
+    if let Err(error) = route.execute(vec![tc::add_clsact_qdisc(link.index)]) {
+        debug!(%error, name = %link.name, "cannot prepare a WireGuard device for the fast path");
     }
 }
 

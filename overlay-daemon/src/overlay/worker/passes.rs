@@ -16,7 +16,7 @@ use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::netlink_problem;
 use node_api::Problem;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::view::View;
 use node_host::tables::TABLE;
 use tracing::{debug, debug_span, warn};
@@ -541,7 +541,12 @@ impl KernelHost {
             let rest_result = changes::execute(&mut self.route, rest, desired);
             first_result.and(rest_result)
         } else {
-            changes::execute(&mut self.route, changes, desired)
+            let result = changes::execute(&mut self.route, changes, desired);
+            // A cached path must not stay unencrypted after its peer has moved to WireGuard.
+            if self.config.encryption != Encryption::Off && changes.iter().any(moves_traffic) {
+                self.cache.flush();
+            }
+            result
         };
         for change in changes {
             self.reporter.count_writes(change.kind(), 1);
@@ -571,6 +576,11 @@ fn is_table_missing() -> bool {
     netlink::nft::Handle::new()
         .and_then(|mut nft| nft.has_table(TABLE))
         .is_ok_and(|exists| !exists)
+}
+
+/// Whether a change gives existing traffic another path.
+fn moves_traffic(change: &Change) -> bool {
+    matches!(change, Change::ReplaceNexthop(_) | Change::ReplaceRoute(_))
 }
 
 /// Whether a change deletes a VXLAN device, or one of its addresses, neighbours or FDB entries.
