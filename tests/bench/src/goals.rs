@@ -14,7 +14,7 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 19] = [
+const LIMITS: [(&str, f64); 22] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
@@ -28,8 +28,11 @@ const LIMITS: [(&str, f64); 19] = [
     ("packet.direct.v4.isolated.connect", 1.30),
     ("packet.vxlan.v4.isolated.connect", 1.03),
     ("packet.direct.v6.isolated.connect", 1.38),
-    ("encryption.v4.plain.connect", 1.13),
-    ("encryption.v4.plain.trip", 1.11),
+    ("encryption.v4.init.trip", 0.98),
+    ("encryption.near.v4.init.trip", 0.85),
+    ("encryption.outside.v4.init.trip", 0.90),
+    ("encryption.v4.init.megabyte", 1.02),
+    ("encryption.v4.init.connect", 1.24),
     ("egress.pod.connect", 1.03),
     ("egress.host.connect", 1.03),
     ("docker_crowd.start", 1.5),

@@ -7,7 +7,7 @@ use lab::{Need, Result};
 use netlink::nft::IpFamily::{self, Ipv4, Ipv6};
 
 use self::hosts::{DEFAULT_NETWORK, Hosts, OWN_NETWORK, Routing};
-use super::sides::Way;
+use super::sides::{Destination, Way};
 use super::turns::{self, Work};
 use crate::progress;
 use crate::row::{Findings, Row};
@@ -15,12 +15,12 @@ use crate::row::{Findings, Row};
 const WITHIN_HOST: Way = Way {
     id: "docker.near",
     what: "within a Docker host",
-    is_within_node: true,
+    destination: Destination::SameNode,
 };
 const BETWEEN_HOSTS: Way = Way {
     id: "docker.far",
     what: "between Docker hosts",
-    is_within_node: false,
+    destination: Destination::OtherNode,
 };
 /// Each with its number of rounds.
 const WORKS: [(Work, usize); 3] = [

@@ -3,7 +3,7 @@
 use lab::{Need, Result};
 
 use super::flannel;
-use super::sides::{Contest, Settings, Way};
+use super::sides::{Contest, Destination, Settings, Way};
 use super::turns::Work;
 use crate::flanneld::{self, Backend};
 use crate::peers::IDLE;
@@ -11,11 +11,24 @@ use crate::row::Findings;
 use crate::served;
 
 /// Emulation is slow, and counts vary less than times.
-pub const WORKS: [(Work, usize); 3] = [
-    (Work::Connection, 60),
-    (Work::RoundTrip, 25),
-    (Work::Megabyte, 5),
-];
+pub const WORKS: [(Work, usize); 3] = [SMALL_WORKS[0], SMALL_WORKS[1], (Work::Megabyte, 5)];
+const SMALL_WORKS: [(Work, usize); 2] = [(Work::Connection, 60), (Work::RoundTrip, 25)];
+
+const BETWEEN_NODES: Way = Way {
+    id: "encryption",
+    what: "through WireGuard",
+    destination: Destination::OtherNode,
+};
+const WITHIN_NODE: Way = Way {
+    id: "encryption.near",
+    what: "within an encrypting node",
+    destination: Destination::SameNode,
+};
+const TO_OUTSIDE: Way = Way {
+    id: "encryption.outside",
+    what: "from an encrypting node to the outside",
+    destination: Destination::Outside,
+};
 
 /// The section `encryption`.
 pub fn run() -> Result<Findings> {
@@ -23,21 +36,13 @@ pub fn run() -> Result<Findings> {
         return Ok(Findings::skipped(format!("encryption: {why}")));
     }
     let contest = Contest::with_flannel(Backend::Wireguard, &[Settings::Init, Settings::Plain])?;
-    // The daemons' work would count for all sides. flanneld has ended.
-    let clusters = contest.sides.iter().flat_map(|side| &side.cluster);
-    for member in clusters.flat_map(|cluster| &cluster.members) {
-        member.pause(true)?;
+    let mut findings = Findings::default();
+    findings.skipped.extend(flannel::caveat());
+    findings.rows = contest.measure(&BETWEEN_NODES, &WORKS)?;
+    for way in [WITHIN_NODE, TO_OUTSIDE] {
+        findings.rows.extend(contest.measure(&way, &SMALL_WORKS)?);
     }
-    let way = Way {
-        id: "encryption",
-        what: "through WireGuard",
-        is_within_node: false,
-    };
-    Ok(Findings {
-        rows: contest.measure(&way, &WORKS)?,
-        skipped: flannel::caveat().into_iter().collect(),
-        ..Findings::default()
-    })
+    Ok(findings)
 }
 
 /// The section `encryption_peers`.

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::kube_proxy::{self, Mode};
 use super::paths::{self, Families};
 use super::services::{TARGET_PORT, add_service};
-use super::sides::{Settings, Side, Way};
+use super::sides::{Destination, Settings, Side, Way};
 use super::turns::{self, Work};
 use super::{TestPath, connect, flannel};
 use crate::flanneld::Backend;
@@ -31,12 +31,12 @@ const NEEDS: [Need; 4] = [
 const WITHIN_NODE: Way = Way {
     id: "k3s.near",
     what: "to a Service on the same node",
-    is_within_node: true,
+    destination: Destination::SameNode,
 };
 const BETWEEN_NODES: Way = Way {
     id: "k3s.far",
     what: "to a Service on another node",
-    is_within_node: false,
+    destination: Destination::OtherNode,
 };
 /// Each with its number of rounds.
 const WORKS: [(Work, usize); 3] = [
@@ -159,7 +159,7 @@ impl Stack {
     }
 
     fn path(&self, way: &Way) -> &TestPath {
-        if way.is_within_node {
+        if way.destination == Destination::SameNode {
             &self.near
         } else {
             &self.far

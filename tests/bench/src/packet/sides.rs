@@ -1,5 +1,7 @@
 //! The pairs of nodes that are compared. They are alike in all that neither product decides: the
 //! uplink and its offloads, the MTU of pods, hairpin mode and br_netfilter.
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use lab::inspect::sh;
 use lab::kubernetes::FakeObjects;
 use lab::overlay::{Cluster, Placed};
@@ -19,6 +21,9 @@ use crate::row::Row;
 
 /// Fits every backend of both products.
 const POD_MTU: u16 = 1420;
+/// The second node's uplink addresses, which [`paths::cable`] assigns.
+const SECOND_NODE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 1, 12));
+const SECOND_NODE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 0x12));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Settings {
@@ -56,11 +61,20 @@ impl Settings {
     }
 }
 
+/// Where the server runs, as seen from the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    SameNode,
+    OtherNode,
+    /// On the other node itself, so the connection is masqueraded and bypasses the tunnel.
+    Outside,
+}
+
 /// Where packets go, with the beginning of its ids and its description.
 pub struct Way {
     pub id: &'static str,
     pub what: &'static str,
-    pub is_within_node: bool,
+    pub destination: Destination,
 }
 
 impl Way {
@@ -78,7 +92,8 @@ pub struct Side {
     settings: Settings,
     /// A client, a server on its node, and one on the other node.
     pub pods: [Placed; 3],
-    pub cluster: Option<Cluster>,
+    /// Keeps the daemons running.
+    _cluster: Option<Cluster>,
     /// The objects of the API server. Only the daemons with the chart's settings watch them.
     pub objects: FakeObjects,
 }
@@ -126,10 +141,8 @@ impl Side {
             add(first, "near")?,
             add(second, "far")?,
         ];
-        if backend != Backend::Wireguard {
-            paths::wait_for_fast_path(first, 2)?;
-            paths::wait_for_fast_path(second, 1)?;
-        }
+        paths::wait_for_fast_path(first, 2)?;
+        paths::wait_for_fast_path(second, 1)?;
         Self::connected(settings, pods, Some(cluster), objects)
     }
 
@@ -153,7 +166,7 @@ impl Side {
         Ok(Self {
             settings,
             pods,
-            cluster,
+            _cluster: cluster,
             objects,
         })
     }
@@ -173,10 +186,18 @@ impl Side {
 
     fn path(&self, name: &'static str, way: &Way, family: IpFamily) -> TestPath {
         let [client, near, far] = &self.pods;
-        let server = if way.is_within_node { near } else { far };
-        TestPath {
+        let to_pod = |server: &Placed| TestPath {
             address: server.addresses[family.choose(0, 1)],
             ..paths::between(name, client, server)
+        };
+        match way.destination {
+            Destination::SameNode => to_pod(near),
+            Destination::OtherNode => to_pod(far),
+            Destination::Outside => TestPath {
+                to: far.pod.node().space().clone(),
+                address: family.choose(SECOND_NODE_V4, SECOND_NODE_V6),
+                ..to_pod(far)
+            },
         }
     }
 

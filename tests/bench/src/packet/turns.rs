@@ -4,6 +4,7 @@
 //! each round, every path gets a burst of about a millisecond, in random order.
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -18,6 +19,8 @@ use crate::row::{KILO_INSTRUCTIONS, Row};
 
 const MEGABYTE: usize = 1_000_000;
 const CHUNK: usize = MEGABYTE / 4;
+const BUSY_ROUND_TRIPS: usize = 200;
+const BUSY_PAUSE: Duration = Duration::from_micros(500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Work {
@@ -78,6 +81,11 @@ fn compare_work(peer: &TestPath, entries: &[Entry], work: Work, rounds: usize) -
         (ClockId::CLOCK_THREAD_CPUTIME_ID, "µs")
     };
     peer.near_end(|| {
+        if work != Work::Connection {
+            for runner in &runners {
+                runner.make_busy().context(runner.path.name)?;
+            }
+        }
         let mut random = Random::new(1);
         let warm_up = rounds / 5;
         for round in 0..warm_up + rounds {
@@ -142,6 +150,16 @@ impl<'a> Runner<'a> {
             buffer: vec![0; CHUNK],
             costs: Vec::new(),
         })
+    }
+
+    /// Sends enough packets for the fast path to take over the connection. The pauses let the
+    /// daemons run on a machine with one processor.
+    fn make_busy(&self) -> Result {
+        for _ in 0..BUSY_ROUND_TRIPS {
+            round_trip(&self.client, &self.server)?;
+            thread::sleep(BUSY_PAUSE);
+        }
+        Ok(())
     }
 
     /// The cost of one operation. The first one only warms the caches.

@@ -3,7 +3,7 @@ use lab::Result;
 
 use super::flannel;
 use super::paths::Families;
-use super::sides::{Contest, Settings, Side, Way};
+use super::sides::{Contest, Destination, Settings, Side, Way};
 use super::turns::Work;
 use crate::flanneld::Backend;
 use crate::release::{self, Programs, RELEASE};
@@ -29,12 +29,12 @@ pub fn run() -> Result<Findings> {
     let between_nodes = |id, what| Way {
         id,
         what,
-        is_within_node: false,
+        destination: Destination::OtherNode,
     };
     let within_node = Way {
         id: "packet.near",
         what: "within a node",
-        is_within_node: true,
+        destination: Destination::SameNode,
     };
     let mut findings = Findings::default();
     findings.skipped.extend(flannel::caveat());

@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "# Benchmarks
 absolute times. [The details](details.md) have all figures, commits and machines, and [performance.md](../performance.md) describes the method.
 
 The figures for packets are CPU time. \"Reference\" means the CNI project's plugins. The \"k3s-like stack\" is flannel with kube-proxy and
-[hand-made policy rules](../performance.md#k3s).
+[hand-made policy rules](../performance.md#k3s). Its rows compare each side's defaults: Heddle's direct routes with its VXLAN.
 ";
 const ABOUT_GAPS: &str = "## Where is Heddle behind?
 

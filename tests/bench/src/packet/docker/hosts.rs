@@ -8,7 +8,7 @@ use lab::probe::ping;
 use lab::{Node, Result, wait};
 use netlink::nft::IpFamily;
 
-use crate::packet::sides::Way;
+use crate::packet::sides::{Destination, Way};
 use crate::packet::{TestPath, paths};
 use crate::progress;
 
@@ -119,7 +119,7 @@ impl Hosts {
 
     /// The path from the client to a server's address, once the server answers there.
     pub fn path(&self, name: &'static str, way: &Way, family: IpFamily) -> Result<TestPath> {
-        let (host, server) = if way.is_within_node {
+        let (host, server) = if way.destination == Destination::SameNode {
             (0, "near")
         } else {
             (1, "far")
