@@ -9,8 +9,9 @@
 //! need them.
 
 use gossip::transit;
+use ipnetwork::IpNetwork;
 use netlink::Handle;
-use netlink::nft::{self, Expr, Hook, Op, Transaction};
+use netlink::nft::{self, Expr, Hook, IpFamily, Op, Transaction};
 use node_api::config::{Config, Encryption};
 use node_api::names::{BARRIER_METRIC, TUNNEL};
 use node_host::tables::ENCRYPTION_TABLE;
@@ -22,6 +23,9 @@ use crate::overlay::rule_comment::rule_comment;
 
 const POSTROUTING: &str = "postrouting";
 const PREROUTING: &str = "prerouting";
+/// Ordinary pod traffic ends in these two chains, and so skips the remaining screens.
+const TO_PODS: &str = "to-pods";
+const FROM_PODS: &str = "from-pods";
 const SENT: &str = "sent";
 const RECEIVED: &str = "received";
 /// Received packets for a transit address.
@@ -98,8 +102,9 @@ fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Resul
 fn fill(transaction: &mut Transaction, config: &Config) {
     transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
     transaction.add_base_chain(PREROUTING, Hook::EARLY_RAW_PREROUTING);
-    transaction.add_regular_chain(SENT);
-    transaction.add_regular_chain(RECEIVED);
+    for chain in [TO_PODS, FROM_PODS, SENT, RECEIVED] {
+        transaction.add_regular_chain(chain);
+    }
     if config.relayed_ports().is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
@@ -114,7 +119,8 @@ fn fill(transaction: &mut Transaction, config: &Config) {
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
-    let mut rules = screens(config);
+    let mut rules = sent_screens(config);
+    rules.extend(received_screens(config));
     rules.extend(transit_rules(config));
     // Packets on the tunnels, the bridge and the loopback interface pass.
     rules.push((
@@ -153,33 +159,47 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     rules
 }
 
-/// The rules of the base chains. They pass on all packets that the others may drop, and few more.
-fn screens(config: &Config) -> Vec<(&'static str, Expr)> {
-    let mut sent = Vec::new();
-    let mut received = vec![Expr::destination_port(config.vxlan_port)];
-    for &cidr in &config.cluster_cidrs {
-        sent.push(
-            Expr::may_go_to(cidr)
-                .then(Expr::output_interface_prefix(TUNNEL, Op::NotEqual))
-                .nor_named(&config.bridge),
-        );
-        sent.push(Expr::may_leave(cidr));
-        received.push(
-            Expr::may_come_from(cidr)
-                .then(Expr::input_interface_prefix(TUNNEL, Op::NotEqual))
-                .nor_named(&config.bridge),
-        );
-    }
-    if config.relayed_ports().is_some() {
-        received.push(Expr::may_go_to(transit::PREFIX));
-        received.push(Expr::may_come_from(transit::PREFIX));
-    }
+/// The screens in front of [`SENT`]. They select every packet that it may drop, and few others.
+fn sent_screens(config: &Config) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
-    for (chain, screens, target) in [(POSTROUTING, sent, SENT), (PREROUTING, received, RECEIVED)] {
-        for screen in screens {
-            rules.push((chain, screen.then(Expr::goto(target))));
-        }
+    for &cidr in &config.cluster_cidrs {
+        let to_pods = Expr::may_go_to(cidr).then(Expr::goto(TO_PODS));
+        rules.push((POSTROUTING, to_pods));
+        let from_pods = Expr::may_come_from(cidr).then(Expr::goto(SENT));
+        rules.push((POSTROUTING, from_pods));
     }
+    let exposed = Expr::output_interface_prefix(TUNNEL, Op::NotEqual).nor_named(&config.bridge);
+    rules.push((TO_PODS, exposed.then(Expr::goto(SENT))));
+    rules
+}
+
+/// The screens in front of [`RECEIVED`].
+///
+/// [`FROM_PODS`] accepts everything from the tunnels and the bridge, so packets with a transit
+/// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their screens.
+fn received_screens(config: &Config) -> Vec<(&'static str, Expr)> {
+    let (ipv4, ipv6): (Vec<IpNetwork>, Vec<IpNetwork>) =
+        config.cluster_cidrs.iter().partition(|cidr| cidr.is_ipv4());
+    let mut screens = Vec::new();
+    for cidr in ipv4 {
+        let from_pods = Expr::may_come_from(cidr).then(Expr::may_be_of(IpFamily::Ipv4));
+        screens.push((from_pods, FROM_PODS));
+    }
+    screens.push((Expr::destination_port(config.vxlan_port), RECEIVED));
+    if config.relayed_ports().is_some() {
+        screens.push((Expr::may_go_to(transit::PREFIX), RECEIVED));
+        screens.push((Expr::may_come_from(transit::PREFIX), RECEIVED));
+    }
+    for cidr in ipv6 {
+        screens.push((Expr::may_come_from(cidr), FROM_PODS));
+    }
+
+    let mut rules: Vec<_> = screens
+        .into_iter()
+        .map(|(screen, target)| (PREROUTING, screen.then(Expr::goto(target))))
+        .collect();
+    let exposed = Expr::input_interface_prefix(TUNNEL, Op::NotEqual).nor_named(&config.bridge);
+    rules.push((FROM_PODS, exposed.then(Expr::goto(RECEIVED))));
     rules
 }
 
