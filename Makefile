@@ -25,7 +25,8 @@ test: can-test test-deps programs ## The quick tests, as root (SUITES="bridge po
 
 build: compiler ## The static programs, in dist/
 	$(BUILD_STATIC) -p heddle -p heddle-cni
-	install -C -D -t $(DIST) $(BUILT)/heddle-cni $(BUILT)/heddle
+	@mkdir -p $(DIST)
+	@for program in heddle-cni heddle; do cmp -s $(BUILT)/$$program $(DIST)/$$program || install $(BUILT)/$$program $(DIST) || exit; done
 	@stat -c '%n: %s bytes, for $(TARGET)' $(DIST)/heddle-cni $(DIST)/heddle
 
 install: build ## Installs the plugins on this machine (see install.sh --help)

@@ -1,5 +1,5 @@
 # The suites of the lab, on this machine's kernel.
-.PHONY: can-demo can-test programs try test-part test-all test-changed test-docs previous-release older-release oldest-release soak
+.PHONY: can-demo can-test programs try test-part test-all test-docs previous-release older-release oldest-release soak
 
 RUNNER = $(AS_ROOT)
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
@@ -46,8 +46,6 @@ test-part: programs ## One part of tests/slow.txt (PART=name); the steps in .ci 
 
 test-all: test test-docs deps build previous-release older-release oldest-release ## The quick tests, the examples in the documentation and the slow tests
 	$(SLOW_TEST)
-
-test-changed: test
 
 test-docs: compiler # The examples in the documentation of the crates.
 	cargo test --locked --workspace --doc --quiet
