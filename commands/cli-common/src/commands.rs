@@ -5,16 +5,16 @@
 
 use textwrap::core::Word;
 
-/// Programs whose first argument is not always an option.
+/// How commands start whose second word may be neither an option nor a pipe. `--set` is Helm's.
 #[rustfmt::skip]
-const PROGRAMS: &[&str] = &[
-    "apt", "chmod", "chown", "cp", "crictl", "docker", "echo", "etcdctl", "heddle", "helm", "ip",
-    "journalctl", "kubectl", "mkdir", "modprobe", "mv", "networkctl", "nft", "nmcli", "podman",
-    "printf", "rc-service", "rc-update", "resolvectl", "restorecon", "rm", "snap", "ssh", "sudo",
-    "systemctl", "tailscale", "tc", "timedatectl", "touch", "ufw", "wg",
+const STARTS: &[&str] = &[
+    "--set", "apt", "bridge link", "chmod", "chown", "cp", "crictl", "docker", "echo", "etcdctl",
+    "heddle", "helm", "ip", "journalctl", "kubectl", "mkdir", "modprobe", "mv", "networkctl", "nft",
+    "nmcli", "podman", "printf", "resolvectl", "restorecon", "rm", "ssh", "sudo", "systemctl",
+    "tailscale", "tc", "timedatectl", "touch", "ufw", "wg",
 ];
 /// Words that introduce a command, as punctuation does.
-const LEAD_INS: &[&str] = &["or", "run", "then", "with"];
+const LEAD_INS: &[&str] = &["or", "run", "see", "then", "with"];
 
 /// Splits a line into the parts between which it may be wrapped: words and whole commands.
 pub fn unbreakable_parts(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
@@ -36,19 +36,24 @@ pub fn unbreakable_parts(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> 
     Box::new(parts.into_iter())
 }
 
-/// Whether the text starts with a known program and an argument, or with any program and an option.
+/// Whether the text starts with a known command, or with any program and an option or a pipe.
 fn starts_with_command(text: &str) -> bool {
     let mut words = text.split(' ');
     let (Some(program), Some(argument)) = (words.next(), words.next()) else {
         return false;
     };
-    if PROGRAMS.contains(&program) {
+    let has_start = |start| {
+        text.strip_prefix(start)
+            .is_some_and(|rest| rest.starts_with(' '))
+    };
+    if STARTS.iter().copied().any(has_start) {
         // "podman 5.8.2" and "heddle 0.6.0" start sentences.
         let is_version = argument.starts_with(char::is_numeric) && argument.contains('.');
         return !is_version;
     }
     let is_name = program.starts_with(char::is_lowercase) && !program.contains('`');
-    is_name && argument.len() > 1 && argument.starts_with('-') && argument != "->"
+    let is_option = argument.starts_with('-') && !matches!(argument, "-" | "->");
+    is_name && (is_option || argument == "|")
 }
 
 /// The length of the first word with the spaces after it. Text in backticks is part of the word.
@@ -76,6 +81,8 @@ mod tests {
         let messages = [
             ("", "mkdir -p /etc/a.d && printf '[Network]\\nA=no' >/etc/a.d/b; systemctl restart a", ""),
             ("", "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptables -I FORWARD -j ACCEPT", ""),
+            ("", "iptables-save | awk '!/KUBE-/' | iptables-restore", ""),
+            ("", "bridge link set dev veth0 isolated off", ""),
             ("", "chmod 600 /etc/heddle/heddle.toml", ""),
             ("eth0: another network left a link: ", "ip link delete flannel.1", ""),
             ("recreate them, or: ", "modprobe br_netfilter; sysctl -w net.bridge.a=1", ""),

@@ -50,6 +50,9 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Lock out a stolen host, also while it runs", "forget n3 --stolen"),
 ];
 
+const HELP_TEMPLATE: &str =
+    "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}\n\n{before-help}";
+
 /// Appends the examples of a command to its help.
 pub fn add(command: Command) -> Command {
     let mut examples = String::new();
@@ -61,16 +64,21 @@ pub fn add(command: Command) -> Command {
     if examples.is_empty() {
         return command;
     }
-    let after_help = match command.get_after_help() {
-        Some(description) => format!("{description}\n\nExamples:{examples}"),
-        None => format!("Examples:{examples}"),
-    };
-    command.after_help(after_help)
+    let examples = format!("Examples:{examples}");
+    // The man page shows `after_help`. On a terminal clap would wrap it, so `--help` gets the
+    // examples from the template's literal text, and the description through `before_help`.
+    let command = command.help_template(format!("{HELP_TEMPLATE}{examples}"));
+    match command.get_after_help().cloned() {
+        Some(description) => command
+            .after_help(format!("{description}\n\n{examples}"))
+            .before_help(description),
+        None => command.after_help(examples),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory, Parser};
 
     use super::*;
     use crate::cli::Cli;
@@ -80,7 +88,9 @@ mod tests {
         for (purpose, line) in EXAMPLES {
             let words: Vec<&str> = ["heddle"].into_iter().chain(line.split(' ')).collect();
             assert!(Cli::try_parse_from(&words).is_ok(), "{line}");
-            let help = Cli::try_parse_from([words[0], words[1], "--help"])
+            let help = Cli::command()
+                .term_width(30)
+                .try_get_matches_from([words[0], words[1], "--help"])
                 .unwrap_err()
                 .to_string();
             assert!(

@@ -111,7 +111,7 @@ function boxAbout(box) {
   return `${box.kind}${box.pods > 1 ? `, ${box.pods} pods` : ''}`;
 }
 const MARKS = { allowed: '✓', unconfirmed: '→', unanswered: '?', refused: '✕' };
-const MARKS_LEGEND = '✓ allowed and answered, → allowed (answers are only recorded for TCP), ? unanswered, ✕ refused.';
+const MARKS_LEGEND = '✓ answered, ? unanswered, → allowed (not TCP), ✕ refused.';
 const isTcp = port => protocolName(port) === 'TCP';
 /**
  * The key in MARKS and the CSS class for an arrow or a connection. Only TCP earns a tick, because
