@@ -22,6 +22,7 @@ pub fn cases() -> Vec<Case> {
         node_that_leaves_releases_its_cidr: [Need::Program("ip")],
         cluster_from_files_admits_nodes_with_its_settings,
         output_is_in_order_and_fits_80_columns,
+        snap_and_other_service_managers_are_named,
         encryption_is_passed_on: [Need::Link("wireguard")],
     ]
 }
@@ -276,6 +277,30 @@ fn expect_layout(member: &Member, words: &str, parts: &[&str]) -> Result {
     }
     let fits = |line: &str| line.len() <= 80 || line.starts_with("    ");
     ensure!(output.lines().all(fits), "{output}");
+    Ok(())
+}
+
+/// The lab's nodes have no systemd. The snap is imitated by the PID file of its dockerd.
+fn snap_and_other_service_managers_are_named() -> Result {
+    let mut cluster = initialised("")?;
+    let [n1, n2, _] = &mut cluster.members[..] else {
+        unreachable!()
+    };
+    let snap = "Docker from the snap is not supported";
+    sh(
+        n2.node.space(),
+        "install -D /dev/null /run/snap.docker/docker.pid",
+    )?;
+    let joined = n2.heddle(&join(&token(n1, "")?, "n2")).ok()?;
+    ensure!(joined.contains(snap), "{joined}");
+    n2.start()?;
+    n2.wait_ready(1)?;
+    for (member, has_snap) in [(&*n1, false), (&*n2, true)] {
+        let findings = member.heddle("doctor").output()?.stdout;
+        ensure!(findings.contains(snap) == has_snap, "{findings}");
+    }
+    let left = n2.heddle("leave").output()?;
+    ensure!(left.stderr.contains("rc-service heddle stop"), "{left:?}");
     Ok(())
 }
 

@@ -34,6 +34,7 @@ mod podman_names;
 mod pods;
 mod problem;
 mod runtimes;
+mod selinux;
 mod services;
 mod source_validation;
 mod sysctls;
@@ -69,6 +70,11 @@ const CHECKS: &[Check] = &[
         name: "kernel",
         run: kernel::check,
         ok_text: "all required features are present",
+    },
+    Check {
+        name: "selinux",
+        run: selinux::check,
+        ok_text: "systemd may execute the binary",
     },
     Check {
         name: "host",

@@ -9,7 +9,9 @@ use netlink::Mac;
 /// Why the driver cannot start, or a call has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the driver for Docker is running: stop it first, with `systemctl stop heddle-docker`")]
+    #[error(
+        "the driver for Docker is running: stop it first, with `systemctl stop heddle-docker` or in your service manager"
+    )]
     Running,
     #[error("cannot {doing}: {source}")]
     Io { doing: String, source: io::Error },

@@ -28,6 +28,7 @@
 //! - `node`: what else `--uninstall` restores on the node
 //! - `manifest`, `files`, `lock`, `signals`: the list of installed files, atomic writes, the lock
 //!   of a directory, and postponed signals
+//! - [`platform`]: Docker's snap, SELinux labels and missing modules
 //! - [`kernel`]: probes for kernel features, also used by `heddle doctor`
 
 mod apply;
@@ -41,6 +42,7 @@ mod node;
 mod notice;
 mod options;
 mod plan;
+pub mod platform;
 mod program;
 mod remove;
 mod runtimes;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::files;
 use super::kernel::Feature;
 use super::manifest;
+use super::platform::feature_remedy;
 
 /// If a change has more files than this, its message counts them instead of listing them.
 const MAX_NAMES: usize = 20;
@@ -184,9 +185,11 @@ impl fmt::Display for Notice {
             Self::KernelNotChecked => f.write_str(
                 "note: kernel features were not checked, which needs root with all capabilities",
             ),
-            Self::MissingFeature(Feature { name, modules, .. }) => write!(
+            Self::MissingFeature(feature) => write!(
                 f,
-                "the kernel has no {name}: run `modprobe -a {modules}`, or use a kernel that has it"
+                "the kernel has no {}: {}",
+                feature.name,
+                feature_remedy(feature)
             ),
             Self::ConfigureDaemon => f.write_str(
                 "next: run `systemctl enable --now heddle`",

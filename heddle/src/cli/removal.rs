@@ -133,7 +133,7 @@ pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
 pub async fn expect_stopped_daemon(config: &Config) -> Result<()> {
     if status::is_daemon_running(config).await {
         return Err(Failure::new(
-            "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle)",
+            "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle, or in your service manager)",
         ));
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! The kernel features that the daemon and its conflist use with this configuration.
 
+use installer::platform::feature_remedy;
 use netlink::features::{self, Feature};
 use node_api::config::{Config, Encryption, FastPath};
 use node_api::{Problem, Severity};
@@ -32,7 +33,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let affected = uses.iter().filter(|used| missing.contains(&used.feature));
     let problems = affected.map(|used| NodeProblem {
         severity: used.severity,
-        ..NodeProblem::error(used.feature.name, used.cause(), used.feature.remedy())
+        ..NodeProblem::error(
+            used.feature.name,
+            used.cause(),
+            feature_remedy(&used.feature),
+        )
     });
     Some(problems.collect())
 }
@@ -48,9 +53,8 @@ pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
         features::missing(&[used.feature]).is_some_and(|missing| !missing.is_empty())
     };
     match essential_uses(config).into_iter().find(is_missing) {
-        Some(used) => {
-            Err(Problem::new(used.feature.name, used.cause()).with_remedy(used.feature.remedy()))
-        }
+        Some(used) => Err(Problem::new(used.feature.name, used.cause())
+            .with_remedy(feature_remedy(&used.feature))),
         None => Ok(()),
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use docker_driver::Engine;
 use installer::Podman;
+use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, uses_docker_snap};
 use node_api::config::MembershipKind;
 
 use super::context::{Context, wait_for};
@@ -29,6 +30,14 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 
 /// The state of Docker; empty if it does not run.
 fn docker(context: &Context) -> Vec<NodeProblem> {
+    if uses_docker_snap() && context.expects_daemon() {
+        // Not an error: the host's containers may all run in podman or Nomad.
+        return vec![NodeProblem::warning(
+            "dockerd",
+            DOCKER_SNAP,
+            DOCKER_SNAP_REMEDY,
+        )];
+    }
     let response = match wait_for(docker_driver::engine()) {
         Ok(response) => response,
         Err(error) => return vec![NodeProblem::unknown("Docker", error)],

@@ -7,6 +7,7 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::doctor::dns_option_advice;
 use diagnosis::exposure::has_plain_public_traffic;
+use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, MislabelledBinary, uses_docker_snap};
 use ipnetwork::IpNetwork;
 use nix::sys::signal::{Signal, kill};
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
@@ -29,6 +30,10 @@ const PLAIN_TRAFFIC: &str = "caution: traffic between public addresses is unencr
   the containers' traffic. To encrypt it, run
   `heddle config set encryption preferred` on all nodes, then the same command
   with `required`. For a new cluster, use `heddle init --encrypt`.";
+
+const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, stop and disable \
+    the service (OpenRC: `rc-service heddle stop; rc-update del heddle default`), then run \
+    `heddle cleanup`; otherwise it starts the daemon again";
 
 /// The options that `heddle init` and `heddle join` share.
 #[derive(Debug, Args)]
@@ -107,7 +112,7 @@ impl Start {
             } else {
                 "start"
             };
-            systemctl(&[verb, "heddle"])?;
+            systemctl(&[verb, "heddle"]).map_err(explain_failed_start)?;
         } else if new_text.is_some() || !is_daemon_running(&config).await {
             // Without the unit, the operator has to start the daemon, or to restart it for the new
             // configuration.
@@ -136,10 +141,26 @@ impl Start {
     }
 }
 
-/// Warns if Docker's containers resolve the names of the cluster only with an option, and if
-/// unencrypted traffic probably crosses the internet.
+/// Adds the likely cause if SELinux is in the way: the journal only says "Permission denied".
+fn explain_failed_start(failure: Failure) -> Failure {
+    let Some(binary) = MislabelledBinary::find() else {
+        return failure;
+    };
+    Failure::new(format!(
+        "{failure}; the likely cause is {}: {}: run `{}`",
+        binary.path,
+        binary.cause(),
+        binary.remedy()
+    ))
+}
+
+/// Warns if Docker is the snap, if its containers resolve the names of the cluster only with an
+/// option, and if unencrypted traffic probably crosses the internet.
 fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut warnings = Vec::new();
+    if uses_docker_snap() {
+        warnings.push(format!("warning: {DOCKER_SNAP}\n  {DOCKER_SNAP_REMEDY}"));
+    }
     if config.names
         && installer::has_docker()
         && let Some(advice) = dns_option_advice(pod_cidrs)
@@ -192,6 +213,8 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     systemd::stop_docker_driver(settings);
     if has_unit(settings) {
         systemctl(&["disable", "--now", "heddle"])?;
+    } else {
+        print_error(OTHER_SERVICE_MANAGER);
     }
     terminate(config).await
 }
