@@ -178,7 +178,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
     let link = links::require(host, &conf.bridge)?;
     links::disable_ipv6_autoconfiguration(&conf.bridge);
     // Setting the MAC pins it: see `super::mac`.
-    let mac = link.mac.unwrap_or_default();
+    let mac = mac::other_than(link.mac.unwrap_or_default());
     let mut changes = vec![
         link::set_alias(link.index, MARK),
         link::set_mac(link.index, mac),

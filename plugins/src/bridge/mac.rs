@@ -26,10 +26,24 @@ pub fn pin(host: &mut Handle, call: &Call, bridge: &Link) -> Result<Mac> {
     let derived = || Mac::from(identity::mac(&call.attachment, "bridge"));
     let mac = assigned(bridge).unwrap_or_else(derived);
     let neighbours = host.neighbours(bridge.index).map_err(kernel)?;
-    let mut requests = vec![link::set_mac(bridge.index, mac)];
+    let links = host.links().map_err(kernel)?;
+    let has_port = links.iter().any(|port| port.master == Some(bridge.index));
+    let mut requests = Vec::new();
+    if !has_port {
+        requests.push(link::set_mac(bridge.index, other_than(mac)));
+    }
+    requests.push(link::set_mac(bridge.index, mac));
     requests.extend(neighbours.iter().map(Neighbour::replace));
     host.execute(requests).map_err(kernel)?;
     Ok(mac)
+}
+
+/// A similar MAC. Older kernels, such as 5.10, add a bridge's own FDB entry only when its MAC
+/// changes, so a bridge that is pinned to its initial MAC would pass no unicast frame to the host.
+pub fn other_than(mac: Mac) -> Mac {
+    let mut bytes = mac.bytes();
+    bytes[5] ^= 1;
+    Mac::from(bytes)
 }
 
 /// `None` if the MAC is zero, as it is after the last port of an unpinned bridge has left.

@@ -278,8 +278,10 @@ pub fn adopted_bridge_keeps_its_mac() -> Result {
         Ok(ip_one(testbed.node.space(), "link show dev cbr0")?["address"].clone())
     };
     for name in ["one", "two", "three", "four"] {
-        let (_, result) = testbed.add(&conf, name)?;
+        let (pod, result) = testbed.add(&conf, name)?;
         assert_eq!(result["interfaces"][0]["mac"], mac()?);
+        let gateway = result["ips"][0]["gateway"].as_str().context("a gateway")?;
+        ping(pod.space(), gateway.parse()?)?;
     }
     let before = mac()?;
     sh(
