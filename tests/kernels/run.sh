@@ -1,11 +1,13 @@
 #!/bin/sh
 # `make test-kernels`: for each of Debian's kernels, runs the given command, which starts tests through tests/kernels/boot.sh.
-# Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers); SUITES or `suite::text`, each of which gets
+# Environment: KERNEL, a version such as 6.12 (empty: the newest kernel of each series that apt offers; 5.10: Debian 11's); SUITES or `suite::text`, each of which gets
 # its own machine, with a pattern in HEDDLE_SUITES; FOCUS, a part of the names of the cases.
 # With the first argument `--features`, only the cases that need a kernel feature run.
 set -eu
 cd "$(dirname "$0")/../.."
 kernels=$PWD/target/kernels
+# The kernel of Debian 11's last point release.
+oldest=linux-image-5.10.0-32-cloud-amd64
 
 main() {
     if [ "$1" = --features ]; then export HEDDLE_FEATURES=1 && shift; fi
@@ -51,6 +53,7 @@ run_suites() {
 
 # The newest package of each series, such as 6.1 and 6.12. Names with fewer than two dots are those of metapackages.
 packages() {
+    [ "${KERNEL:-}" != 5.10 ] || { echo $oldest; return; }
     apt-cache search --names-only "^linux-image-${KERNEL:-[0-9]}[^0-9].*-cloud-amd64\$" | cut -d' ' -f1 | grep '\..*\.' | sort -V |
         awk -F'[-.]' '{ newest[$3 "." $4] = $0 } END { for (series in newest) print newest[series] }' | sort -V
 }
@@ -60,9 +63,14 @@ prepare() {
     directory=$2
     rm -rf "$directory"
     mkdir -p "$directory/package" "$directory/root/bin" "$directory/root/modules"
-    (cd "$directory/package" && apt-get -qq -o APT::Sandbox::User=root download "$1")
-    dpkg-deb -f "$directory"/package/*.deb Version | cut -d- -f1 >"$directory/version"
-    dpkg-deb -x "$directory"/package/*.deb "$directory/files"
+    if [ "$1" = $oldest ]; then
+        scripts/unpack-programs.sh "$directory/package/kernel" bullseye "$1"
+        mv "$directory/package/kernel.d" "$directory/files"
+    else
+        (cd "$directory/package" && apt-get -qq -o APT::Sandbox::User=root download "$1")
+        dpkg-deb -x "$directory"/package/*.deb "$directory/files"
+    fi
+    awk '/Kernel Configuration$/ { print $3 }' "$directory"/files/boot/config-* >"$directory/version"
     release=$(ls "$directory/files/lib/modules")
     depmod -b "$directory/files" "$release"
 
