@@ -80,7 +80,7 @@ pub fn daemon_restores_the_rules_of_the_plugins() -> Result {
     start(&mut cluster)?;
     let log = cluster.members[0].log();
     ensure!(
-        !log.contains("rules of the plugins restored"),
+        !log.contains("restored the plugins' rules"),
         "correct rules were written again: {log}"
     );
 
