@@ -14,7 +14,7 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 22] = [
+const LIMITS: [(&str, f64); 28] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
@@ -35,6 +35,12 @@ const LIMITS: [(&str, f64); 22] = [
     ("encryption.v4.init.connect", 1.24),
     ("egress.pod.connect", 1.03),
     ("egress.host.connect", 1.03),
+    ("docker.near.name.connect", 1.03),
+    ("docker.near.name.trip", 1.03),
+    ("docker.near.name.megabyte", 1.03),
+    ("docker.far.name.connect", 1.03),
+    ("docker.far.name.trip", 1.03),
+    ("docker.far.name.megabyte", 1.03),
     ("docker_crowd.start", 1.5),
     ("parallel.burst.cpu", 2.0),
 ];

@@ -82,7 +82,7 @@ enum Section {
 }
 
 /// The sections, in the order of the results.
-const SECTIONS: [(&str, Section); 38] = [
+const SECTIONS: [(&str, Section); 39] = [
     ("start", WithPlugins(start::run)),
     ("pod", WithPlugins(pod::run)),
     ("leases", WithPlugins(leases::run)),
@@ -103,6 +103,7 @@ const SECTIONS: [(&str, Section); 38] = [
         Emulated(Machines::Pair, packet::workloads::virtio::run),
     ),
     ("docker", Native(packet::docker::run)),
+    ("docker_by_name", Native(packet::docker::by_name::run)),
     ("k3s", Native(packet::k3s::run)),
     ("busy_pod", Native(packet::busy_pod::run)),
     (

@@ -1,5 +1,6 @@
 //! The section `docker`: real containers in Heddle's networks, beside Docker's bridge on one host
 //! and beside a Swarm overlay on two.
+pub mod by_name;
 mod hosts;
 
 use lab::docker::{NEEDS, Release};
