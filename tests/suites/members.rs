@@ -38,6 +38,7 @@ pub fn cases() -> Vec<Case> {
         fleet::last_host_leaves_after_the_others_are_gone,
         fleet::older_daemon_hands_over_before_it_leaves: [Need::Release(lab::releases::V0_4), Need::Program("nft")],
         settings::change_is_applied_or_leaves_the_file,
+        settings::unset_says_what_it_opens,
         settings::failed_change_leaves_the_file_and_the_firewall,
         settings::stopped_node_is_protected_under_any_path,
         settings::older_daemon_blocks_only_its_own_file: [Need::Release(lab::releases::V0_4)],

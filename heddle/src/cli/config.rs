@@ -2,6 +2,7 @@
 
 mod advice;
 mod change;
+mod effects;
 mod reload;
 
 use std::fs;

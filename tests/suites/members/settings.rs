@@ -75,6 +75,29 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         .map(drop)
 }
 
+pub fn unset_says_what_it_opens() -> Result {
+    let [host] = hosts("")?;
+    let unset = || {
+        host.member()?
+            .heddle("config unset direct_access names")
+            .output()
+    };
+    let output = unset()?;
+    ensure!(
+        output.status.success()
+            && output.stderr.contains("can now reach all ports")
+            && output.stderr.contains("no longer resolve")
+            && !output.stdout.contains("firewalld"),
+        "{output:?}"
+    );
+    let repeated = unset()?;
+    ensure!(
+        repeated.status.success() && repeated.stderr.is_empty(),
+        "{repeated:?}"
+    );
+    Ok(())
+}
+
 pub fn failed_change_leaves_the_file_and_the_firewall() -> Result {
     let [host] = hosts("")?;
     host.sh(

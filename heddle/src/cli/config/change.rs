@@ -17,7 +17,7 @@ use overlay_daemon::commands::check_change_offline;
 use toml::Table;
 
 use super::reload::RunningDaemon;
-use super::{advice, check_files};
+use super::{advice, check_files, effects};
 use crate::cli::systemd::UNIT_CONFIG;
 use crate::cli::{Settings, firewall, status};
 
@@ -124,6 +124,9 @@ impl Change {
         if is_edited {
             self.print_advice(&new, &text)?;
         }
+        if is_edited && text.names_cluster() {
+            self.print_effects(old.as_ref(), &new);
+        }
         for warning in warnings {
             print_error(&format!("warning: {warning}"));
         }
@@ -223,6 +226,17 @@ impl Change {
             if self.keys().any(is_named) {
                 print_error(&format!("warning: {}: {}", warning.text, warning.remedy));
             }
+        }
+    }
+
+    /// These are warnings and not refusals, because scripts rely on `unset` succeeding.
+    fn print_effects(&self, old: Option<&Config>, new: &Config) {
+        let removals = self.edits.iter().filter(|(_, value)| value.is_none());
+        let effects = removals
+            .filter_map(|(key, _)| effects::of_removal(key, old, new))
+            .chain(old.and_then(|old| effects::of_routing(old, new)));
+        for effect in effects {
+            print_error(&format!("warning: {effect}"));
         }
     }
 
