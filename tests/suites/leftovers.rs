@@ -23,6 +23,7 @@ pub fn cases() -> Vec<Case> {
         running_network::behind_multus_keeps_its_condition,
         running_network::loses_the_taint_of_an_earlier_daemon,
         running_network::in_another_directory_loses_the_taint,
+        running_network::in_another_directory_is_named_by_doctor,
         running_network::of_podman_does_not_prevent_the_taint,
         running_network::keeps_its_vxlan_port_after_a_boot,
         running_network::with_our_vni_is_not_filtered,

@@ -77,6 +77,18 @@ pub fn in_another_directory_loses_the_taint() -> Result {
     expect_condition(&server, "False", "another network")
 }
 
+/// Deleting the pods would not help: they would return to k3s' flannel.
+pub fn in_another_directory_is_named_by_doctor() -> Result {
+    let (cluster, _server) = started_after("true")?;
+    cluster.ready()?;
+    let member = &cluster.members[0];
+    let _pod = add_foreign_pod(member)?;
+    sh(member.node.space(), "rm /etc/cni/net.d/20-other.conflist")?;
+    let findings = member.heddle("doctor").output()?.stdout;
+    ensure!(findings.contains("--flannel-backend=none"), "{findings}");
+    Ok(())
+}
+
 /// Without the taint, pods would start on a bridge that has neither policies nor other nodes.
 pub fn of_podman_does_not_prevent_the_taint() -> Result {
     let (mut cluster, server) = without_pod_cidrs("False", "HeddleIsUp")?;
@@ -100,6 +112,8 @@ pub fn keeps_its_vxlan_port_after_a_boot() -> Result {
     let member = &cluster.members[0];
     expect_problem(member, "because flannel may be")?;
     ensure!(!has_table(member, "heddle")?);
+    let findings = member.heddle("doctor --verbose").output()?.stdout;
+    ensure!(!findings.to_lowercase().contains("forward "), "{findings}");
     sh(member.node.space(), FLANNEL_DEVICE)?;
 
     follow_remedy(member, &format!("mv {file} {file}.disabled"))?;

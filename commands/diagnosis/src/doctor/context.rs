@@ -6,7 +6,9 @@ use std::{fs, io, thread};
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
 use node_api::config::{Config, MembershipKind};
+use node_api::names::DEVICE;
 use node_api::status::Status;
+use node_host::pod_network::PodNetwork;
 use overlay_daemon::inspect;
 
 use crate::firewall::Blockade;
@@ -75,6 +77,15 @@ impl<'a> Context<'a> {
     /// Whether Kubernetes runs the daemon and the pods, so that remedies use kubectl.
     pub fn has_kubernetes(&self) -> bool {
         self.config.membership == MembershipKind::Kubernetes
+    }
+
+    /// Whether the daemon leaves this Kubernetes node to another pod network. It has then set up no
+    /// forwarding, and none is needed.
+    pub fn is_on_standby(&mut self) -> bool {
+        let has_no_links = [DEVICE, &self.config.bridge]
+            .into_iter()
+            .all(|name| matches!(self.route.link(name), Ok(None)));
+        has_no_links && !PodNetwork::detect(self.config).is_heddle()
     }
 
     /// The value of a sysctl, by its path below `/proc/sys`. `None` if it cannot be read: the

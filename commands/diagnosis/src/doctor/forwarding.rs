@@ -9,6 +9,9 @@ use crate::firewall::{Blockade, blockades};
 
 /// Reports the blockades, and stores them in the context for the check `paths`.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    if context.is_on_standby() {
+        return None;
+    }
     context.blockades = match blockades(context.config, context.daemon_status()) {
         Ok(found) => found,
         Err(error) => return Some(vec![NodeProblem::unreadable_rules(&error)]),

@@ -18,6 +18,9 @@ use super::problem::NodeProblem;
 const STRICT: u8 = 1;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    if context.is_on_standby() {
+        return None;
+    }
     let mut problems = forwarding(context);
     problems.extend(reverse_path_filter(context));
     problems.extend(router_advertisements(context));

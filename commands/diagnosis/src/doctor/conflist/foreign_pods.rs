@@ -10,6 +10,7 @@ use cni::{AddResult, Call};
 use itertools::Itertools;
 use netlink::Handle;
 use node_host::leases::leases;
+use node_host::pod_network::PodNetwork;
 
 use super::MULTUS;
 use crate::doctor::context::Context;
@@ -56,9 +57,10 @@ pub fn problems(context: &mut Context) -> Vec<NodeProblem> {
         let namespace = namespaces.entry(pod.namespace.clone()).or_default();
         namespace.push(pod);
     }
+    let is_unproven = own_containers.is_empty() && !PodNetwork::detect(config).is_heddle();
     namespaces
         .iter()
-        .map(|(namespace, pods)| problem(context, namespace, pods))
+        .map(|(namespace, pods)| problem(context, namespace, pods, is_unproven))
         .collect()
 }
 
@@ -90,7 +92,15 @@ fn has_host_end(result: &AddResult, route: &mut Handle) -> bool {
 }
 
 /// Only a warning if all addresses are in the cluster CIDRs, because those pods may work.
-fn problem(context: &Context, namespace: &str, pods: &[ForeignPod]) -> NodeProblem {
+///
+/// `is_unproven` says that nothing shows that the runtime uses Heddle. It may read another
+/// directory, as k3s does while it runs flannel, and recreated pods would then stay on that network.
+fn problem(
+    context: &Context,
+    namespace: &str,
+    pods: &[ForeignPod],
+    is_unproven: bool,
+) -> NodeProblem {
     let subject = format!("namespace {namespace}");
     let described = pods
         .iter()
@@ -98,7 +108,11 @@ fn problem(context: &Context, namespace: &str, pods: &[ForeignPod]) -> NodeProbl
         .join(", ");
     let cause = format!("these pods are on another network than Heddle: {described}");
     let names = pods.iter().map(|pod| &pod.name).join(" ");
-    let remedy = format!(
+    let mut remedy = String::new();
+    if is_unproven {
+        remedy += "no pod on this node uses Heddle, so first check that a new one does (k3s needs --flannel-backend=none); only then, ";
+    }
+    remedy += &format!(
         "`kubectl -n {namespace} delete pod {names}` recreates them, if they have a controller"
     );
     let ranges = &context.config.cluster_cidrs;
