@@ -3,15 +3,19 @@
 
 mod drops;
 mod path_query;
+mod shared_settings;
 mod summaries;
 
-use node_api::status::Status;
+use node_api::status::{SharedSettings, Status};
 
 use self::drops::DropCounters;
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, Metrics, State};
 
-produces!(Diagnostics: DropCounters);
+produces!(Diagnostics: DropCounters, OwnSettings);
+
+#[derive(Debug, Default)]
+struct OwnSettings(SharedSettings);
 
 #[derive(Debug)]
 pub struct Diagnostics;
@@ -19,6 +23,8 @@ pub struct Diagnostics;
 impl Feature for Diagnostics {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let state = context.state.clone();
+        let settings = OwnSettings(shared_settings::of(&context.config));
+        state.output().send_replace(settings);
         context.spawn_endless(path_query::run(context.config.clone(), state.clone()));
         context.spawn_endless(state.shared::<DropCounters>().run());
         context.spawn_endless(summaries::run(state));
@@ -30,6 +36,7 @@ impl Feature for Diagnostics {
         status.drops = drops
             .map(|(reason, count)| (reason.to_owned(), count))
             .collect();
+        status.shared_settings = Some(state.watch::<OwnSettings>().borrow().0.clone());
     }
 
     fn metrics(&self, state: &State, _: &Status, metrics: &mut Metrics) {

@@ -13,6 +13,7 @@
 //!   address family that the other probes do not use.
 //! - The *pace* tells how often peers probe, and thus when their datagrams are missing.
 
+mod lost_ipv6;
 mod peers;
 mod probe;
 
@@ -22,12 +23,13 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
-use node_api::status::Status;
+use node_api::status::{About, Status};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 pub use self::peers::TroubledPeers;
 use self::probe::{MeasureMtus, ProbeTable};
+use crate::core::events::{self, EventDetails};
 use crate::core::{Context, Error, Feature, Metrics, State, produces};
 use crate::overlay::underlay::ProbeFindings;
 
@@ -52,6 +54,10 @@ impl Feature for Reachability {
 
     fn status(&self, state: &State, status: &mut Status) {
         peers::add_results(state, status);
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        events::of_warnings(old, new, &About::PATHS, "paths")
     }
 
     fn routes(&self) -> Router<State> {

@@ -4,6 +4,7 @@
 //! [`Summary`]. [`check()`] derives from the summaries which nodes cannot reach which others.
 
 mod check;
+mod differences;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use node_api::channel::summary::{MAX_LENGTH, Summary, query};
 use node_api::same_family;
-use node_api::status::{PeerState, Status};
+use node_api::status::{PeerState, SharedSettings, Status};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
@@ -21,6 +22,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::check::{Connectivity, PathProblem, check};
+pub use self::differences::{Difference, differences};
 
 /// The number of nodes that are queried at the same time. Their responses fit the default receive
 /// buffer of a socket.
@@ -38,6 +40,13 @@ pub struct Node {
     pub name: String,
     /// What its daemon reports; `null` if it does not respond.
     pub summary: Option<Summary>,
+}
+
+impl Node {
+    /// Its shared settings, if it reports them.
+    pub fn settings(&self) -> Option<&SharedSettings> {
+        self.summary.as_ref()?.settings.as_ref()
+    }
 }
 
 /// A peer to query, and the address at which it is queried.

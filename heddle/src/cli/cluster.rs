@@ -1,16 +1,24 @@
 //! `heddle cluster status` and `heddle cluster check`: the state of all nodes as a table, and the
 //! paths between them that lose packets.
 
+use std::collections::BTreeMap;
+
 use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
-use diagnosis::cluster::{Connectivity, Node, check as evaluate, nodes};
+use diagnosis::cluster::{Connectivity, Difference, Node, check as evaluate, differences, nodes};
 use itertools::Itertools;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 
 use super::status::{established_of, readiness, request};
 
+/// The number of nodes that are named for each version or value.
+const LISTED_NODES: usize = 10;
+
+/// Different versions and settings do not affect the exit code: a rolling change passes through them.
 pub async fn status(config: &Config, format: Format) -> Result {
     let nodes = nodes(&request(config).await?, config.probe_port).await?;
-    format.print(&nodes[..], text)?;
+    format.print(&nodes[..], |nodes, columns| {
+        text(nodes, config.membership, columns)
+    })?;
     let is_good = |node: &Node| {
         let summary = node.summary.as_ref();
         summary.is_some_and(|summary| summary.ready && summary.established == summary.peers)
@@ -55,8 +63,9 @@ pub fn check_text(connectivity: &Connectivity, columns: usize) -> String {
     text
 }
 
-/// The text of `heddle cluster status`: a row for each node, then the remarks about the nodes.
-pub fn text(nodes: &[Node], columns: usize) -> String {
+/// The text of `heddle cluster status`: a row for each node, the remarks about the nodes, and the
+/// versions and settings in which they differ.
+pub fn text(nodes: &[Node], membership: MembershipKind, columns: usize) -> String {
     let header = ["NODE", "STATE", "PEERS", "VERSION"].map(str::to_owned);
     let rows = nodes.iter().map(row);
     let mut text = table(columns, &[header].into_iter().chain(rows).collect_vec());
@@ -66,7 +75,67 @@ pub fn text(nodes: &[Node], columns: usize) -> String {
             text += &wrapped_line(columns, &head, &remark);
         }
     }
+    for note in mixed_versions(nodes).into_iter().chain(uncompared(nodes)) {
+        text += &wrapped_line(columns, "note: ", &note);
+    }
+    for difference in differences(nodes) {
+        text += &difference_text(&difference, membership, columns);
+    }
     text
+}
+
+fn mixed_versions(nodes: &[Node]) -> Option<String> {
+    let mut nodes_by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in nodes {
+        if let Some(summary) = &node.summary {
+            let names = nodes_by_version.entry(&summary.version).or_default();
+            names.push(&node.name);
+        }
+    }
+    (nodes_by_version.len() > 1).then(|| format!("versions differ: {}", groups(&nodes_by_version)))
+}
+
+/// Names the nodes that respond without their settings.
+fn uncompared(nodes: &[Node]) -> Option<String> {
+    let names = nodes
+        .iter()
+        .filter(|node| node.summary.is_some() && node.settings().is_none())
+        .map(|node| node.name.as_str())
+        .collect_vec();
+    (!names.is_empty()).then(|| format!("the settings of {} are unknown", some_of(&names)))
+}
+
+/// The values of a setting, and the commands that make them agree. Commands are never wrapped.
+fn difference_text(difference: &Difference, membership: MembershipKind, columns: usize) -> String {
+    let values = groups(&difference.nodes_by_value);
+    let line = format!("\"{}\" differs: {values}", difference.key);
+    let mut text = wrapped_line(columns, "warning: ", &line);
+    if membership == MembershipKind::Kubernetes {
+        let remedy =
+            "finish the rollout, or restart Heddle's pods, which read the ConfigMap at startup";
+        return text + &wrapped_line(columns, "  -> ", remedy);
+    }
+    for (names, command) in difference.commands() {
+        text += &wrapped_line(columns, "  -> ", &format!("on {}, run:", names.join(", ")));
+        text += &format!("     {command}\n");
+    }
+    text
+}
+
+/// As in `0.5.0 on n1, n2; 0.6.0 on n3`.
+fn groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
+    nodes_by_value
+        .iter()
+        .map(|(value, names)| format!("{value} on {}", some_of(names)))
+        .join("; ")
+}
+
+fn some_of(names: &[&str]) -> String {
+    let (listed, others) = names.split_at(names.len().min(LISTED_NODES));
+    match others.len() {
+        0 => listed.join(", "),
+        count => format!("{} and {count} more", listed.join(", ")),
+    }
 }
 
 /// What is wrong with a node: no response, its problem, or the peers that it does not reach.

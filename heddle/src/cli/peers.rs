@@ -54,12 +54,12 @@ pub fn brief_text(status: &Status, columns: usize) -> String {
     table(columns, &rows) + &reasons(status, columns)
 }
 
-/// Why peers are not established, or need a relay.
+/// Why peers are not established, lose IPv6, or need a relay.
 fn reasons(status: &Status, columns: usize) -> String {
     let mut text = String::new();
     for (name, peer) in &status.peers {
         let head = format!("{name}: ");
-        if let Some(reason) = &peer.reason {
+        for reason in peer.reason.iter().chain(&peer.ipv6_problem) {
             text += &wrapped_line(columns, &head, reason);
         }
         if let Some(relay) = &peer.relay {

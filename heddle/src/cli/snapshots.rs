@@ -68,6 +68,7 @@ fn peer(host: u8) -> Peer {
         relay: None,
         received_ipv4: Some(Received::All),
         received_ipv6: Some(Received::All),
+        ipv6_problem: None,
     }
 }
 
@@ -82,6 +83,7 @@ fn healthy_status() -> Status {
         mtu: Some(1450),
         conflist: Some("/etc/cni/net.d/10-heddle.conflist".into()),
         peers: [2, 3].map(|host| (format!("n{host}"), peer(host))).into(),
+        shared_settings: Some([("encryption".into(), "required".into())].into()),
         passes: 17,
         writes: 12,
         ..Status::default()
@@ -146,10 +148,31 @@ fn nodes_of_a_cluster() {
         node("n1", Some(&healthy_status())),
         node("n2", Some(&healthy_status())),
     ];
-    expect_recorded("cluster", &cluster::text(&nodes, TERMINAL_WIDTH));
+    expect_recorded(
+        "cluster",
+        &cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH),
+    );
     nodes[1] = node("n2", Some(&faulty_status()));
     nodes.push(node("n3", None));
-    expect_recorded("cluster-faulty", &cluster::text(&nodes, TERMINAL_WIDTH));
+    expect_recorded(
+        "cluster-faulty",
+        &cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH),
+    );
+}
+
+#[test]
+fn versions_and_settings_that_differ() {
+    let mut statuses = [healthy_status(), healthy_status(), healthy_status()];
+    statuses[1].shared_settings = Some([("encryption".into(), "preferred".into())].into());
+    statuses[2].shared_settings = None;
+    statuses[2].version = "0.5.0".into();
+    let node = |(status, number)| Node {
+        name: format!("n{number}"),
+        summary: Some(Summary::of(status)),
+    };
+    let nodes: Vec<Node> = statuses.iter().zip(1..).map(node).collect();
+    let text = cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH);
+    expect_recorded("cluster-mixed", &text);
 }
 
 #[test]
@@ -197,7 +220,7 @@ fn contradictory_numbers_of_another_node_are_accepted() {
         name: "n2".into(),
         summary: Some(contradictory),
     };
-    let text = cluster::text(&[node], TERMINAL_WIDTH);
+    let text = cluster::text(&[node], MembershipKind::Gossip, TERMINAL_WIDTH);
     assert!(text.ends_with("n2: does not reach n3\n"), "{text}");
 }
 

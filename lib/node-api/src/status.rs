@@ -27,6 +27,12 @@ pub use self::services::{
 pub use self::warning::{About, Warning};
 use crate::Problem;
 
+/// Settings that should be the same on all nodes, with their values as `heddle config set` takes
+/// them.
+pub type SharedSettings = BTreeMap<String, String>;
+/// The value of a shared setting that has none.
+pub const UNSET: &str = "unset";
+
 /// The state of this node and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -84,6 +90,10 @@ pub struct Status {
     /// The sessions with BGP peers.
     #[serde(default)]
     pub bgp: Vec<BgpSession>,
+    /// The applied values of the settings that should be the same on all nodes. Omitted by
+    /// versions before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_settings: Option<SharedSettings>,
     /// The peers by name.
     pub peers: BTreeMap<String, Peer>,
     /// The number of reconciler passes since the daemon started.

@@ -9,6 +9,7 @@ use std::time::Instant;
 use ipnetwork::IpNetwork;
 use node_api::status::{Peer, PeerPath, PeerState, Status};
 
+use super::lost_ipv6;
 use super::probe::ProbeTable;
 use crate::core::{State, publish};
 use crate::membership::OwnNode;
@@ -56,11 +57,19 @@ pub(super) fn add_results(state: &State, status: &mut Status) {
             .filter(|ip| probes.unreachable_endpoints().contains(ip));
         // The peer's VXLAN device has the network address of each of its pod CIDRs.
         let addresses = || peer.pod_cidrs.iter().map(IpNetwork::network);
-        let received = |address: Option<IpAddr>| probes.received_from(name, address?);
+        let received = |address: Option<IpAddr>| probes.received_from(name, address?, now);
         peer.received_ipv4 = received(addresses().find(IpAddr::is_ipv4));
         peer.received_ipv6 = received(addresses().find(IpAddr::is_ipv6));
         add_probe(&probes, name, peer, now);
+        if peer.state == PeerState::Established
+            && let Some(loss) = probes.ipv6_loss(name, now)
+            && let Some(paths) = programmed.get(name.as_str())
+        {
+            peer.ipv6_problem = lost_ipv6::problem(&probes, name, paths, loss);
+        }
     }
+    let warning = lost_ipv6::warning(status);
+    status.warnings.extend(warning);
 }
 
 /// Adds the results of the probes to the status of a peer. A peer that is `probing` becomes
@@ -85,12 +94,12 @@ fn add_probe(probes: &ProbeTable, name: &str, peer: &mut Peer, now: Instant) {
         });
     } else if !probe.is_new() {
         peer.state = PeerState::Unreachable;
-        peer.reason = Some(unreachable_reason(probes, name, peer.path));
+        peer.reason = Some(unreachable_reason(probes, name, peer.path, now));
     }
 }
 
 /// What the operator should check if a peer does not reply on this path.
-fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String {
+fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath, now: Instant) -> String {
     let port = match path {
         PeerPath::Wireguard => probes.wireguard_port,
         _ => probes.vxlan_port,
@@ -102,7 +111,7 @@ fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath) -> String
         PeerPath::Native => format!(
             "no reply to probes through the routers of the underlay: check that they have routes to the pod CIDRs of {name} and of this node"
         ),
-        _ if probes.receives_from(name) => format!(
+        _ if probes.receives_from(name, now) => format!(
             "no reply to probes through the overlay, but probes of {name} arrive: packets from this node to UDP port {port} of {name} are lost"
         ),
         // The peer may be off. `heddle doctor` finds out whether a port is the cause.

@@ -10,6 +10,7 @@
 mod bridge;
 mod direct_paths;
 mod endpoints;
+mod ipv6_report;
 mod one_way;
 mod opinion;
 mod pace;
@@ -34,6 +35,7 @@ use rand::rngs::SysRng;
 use tokio::sync::{oneshot, watch};
 
 use self::bridge::Bridge;
+pub use self::ipv6_report::Ipv6Loss;
 use self::opinion::Opinion;
 pub use self::table::ProbeTable;
 use crate::core::State;
@@ -166,6 +168,9 @@ impl Prober {
     /// changed.
     fn set_peers(&mut self, report: &OverlayReport) {
         let now = Instant::now();
+        let underlay = report.underlay.as_ref();
+        let lacks_ipv6 = underlay.is_some_and(|underlay| !underlay.has_ipv6(0));
+        self.update(|table| table.lacks_ipv6 = lacks_ipv6);
         let own_cidrs = report.programmed_cidrs.iter().flatten();
         let mut sources: Vec<IpAddr> = own_cidrs.map(IpNetwork::network).collect();
         // Peers expect the first address of each family.

@@ -1,4 +1,4 @@
-//! `heddle cluster check` and `heddle cluster report`, which use the reports of all nodes.
+//! `heddle cluster status`, `check` and `report`, which use the reports of all nodes.
 use std::fs;
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -99,6 +99,28 @@ pub fn contradictory_and_hostile_reports_are_limited() -> Result {
     ensure!(file("cluster-check.json")?.contains("contradict each other"));
     ensure!(file("nftables.txt")?.contains("table inet heddle"));
     Ok(())
+}
+
+pub fn printed_command_removes_a_difference() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let [n1, _, n3] = &cluster.members[..] else {
+        anyhow::bail!("the cluster has three nodes")
+    };
+    let wait_for = |what: &str, is_expected: fn(&str) -> bool| {
+        wait::until(TIMEOUT, what, || {
+            let output = n1.heddle("cluster status").ok()?;
+            ensure!(is_expected(&output), "{output}");
+            Ok(output)
+        })
+    };
+    n3.heddle("config set multicast true flow_history true")
+        .ok()?;
+    let output = wait_for("a difference", |output| {
+        output.contains("\"multicast\" differs: false on n1, n2; true on n3\n  -> on n3, run:")
+    })?;
+    let command = output.split_once(" heddle ").context("no command")?.1;
+    n3.heddle(command.trim()).ok()?;
+    wait_for("only the table", |output| output.lines().count() == 4).map(drop)
 }
 
 fn expect_success(member: &Member) -> Result {

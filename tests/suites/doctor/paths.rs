@@ -1,11 +1,21 @@
 //! Losses between nodes that take the daemon some seconds to notice.
 
 use anyhow::ensure;
-use lab::Result;
 use lab::inspect::sh;
-use lab::overlay::Cluster;
+use lab::overlay::{Cluster, Member, NODES};
+use lab::wait::TIMEOUT;
+use lab::{Result, wait};
 
 use super::{doctor, problems};
+
+/// Drops these packets when they arrive at a node, and no others.
+fn drop_only(member: &Member, packets: &str) -> Result {
+    let chain = "chain in { type filter hook prerouting priority -500;";
+    let script = format!(
+        "nft 'table inet block {{}}; delete table inet block; table inet block {{ {chain} {packets} drop; }}; }}'"
+    );
+    sh(member.node.space(), &script).map(drop)
+}
 
 /// The two commands that gate a rolling upgrade.
 pub fn node_that_is_cut_off_fails_right_after_its_start() -> Result {
@@ -24,5 +34,63 @@ pub fn node_that_is_cut_off_fails_right_after_its_start() -> Result {
         !success && texts.any(|text| text.starts_with("n1: unreachable")),
         "{findings:#?}"
     );
+    Ok(())
+}
+
+/// n3 loses the IPv6 packets of n1, and later only its probes.
+pub fn lost_ipv6_is_reported_on_both_nodes() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let [n1, n2, n3] = &cluster.members[..] else {
+        anyhow::bail!("the cluster has three nodes")
+    };
+    let _pods = cluster.pods()?;
+    drop_only(n3, "ip6 saddr fd32:0:0:1::/64")?;
+    for (member, text) in [
+        (n3, "n1: IPv4 works, but its IPv6 packets are lost"),
+        (n1, "n3: IPv4 works, but IPv6 packets to it are lost"),
+    ] {
+        wait::until(TIMEOUT, text, || {
+            let status = member.heddle("status").ok()?;
+            ensure!(status.contains(text), "{status}");
+            ensure!(!status.starts_with("ok"), "{status}");
+            Ok(())
+        })?;
+        let output = member.heddle("doctor").output()?;
+        let is_error = |line: &str| line.starts_with("BAD") && line.contains(text);
+        ensure!(output.stdout.lines().any(is_error), "{output:?}");
+    }
+    let events = n3.heddle("events").ok()?;
+    ensure!(events.contains("IPv6 packets are lost"), "{events}");
+    n2.heddle("doctor").ok()?;
+
+    drop_only(n3, "ip6 saddr fd32:0:0:1::/64 udp dport 7947")?;
+    let output = n1.heddle("doctor").ok()?;
+    ensure!(output.contains("answers pings over IPv6"), "{output}");
+
+    sh(n3.node.space(), "nft delete table inet block")?;
+    n1.wait_for("the end of the warning", |status| {
+        status["peers"]["n3"]["ipv6_problem"].is_null()
+    })
+    .map(drop)
+}
+
+/// That host reports its own problem, and containers use IPv4.
+pub fn host_without_ipv6_raises_no_alarm_on_its_peers() -> Result {
+    let mut cluster = Cluster::new("membership = \"static\"")?;
+    cluster.write_nodes(&NODES)?;
+    sh(
+        cluster.members[2].node.space(),
+        "sysctl -qw net.ipv6.conf.all.disable_ipv6=1",
+    )?;
+    cluster.start()?;
+    let n1 = &cluster.members[0];
+    n1.wait_for("missing IPv6 probes", |status| {
+        let peer = &status["peers"]["n3"];
+        peer["state"] == "established"
+            && peer["received_ipv4"] == "all"
+            && peer["received_ipv6"] == "none"
+    })?;
+    let output = n1.heddle("doctor").ok()?;
+    ensure!(!output.contains("IPv6"), "{output}");
     Ok(())
 }

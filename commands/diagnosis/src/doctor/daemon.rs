@@ -22,9 +22,10 @@ const BGP: About = About::new("bgp");
 const MULTICAST: About = About::new("multicast");
 pub const SERVICES: About = About::new("services");
 /// The topics of warnings that have a check of their own.
-const CHECKED: [About; 11] = [
+const CHECKED: [About; 12] = [
     About::PORTS,
     About::ADDRESSES,
+    About::PATHS,
     KEYS,
     GOSSIP,
     CLOCK,

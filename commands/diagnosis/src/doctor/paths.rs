@@ -3,6 +3,8 @@
 //! If a peer does not respond, this check sends probes over the underlay. The response shows
 //! whether the node, its daemon or the path is at fault.
 
+mod ipv6;
+
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -36,7 +38,7 @@ const IPV6_EXTRA_HEADER: u32 = 20;
 const MAX_RESPONSE_LENGTH: usize = 1_500;
 const SEE_PEERS: &str = "heddle peers shows the reason";
 
-/// Reports the peers that do not respond or have an unusual path.
+/// Reports the peers that do not respond or have an unusual path, then those that lose IPv6.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     let own_blockade = context
@@ -77,6 +79,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     }
     problems.extend(no_result(status));
+    problems.extend(ipv6::problems(status, context.config));
     Some(problems)
 }
 

@@ -62,12 +62,21 @@ fn headline(status: &Status) -> String {
     let reaches_all = missing == 0;
     let is_contrast = all > 0 && status.ready != reaches_all;
     let conjunction = if is_contrast { ", but" } else { " and" };
+    let loses_ipv6 = status
+        .peers
+        .values()
+        .any(|peer| peer.ipv6_problem.is_some());
+    let exception = if loses_ipv6 && reaches_all {
+        " over IPv4, but loses IPv6 packets"
+    } else {
+        ""
+    };
     let remarks = match count_remarks(status) {
         0 => String::new(),
         count => format!("; see {} below", counted(count, "message")),
     };
     format!(
-        "{} is {}{conjunction} {reach}{remarks}",
+        "{} is {}{conjunction} {reach}{exception}{remarks}",
         status.node,
         readiness(status.ready)
     )

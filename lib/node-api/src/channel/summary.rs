@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{HEADER_LENGTH, Kind};
-use crate::status::{PeerState, Received, Status};
+use crate::status::{PeerState, Received, SharedSettings, Status};
 
 /// Length of a query in bytes, which no response exceeds. It fits the minimum MTU of IPv6.
 pub const MAX_LENGTH: usize = 1200;
@@ -35,6 +35,10 @@ pub struct Summary {
     /// which does not report them.
     #[serde(default)]
     pub losses: Option<Losses>,
+    /// Its settings that should be the same on all nodes. Omitted if its daemon has an earlier
+    /// version, or if the response had no space for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<SharedSettings>,
 }
 
 /// The packets that do not arrive at a node.
@@ -93,10 +97,12 @@ impl Summary {
             unreachable,
             problem: status.problems.first().cloned(),
             losses: Some(losses(status)),
+            settings: status.shared_settings.clone(),
         }
     }
 
-    /// The content of a response. Names and the problem are left out if there is no space for them.
+    /// The content of a response. The settings, names and the problem are left out in this order
+    /// until it fits.
     pub fn encode(&self) -> Vec<u8> {
         const MAX_CONTENT: usize = MAX_LENGTH - HEADER_LENGTH;
         let mut summary = self.clone();
@@ -105,6 +111,9 @@ impl Summary {
             let bytes = serde_json::to_vec(&summary).unwrap_or_default();
             if bytes.len() <= MAX_CONTENT {
                 return bytes;
+            }
+            if summary.settings.take().is_some() {
+                continue;
             }
             // At least this many names have to go. Removing them together saves a serialization for
             // each.
@@ -204,6 +213,18 @@ mod tests {
         summary.problem = Some("x".repeat(5000));
         assert_eq!(transfer(&summary).problem, None);
         assert_eq!(Summary::decode(&query(7)), None);
+    }
+
+    #[test]
+    fn settings_displace_no_report_of_a_fault() {
+        let mut summary = Summary {
+            settings: Some([("direct_access".into(), "x".repeat(600))].into()),
+            ..Summary::default()
+        };
+        assert_eq!(transfer(&summary), summary);
+        summary.unreachable = vec!["n".repeat(200); 3];
+        let decoded = transfer(&summary);
+        assert_eq!((decoded.unreachable.len(), decoded.settings), (3, None));
     }
 
     fn transfer(summary: &Summary) -> Summary {

@@ -56,6 +56,9 @@ pub struct Peer {
     /// Which IPv6 packets from the peer arrive; null if one of the nodes has no IPv6 pod CIDR.
     #[serde(default)]
     pub received_ipv6: Option<Received>,
+    /// If IPv4 works but IPv6 probes are lost: the direction and the likely cause. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_problem: Option<String>,
 }
 
 /// The relay to a peer.

@@ -48,6 +48,8 @@ impl About {
     pub const PORTS: Self = Self::new("ports");
     /// The addresses of this node and the ranges of its pods, whichever feature finds them wrong.
     pub const ADDRESSES: Self = Self::new("addresses");
+    /// The paths to peers.
+    pub const PATHS: Self = Self::new("paths");
 
     /// A subject. Once released, the word does not change.
     pub const fn new(word: &'static str) -> Self {

@@ -66,6 +66,16 @@ struct Arrivals {
     is_tested: bool,
 }
 
+impl Arrivals {
+    fn untested(now: u32) -> Self {
+        Self {
+            last: now,
+            last_large: now,
+            is_tested: false,
+        }
+    }
+}
+
 impl Default for OneWayProbes {
     fn default() -> Self {
         Self {
@@ -110,11 +120,9 @@ impl OneWayProbes {
             self.arrivals.remove(address);
         }
         for address in new {
-            self.arrivals.entry(address).or_insert(Arrivals {
-                last: now,
-                last_large: now,
-                is_tested: false,
-            });
+            self.arrivals
+                .entry(address)
+                .or_insert(Arrivals::untested(now));
         }
     }
 
@@ -134,6 +142,23 @@ impl OneWayProbes {
             if carries_large {
                 arrivals.last_large = now;
             }
+        }
+    }
+
+    /// The IPv6 address of a peer's VXLAN device, if both nodes have both families.
+    pub(super) fn second_address(&self, name: &str) -> Option<IpAddr> {
+        common_addresses(self.peers.get(name)?, &self.own).nth(1)
+    }
+
+    /// Gives the second family of a peer that has returned as much time as that of a new peer.
+    pub(super) fn retest_second_family(&mut self, name: &str, now: Instant) {
+        let now = self.seconds(now);
+        if let Some(address) = self.second_address(name)
+            && let Some(arrivals) = self.arrivals.get_mut(&address)
+            // The one-way probe can overtake the probe that it accompanies.
+            && arrivals.last + 1 < now
+        {
+            *arrivals = Arrivals::untested(now);
         }
     }
 

@@ -7,7 +7,7 @@ use node_api::channel::probe::{headers, payload};
 use node_api::channel::{HEADER_LENGTH, Kind};
 
 /// The position of the opinion in a datagram, behind the byte that reports a change of addresses.
-const POSITION: usize = HEADER_LENGTH + 1;
+pub(super) const POSITION: usize = HEADER_LENGTH + 1;
 
 /// The `size` that makes [`Opinion::datagram`] as small as possible.
 pub(super) const SMALLEST: u32 = 0;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use node_api::channel::Kind;
 
 use super::endpoints::PeerAddresses;
+use super::ipv6_report::Ipv6Report;
 use super::one_way::{OneWayRound, SECOND_FAMILY_INTERVAL};
 use super::opinion::{Opinion, SMALLEST};
 use super::path_mtu::MtuSubject;
@@ -86,6 +87,10 @@ pub struct PeerProbe {
     pub(super) is_overdue: bool,
     /// What the peer's last probe has said.
     pub(super) opinion: Opinion,
+    /// What the peer's last probe has said about IPv6.
+    pub(super) peer_ipv6: Ipv6Report,
+    /// What this node's last probe has said about IPv6.
+    pub(super) own_ipv6: Ipv6Report,
     /// When the peer last sent a probe to this node.
     pub(super) last_request: Option<Instant>,
     /// When the last one-way probes were sent, and which.
@@ -115,6 +120,8 @@ impl PeerProbe {
             uncounted: 0,
             is_overdue: false,
             opinion: Opinion::Works,
+            peer_ipv6: Ipv6Report::Absent,
+            own_ipv6: Ipv6Report::Absent,
             last_request: None,
             last_one_way: None,
             limit: None,
@@ -188,6 +195,7 @@ impl PeerProbe {
             self.is_reachable(),
             self.is_confirmed(),
             self.is_filtered(),
+            [self.own_ipv6, self.peer_ipv6].map(|report| report == Ipv6Report::Loss),
             self.limit,
         )
     }
@@ -245,9 +253,10 @@ impl PeerProbe {
         self.is_underlay_probe = underlay.is_some();
         self.last_sent = Some(now);
         let to = underlay.unwrap_or(self.target.address);
-        let datagram = self
+        let mut datagram = self
             .own_opinion()
             .datagram(Kind::ProbeRequest, id, to, SMALLEST);
+        self.own_ipv6.append_to(&mut datagram);
         (to, datagram)
     }
 

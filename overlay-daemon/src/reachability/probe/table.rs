@@ -11,6 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::direct_paths::DirectPaths;
 use super::endpoints::{self, EndpointTests, PeerAddresses, TestReason};
+use super::ipv6_report::{Ipv6Loss, Ipv6Report};
 use super::one_way::OneWayProbes;
 use super::opinion::Opinion;
 use super::pace::{MIN_INTERVAL, Pace};
@@ -66,6 +67,8 @@ pub struct ProbeTable {
     pub wireguard_port: u16,
     /// See [`Pace::has_gossip`].
     pub(super) has_gossip: bool,
+    /// Whether IPv6 is disabled on this node's VXLAN device, so that it sends no IPv6 probes.
+    pub(super) lacks_ipv6: bool,
     /// When the pods of this node have sent last.
     pub(super) last_traffic: Option<Instant>,
     endpoint_tests: EndpointTests,
@@ -134,19 +137,52 @@ impl ProbeTable {
     }
 
     /// Whether probes of this peer arrive at this node.
-    pub fn receives_from(&self, name: &str) -> bool {
+    pub fn receives_from(&self, name: &str, now: Instant) -> bool {
         // One probe may be lost, and the next one a second late.
         let timeout = self.pace().gap() * 2 + Duration::from_secs(1);
         let last = self.get(name).and_then(|probe| probe.last_request);
-        last.is_some_and(|last| last.elapsed() < timeout)
+        last.is_some_and(|last| now < last + timeout)
     }
 
     /// Which packets arrive from an address of a peer's VXLAN device. `None` if this node has no
     /// address of its family.
-    pub fn received_from(&self, name: &str, address: IpAddr) -> Option<Received> {
+    pub fn received_from(&self, name: &str, address: IpAddr, now: Instant) -> Option<Received> {
         let is_reachable = self.get(name).is_some_and(PeerProbe::is_reachable);
         self.one_way
-            .received(address, self.pace(), is_reachable, Instant::now())
+            .received(address, self.pace(), is_reachable, now)
+    }
+
+    /// The direction in which IPv6 is lost while IPv4 works. `None` also if either node sends no
+    /// IPv6 probes.
+    pub fn ipv6_loss(&self, name: &str, now: Instant) -> Option<Ipv6Loss> {
+        if !self.has_working_path(name, now) {
+            return None;
+        }
+        match (self.ipv6_report(name, now), self.get(name)?.peer_ipv6) {
+            (Ipv6Report::Loss, Ipv6Report::Loss) => Some(Ipv6Loss::Both),
+            (Ipv6Report::Loss, Ipv6Report::NoLoss) => Some(Ipv6Loss::Inbound),
+            (Ipv6Report::NoLoss, Ipv6Report::Loss) => Some(Ipv6Loss::Outbound),
+            _ => None,
+        }
+    }
+
+    /// What this node tells a peer about IPv6.
+    fn ipv6_report(&self, name: &str, now: Instant) -> Ipv6Report {
+        let address = self.one_way.second_address(name);
+        let Some(address) = address.filter(|_| !self.lacks_ipv6) else {
+            return Ipv6Report::Absent;
+        };
+        let is_silent = self.received_from(name, address, now) == Some(Received::None);
+        if is_silent && self.has_working_path(name, now) {
+            Ipv6Report::Loss
+        } else {
+            Ipv6Report::NoLoss
+        }
+    }
+
+    /// Whether a peer answers this node's probes, and its own probes arrive.
+    fn has_working_path(&self, name: &str, now: Instant) -> bool {
+        self.get(name).is_some_and(PeerProbe::is_reachable) && self.receives_from(name, now)
     }
 
     /// The underlay addresses that do not respond, while the other address of the same peer does.
@@ -287,6 +323,8 @@ impl ProbeTable {
         self.expire_probes(now);
         let name = self.schedule.due(now)?;
         let pace = self.pace();
+        let report = self.ipv6_report(&name, now);
+        self.change(&name, |probe| probe.own_ipv6 = report);
         let probe = self.peers.get_mut(&name)?;
         self.sent += 1;
         let id = random_id(self.sent);
@@ -438,10 +476,16 @@ impl ProbeTable {
             probe.has_underlay_request = true;
         }
         if probe.target.address == from {
-            probe.last_request = Some(now);
-            if opinion != Opinion::Test {
-                self.change(&name, |probe| probe.opinion = opinion);
+            if !self.receives_from(&name, now) {
+                self.one_way.retest_second_family(&name, now);
             }
+            self.change(&name, |probe| {
+                probe.last_request = Some(now);
+                if opinion != Opinion::Test {
+                    probe.opinion = opinion;
+                    probe.peer_ipv6 = Ipv6Report::of(request);
+                }
+            });
         }
         if matches!(opinion, Opinion::Doubtful | Opinion::Missing) {
             self.hurry(&name);

@@ -1,4 +1,5 @@
 //! The order of probes, losses and replies, with times that the tests choose.
+use ipnetwork::IpNetwork;
 use node_api::channel::Kind;
 
 use super::super::id_of;
@@ -330,4 +331,93 @@ fn overdue_reply_raises_doubts_before_it_is_lost() {
     assert_eq!(table.next_test(), None);
     table.record_reply(id_of(&datagram), overdue);
     assert_eq!((table.confirmed().len(), table.lost), (1, 0));
+}
+
+/// Two dual-stack nodes that exchange their probes.
+struct Pair {
+    tables: [ProbeTable; 2],
+    now: Instant,
+}
+
+impl Pair {
+    fn addresses(node: usize) -> [IpAddr; 2] {
+        [format!("10.32.{node}.0"), format!("fd32:0:0:{node}::")]
+            .map(|address| address.parse().expect("an address"))
+    }
+
+    fn new() -> Self {
+        let now = Instant::now();
+        let tables = [0, 1].map(|node| {
+            let mut peers = peers(&["peer"]);
+            let paths =
+                Self::addresses(1 - node).map(|address| (IpNetwork::from(address), Path::Vxlan));
+            paths_of(&mut peers, "peer").paths = paths.into();
+            let mut table = ProbeTable::default();
+            table.set_peers(&peers, now);
+            table.one_way.set_peers(&peers, &Self::addresses(node), now);
+            table
+        });
+        Self { tables, now }
+    }
+
+    /// Runs for some seconds, in which `arrives` decides by the sender and the destination of each
+    /// datagram. Returns whether a node has reported a loss at any time.
+    fn run(&mut self, seconds: u32, arrives: impl Fn(usize, IpAddr) -> bool) -> bool {
+        let mut has_reported = false;
+        for sender in (0..seconds).flat_map(|_| [0, 1]) {
+            self.now += Duration::from_millis(500);
+            let now = self.now;
+            for (to, bytes) in self.tables[sender].next_probe(now).into_iter().flatten() {
+                if !arrives(sender, to) {
+                    continue;
+                }
+                let from = Self::addresses(sender)[usize::from(to.is_ipv6())];
+                if Kind::of(&bytes) == Some(Kind::ProbeRequest) {
+                    self.tables[1 - sender].record_request(from, &bytes, now);
+                    self.tables[sender].record_reply(id_of(&bytes), now);
+                }
+                self.tables[1 - sender].one_way.record(from, &bytes, now);
+                has_reported |= self.losses() != [None; 2];
+            }
+        }
+        has_reported
+    }
+
+    fn losses(&self) -> [Option<Ipv6Loss>; 2] {
+        self.tables
+            .each_ref()
+            .map(|table| table.ipv6_loss("peer", self.now))
+    }
+}
+
+#[test]
+fn both_nodes_learn_the_direction_of_lost_ipv6() {
+    let mut pair = Pair::new();
+    assert!(!pair.run(60, |_, _| true));
+    pair.run(25, |sender, to| sender == 1 || to.is_ipv4());
+    let expected = [Some(Ipv6Loss::Outbound), Some(Ipv6Loss::Inbound)];
+    assert_eq!(pair.losses(), expected);
+    pair.run(25, |_, to| to.is_ipv4());
+    assert_eq!(pair.losses(), [Some(Ipv6Loss::Both); 2]);
+    pair.run(10, |_, _| true);
+    assert_eq!(pair.losses(), [None; 2]);
+}
+
+#[test]
+fn ipv6_that_returns_late_after_an_outage_is_not_lost() {
+    for outage in 1..40 {
+        let mut pair = Pair::new();
+        pair.run(20 + outage % 6, |_, _| true);
+        assert!(!pair.run(outage, |_, _| false), "{outage} s");
+        assert!(!pair.run(3, |_, to| to.is_ipv4()), "{outage} s");
+        assert!(!pair.run(30, |_, _| true), "{outage} s");
+    }
+}
+
+/// An older node's probes look the same.
+#[test]
+fn node_without_ipv6_raises_no_alarm() {
+    let mut pair = Pair::new();
+    pair.tables[1].lacks_ipv6 = true;
+    assert!(!pair.run(60, |_, to| to.is_ipv4()));
 }

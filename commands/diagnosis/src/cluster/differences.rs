@@ -1,0 +1,166 @@
+//! The settings that should be the same on all nodes, and are not.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use node_api::status::UNSET;
+
+use super::Node;
+
+/// A reload refuses to change these on a node with peers.
+const FORCED_KEYS: [&str; 3] = ["vni", "vxlan_port", "wireguard_port"];
+
+/// A setting with more than one value in the cluster.
+#[derive(Debug)]
+pub struct Difference<'a> {
+    pub key: &'a str,
+    /// The names of the nodes that have each value.
+    pub nodes_by_value: BTreeMap<&'a str, Vec<&'a str>>,
+    /// The value that all nodes should get.
+    pub wanted: &'a str,
+}
+
+/// Compares the settings of this node, which is the first, with those that the others report.
+pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
+    let Some(own) = nodes.first().and_then(Node::settings) else {
+        return Vec::new();
+    };
+    let mut differences = Vec::new();
+    for (key, own_value) in own {
+        let mut nodes_by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for node in nodes {
+            let value = node.settings().and_then(|settings| settings.get(key));
+            if let Some(value) = value.filter(|value| is_plain(value)) {
+                nodes_by_value.entry(value).or_default().push(&node.name);
+            }
+        }
+        if nodes_by_value.len() > 1 {
+            differences.push(Difference {
+                key,
+                wanted: wanted(key, own_value, &nodes_by_value),
+                nodes_by_value,
+            });
+        }
+    }
+    differences
+}
+
+/// Whether a value is safe in a command that the operator pastes. It comes from another node.
+fn is_plain(value: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/,-".contains(&byte);
+    value == "[]" || (!value.is_empty() && !value.starts_with('-') && value.bytes().all(is_allowed))
+}
+
+/// The most common value, or this node's in a tie. The advice never lifts a requirement to encrypt,
+/// and never removes `direct_access`.
+fn wanted<'a>(key: &str, own: &'a str, nodes_by_value: &BTreeMap<&'a str, Vec<&str>>) -> &'a str {
+    let rank = |(value, nodes): &(&&str, &Vec<&str>)| {
+        let is_encryption = |mode| key == "encryption" && **value == mode;
+        (
+            is_encryption("required"),
+            nodes.len(),
+            Reverse(is_encryption("off")),
+            **value == own,
+        )
+    };
+    let candidates = nodes_by_value.iter().filter(|(value, _)| **value != UNSET);
+    candidates.max_by_key(rank).map_or(own, |(value, _)| *value)
+}
+
+impl Difference<'_> {
+    /// The commands that remove the difference, in order, each with the nodes on which to run it.
+    pub fn commands(&self) -> Vec<(Vec<&str>, String)> {
+        let mut commands = Vec::new();
+        // A node cannot go from no encryption to required encryption in one step.
+        if self.key == "encryption"
+            && self.wanted == "required"
+            && let Some(nodes) = self.nodes_by_value.get("off")
+        {
+            commands.push((nodes.clone(), self.command("preferred")));
+        }
+        commands.push((self.deviating_nodes(), self.command(self.wanted)));
+        commands
+    }
+
+    /// The nodes that lack the wanted value.
+    fn deviating_nodes(&self) -> Vec<&str> {
+        let groups = self.nodes_by_value.iter();
+        groups
+            .filter(|(value, _)| **value != self.wanted)
+            .flat_map(|(_, nodes)| nodes.iter().copied())
+            .collect()
+    }
+
+    fn command(&self, value: &str) -> String {
+        let force = if FORCED_KEYS.contains(&self.key) {
+            " --force"
+        } else {
+            ""
+        };
+        let value = if value == "[]" { "'[]'" } else { value };
+        format!("heddle config set{force} {} {value}", self.key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::channel::summary::Summary;
+
+    use super::*;
+
+    /// The advice for nodes n1, n2, … with these values. An empty one stands for an older node.
+    fn advice(key: &str, values: &[&str]) -> Vec<String> {
+        let node = |(value, number): (&&str, u32)| Node {
+            name: format!("n{number}"),
+            summary: Some(Summary {
+                settings: (!value.is_empty()).then(|| [(key.into(), (*value).into())].into()),
+                ..Summary::default()
+            }),
+        };
+        let nodes: Vec<Node> = values.iter().zip(1..).map(node).collect();
+        let differences = differences(&nodes);
+        let commands = differences.iter().flat_map(Difference::commands);
+        commands
+            .map(|(nodes, command)| format!("{}: {command}", nodes.join(" ")))
+            .collect()
+    }
+
+    #[test]
+    fn majority_wins_and_this_node_breaks_a_tie() {
+        assert_eq!(
+            advice("multicast", &["false", "true", "true"]),
+            ["n1: heddle config set multicast true"]
+        );
+        assert_eq!(
+            advice("vni", &["1", "2"]),
+            ["n2: heddle config set --force vni 1"]
+        );
+    }
+
+    #[test]
+    fn advice_opens_nothing() {
+        assert_eq!(
+            advice("encryption", &["preferred", "off", "off", "required"]),
+            [
+                "n2 n3: heddle config set encryption preferred",
+                "n2 n3 n1: heddle config set encryption required"
+            ]
+        );
+        assert_eq!(
+            advice("encryption", &["off", "preferred"]),
+            ["n1: heddle config set encryption preferred"]
+        );
+        assert_eq!(
+            advice("direct_access", &[UNSET, UNSET, "[]"]),
+            ["n1 n2: heddle config set direct_access '[]'"]
+        );
+    }
+
+    #[test]
+    fn older_nodes_and_unsafe_values_count_as_unknown() {
+        for other in ["", "a; b", "$(b)", "--config", "a\nb"] {
+            assert!(advice("names_domain", &["a", other, other]).is_empty());
+        }
+        assert!(advice("names_domain", &["", "a", "b"]).is_empty());
+    }
+}

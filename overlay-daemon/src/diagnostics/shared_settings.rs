@@ -1,0 +1,82 @@
+//! The settings that should be the same on all nodes, for `heddle cluster status` to compare.
+
+use itertools::Itertools;
+use node_api::config::{Config, Encryption, MembershipKind, Routing};
+use node_api::status::{SharedSettings, UNSET};
+
+/// Only the settings that have an effect with this configuration. They travel unencrypted, so none
+/// may be a secret.
+///
+/// Nodes with different ranges, keys, or ports for gossip and probes never answer each other, so
+/// those are left out.
+pub(super) fn of(config: &Config) -> SharedSettings {
+    let mut keys = vec!["encryption", "multicast", "names"];
+    if config.encryption != Encryption::Off {
+        keys.push("wireguard_port");
+    }
+    if config.encryption != Encryption::Required {
+        keys.push("routing");
+        if config.routing != Routing::Native {
+            keys.extend(["vni", "vxlan_port"]);
+        }
+    }
+    if config.names {
+        keys.push("names_domain");
+    }
+    match config.membership {
+        MembershipKind::Gossip | MembershipKind::Etcd => keys.push("quarantine_seconds"),
+        MembershipKind::Kubernetes => keys.extend(["network_policy", "services"]),
+        MembershipKind::Static => {}
+    }
+    // A configuration that was read from TOML serializes to it.
+    let values = toml::Table::try_from(config).unwrap_or_default();
+    let mut settings = SharedSettings::new();
+    for key in keys {
+        let text = match values.get(key) {
+            Some(toml::Value::String(text)) => text.clone(),
+            Some(value) => value.to_string(),
+            None => UNSET.to_owned(),
+        };
+        settings.insert(key.to_owned(), text);
+    }
+    settings.insert("direct_access".to_owned(), direct_access(config));
+    settings
+}
+
+/// The list as `heddle config set` takes it, sorted so that the order makes no difference.
+fn direct_access(config: &Config) -> String {
+    match config.direct_access.as_deref() {
+        None => UNSET.to_owned(),
+        Some([]) => "[]".to_owned(),
+        Some(networks) => networks.iter().sorted().dedup().join(","),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_without_effect_are_left_out() {
+        let mut config = Config::default();
+        let plain = of(&config);
+        assert_eq!(plain["routing"], "auto");
+        assert_eq!(plain["vxlan_port"], "8472");
+        assert!(!plain.contains_key("wireguard_port") && !plain.contains_key("names_domain"));
+
+        config.encryption = Encryption::Required;
+        let encrypted = of(&config);
+        assert_eq!(encrypted["wireguard_port"], "7950");
+        assert!(!encrypted.contains_key("routing") && !encrypted.contains_key("vni"));
+    }
+
+    #[test]
+    fn order_of_networks_makes_no_difference() {
+        let networks = ["192.168.1.0/24", "10.8.0.0/24"].map(|text| text.parse().unwrap());
+        let config = Config {
+            direct_access: Some(networks.into()),
+            ..Config::default()
+        };
+        assert_eq!(of(&config)["direct_access"], "10.8.0.0/24,192.168.1.0/24");
+    }
+}
