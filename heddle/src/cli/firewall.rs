@@ -11,15 +11,24 @@
 mod firewalld;
 mod ufw;
 
-use cli_common::output::{Failure, Result};
+use cli_common::output::{Failure, Result, print};
 use diagnosis::firewall::{openings, vpn_interface};
 use netlink::Handle;
 use node_api::config::Config;
 
 use super::status;
 
+/// Is called with the firewall's name and a description of each new rule.
+type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
+
 /// Updates our rules in each active firewall, and prints the changes.
 pub async fn open(config: &Config) -> Result<()> {
+    let print_rule = |firewall: &str, rule: &str| print(&format!("opened in {firewall}: {rule}"));
+    open_and_report(config, &print_rule).await
+}
+
+/// As [`open`], but passes the new rules to `report`.
+pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = status::request(config).await.ok();
     let vpn = vpn_interface(&mut Handle::new()?, config, status.as_ref());
@@ -30,8 +39,8 @@ pub async fn open(config: &Config) -> Result<()> {
             "{error}: fix that, or open the ports yourself and use --no-firewall"
         ))
     };
-    ufw::open(&needed, vpn.as_deref()).map_err(remedy)?;
-    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref()).map_err(remedy)
+    ufw::open(&needed, vpn.as_deref(), report).map_err(remedy)?;
+    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
 }
 
 /// Whether a change of the configuration needs other rules.

@@ -22,7 +22,7 @@ pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
         Some(process) if is_in_pod(process) => Err(Failure::new(
             "this node's daemon runs in a Kubernetes pod: use Helm or kubectl to upgrade or remove Heddle",
         )),
-        // The second look rules out a daemon that has started since the first.
+        // Ask again, because the daemon may have started in between.
         None if is_daemon_running(config).await => {
             let process = client::daemon_process(&config.run_dir).await;
             process.map(Some).ok_or_else(|| {

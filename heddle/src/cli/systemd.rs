@@ -2,9 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result};
 use nix::unistd::Pid;
+use tokio::time::sleep;
 
 use super::Settings;
 use super::install::UNIT_DIRECTORY;
@@ -14,6 +16,9 @@ pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
 pub const DOCKER_DRIVER: &str = "heddle-docker.service";
 /// In the order in which they are stopped.
 const UNITS: [&str; 3] = [DOCKER_DRIVER, "heddle.service", "heddle-early.service"];
+/// systemd's default limit for starting or stopping a service.
+const JOB_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a service. One that does not exist counts as stopped.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,6 +26,8 @@ pub struct Unit {
     /// Whether the service is running, or systemd is trying to start it.
     pub is_started: bool,
     pub process: Option<Pid>,
+    /// Whether a start, stop or reload is queued or in progress.
+    has_job: bool,
 }
 
 impl Unit {
@@ -29,7 +36,7 @@ impl Unit {
         if !installer::has_systemd() {
             return Ok(unit);
         }
-        let properties = query(&["show", "--property=ActiveState,MainPID", name])?;
+        let properties = query(&["show", "--property=ActiveState,MainPID,Job", name])?;
         for line in properties.lines() {
             match line.split_once('=') {
                 Some(("ActiveState", "active" | "activating" | "reloading")) => {
@@ -38,10 +45,24 @@ impl Unit {
                 Some(("MainPID", id)) if id != "0" => {
                     unit.process = Some(Pid::from_raw(id.parse()?));
                 }
+                Some(("Job", id)) => unit.has_job = !id.is_empty(),
                 _ => {}
             }
         }
         Ok(unit)
+    }
+
+    /// As [`Self::find`], after any job of the unit has ended. A job outlives the command that
+    /// started it.
+    pub async fn find_when_idle(name: &str) -> Result<Self> {
+        let deadline = Instant::now() + JOB_TIMEOUT;
+        loop {
+            let unit = Self::find(name)?;
+            if !unit.has_job || Instant::now() >= deadline {
+                return Ok(unit);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

@@ -13,11 +13,12 @@ use std::{env, fs};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, counted, print, print_error};
+use diagnosis::doctor::settled_status;
 use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText};
 use node_api::status::Status;
 
-use self::baseline::{Baseline, reached_peers, settled_status};
+use self::baseline::{Baseline, reached_peers};
 use super::install::{self, Listing, location};
 use super::systemd::{self, Unit, systemctl};
 use super::{Settings, config, process, status};
@@ -50,6 +51,7 @@ pub struct Upgrade {
 impl Upgrade {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         let config = settings.load_optional()?;
+        let unit = Unit::find_when_idle("heddle").await?;
         let daemon = process::host_daemon(&config).await?;
         let runs_this_binary = daemon.is_some_and(is_running_this_binary);
         let mut baseline = Baseline::load(&config)?;
@@ -73,9 +75,11 @@ impl Upgrade {
             }
             check_configuration(settings).await?;
         }
-        let unit = Unit::find("heddle")?;
         if daemon.is_some() && !runs_this_binary {
-            let status = settled_status(&config).await?;
+            // A daemon that has just started reaches no peer yet, and would give an empty baseline.
+            let status = settled_status(&config.run_dir)
+                .await
+                .map_err(Failure::unavailable)?;
             self.refuse_downgrade(&status.version)?;
             let baseline = baseline.get_or_insert_default();
             baseline.extend(&status);

@@ -6,7 +6,7 @@
 use std::fs;
 
 use base::Protocol;
-use cli_common::output::{Failure, Result, print, print_error};
+use cli_common::output::{Failure, Result, print_error};
 use dbus::{Argument, Bus, Method, Reply};
 use diagnosis::firewall::Opening;
 use diagnosis::firewall::firewalld::{
@@ -18,6 +18,8 @@ use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::Config;
 use overlay_daemon::inspect::{self, Uplink};
+
+use super::Report;
 
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 const ROOT: &str = "/org/fedoraproject/FirewallD1";
@@ -31,11 +33,12 @@ pub(super) fn open(
     needed: &[Opening],
     own_cidrs: &[IpNetwork],
     vpn: Option<&str>,
+    report: Report,
 ) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(());
     };
-    restrict_trusted_zone(&mut firewalld, config, own_cidrs)?;
+    restrict_trusted_zone(&mut firewalld, config, own_cidrs, report)?;
     let uplink = inspect::uplink(&mut Handle::new()?, config)?;
     let uplink_zone = firewalld.zone_of(&uplink.name)?;
     let present = firewalld.list(&Zone::Running(uplink_zone.clone()), ZoneItem::RichRule)?;
@@ -61,9 +64,8 @@ pub(super) fn open(
                 (Opening::Ports { .. }, Some(_)) => format!(" on the addresses of {}", uplink.name),
                 _ => String::new(),
             };
-            print(&format!(
-                "opened in firewalld: {opening}{restriction}, in the zone {zone}"
-            ))?;
+            let rule = format!("{opening}{restriction}, in the zone {zone}");
+            report("firewalld", &rule)?;
         }
     }
     Ok(())
@@ -101,6 +103,7 @@ fn restrict_trusted_zone(
     firewalld: &mut Firewalld,
     config: &Config,
     own_cidrs: &[IpNetwork],
+    report: Report,
 ) -> Result<()> {
     let wanted = trusted_rules(config, own_cidrs);
     let is_new = firewalld.add(TRUSTED_ZONE, ZoneItem::RichRule, &wanted)?;
@@ -108,8 +111,9 @@ fn restrict_trusted_zone(
         return Ok(());
     }
     if is_new {
-        print(
-            "opened in firewalld: all ports to this host's containers, and only Heddle's to the rest of the cluster",
+        report(
+            "firewalld",
+            "all ports to this host's containers, and only Heddle's to the rest of the cluster",
         )?;
     }
     for zone in firewalld.find_zone(TRUSTED_ZONE)? {

@@ -8,13 +8,15 @@ use base::IpFamily;
 use cli_common::output::{Failure, Result, print};
 use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 
+use super::Report;
+
 /// A rule that differs from an existing one only in one of these words, or in its comment, replaces
 /// that one.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
 /// Adds the missing rules if ufw is enabled, and deletes ours that forward too much. With a
 /// `vpn` interface, the ports for other nodes are opened only there.
-pub(super) fn open(needed: &[Opening], vpn: Option<&str>) -> Result<()> {
+pub(super) fn open(needed: &[Opening], vpn: Option<&str>, report: Report) -> Result<()> {
     if !is_set("/etc/ufw/ufw.conf", "ENABLED")? || !is_installed()? {
         return Ok(());
     }
@@ -32,7 +34,7 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&str>) -> Result<()> {
         // replace the administrator's.
         if !existing.contains(&packets_of(&rule)) {
             run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
-            print(&format!("opened in ufw: {rule}"))?;
+            report("ufw", &rule)?;
         }
         wanted.push(rule);
     }

@@ -1,5 +1,6 @@
 //! Installs, starts and stops the daemon.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,9 @@ pub struct Start {
     wait: u32,
     #[command(flatten)]
     pub listing: Listing,
+    /// The firewall is opened in several steps, and reported once.
+    #[arg(skip)]
+    has_reported_firewall: Cell<bool>,
 }
 
 impl Start {
@@ -61,7 +65,19 @@ impl Start {
         if self.no_firewall {
             return Ok(());
         }
-        firewall::open(config).await
+        if self.listing.verbose {
+            return firewall::open(config).await;
+        }
+        let summarise = |firewall: &str, _rule: &str| {
+            let was_reported = self.has_reported_firewall.replace(true);
+            if was_reported {
+                return Ok(());
+            }
+            print(&format!(
+                "opened in {firewall}: Heddle's ports, and forwarding for containers"
+            ))
+        };
+        firewall::open_and_report(config, &summarise).await
     }
 
     /// As [`Self::launch`], and prints the summary.

@@ -15,8 +15,6 @@ use tokio::time::sleep;
 use crate::cli::status;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A daemon that has just started needs about 8 s to declare a peer unreachable.
-const PROBING_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of lost peers that the message names.
 const LISTED_PEERS: usize = 5;
 
@@ -112,21 +110,6 @@ pub fn reached_peers(status: &Status) -> impl Iterator<Item = &String> {
     peers
         .filter(|(_, peer)| peer.state == PeerState::Established)
         .map(|(name, _)| name)
-}
-
-/// The status once each peer has a result. A daemon that has just started reaches no peer yet, and
-/// would give an empty baseline.
-pub async fn settled_status(config: &Config) -> Result<Status> {
-    let deadline = Instant::now() + PROBING_TIMEOUT;
-    loop {
-        let status = status::request(config).await?;
-        let mut peers = status.peers.values();
-        let is_settled = status.ready && peers.all(|peer| peer.state != PeerState::Probing);
-        if is_settled || Instant::now() >= deadline {
-            return Ok(status);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 #[cfg(test)]
