@@ -37,16 +37,23 @@ done
 # that they replace. (The module kvm_pvm only runs kernels that were built for it.)
 # The processor lacks cx16: QEMU 7.2 can corrupt the flags in cmpxchg16b, and an interrupt then causes a double fault.
 processor="-accel tcg -icount shift=0 -cpu qemu64,+rdrand,-cx16"
+clock=
+# A second processor hangs while QEMU 7.2 counts instructions, so several run in parallel on the host's clock. To keep timeouts
+# reasonable, the guest is told that its time stamp counter has 10 GHz, which slows its time down about four times.
+if [ "${HEDDLE_PROCESSORS:-1}" -gt 1 ]; then
+    processor="-accel tcg,thread=multi -smp $HEDDLE_PROCESSORS -cpu qemu64,+rdrand,-cx16"
+    clock="tsc_early_khz=10000000 tsc=reliable"
+fi
 # The machines of the benchmark set HEDDLE_EMULATED, and always count instructions.
-if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2"; fi
+if [ -z "${HEDDLE_EMULATED:-}" ] && [ -w /dev/kvm ] && { [ -d /sys/module/kvm_intel ] || [ -d /sys/module/kvm_amd ]; }; then processor="-accel kvm -cpu host -smp 2" clock=; fi
 # Without AVX2, WireGuard's cipher would hide all other costs of a stream. Without xsaveopt, the guest hangs in QEMU 7.2.
 if [ -n "${HEDDLE_EMULATED:-}" ]; then processor=$processor,+ssse3,+sse4.1,+sse4.2,+xsave,+xsaveopt,+avx,+avx2; fi
 # With fixed addresses, QEMU translates each program only once.
-parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check"
+parameters="norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests no_timer_check $clock"
 case ${HEDDLE_SUITES:-} in
 without_ipv6::*) parameters="$parameters ipv6.disable=1" ;;
 # Without mitigations, the eBPF verifier does not examine speculative paths.
-fast_path::*) parameters="$parameters mitigations=auto" ;;
+fast_path::* | encrypted_fast_path::busy_*) parameters="$parameters mitigations=auto" ;;
 esac
 # shellcheck disable=SC2086
 qemu-system-x86_64 -nodefaults -no-user-config -no-reboot -display none -serial stdio \

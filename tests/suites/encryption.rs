@@ -1,6 +1,6 @@
 //! WireGuard between three nodes: no unencrypted packet with the address of a pod is on the
 //! underlay, whatever fails, and no packet is lost when encryption is enabled or a key is replaced.
-mod changes;
+pub mod changes;
 mod faults;
 mod kubernetes;
 mod restarts;
@@ -95,7 +95,7 @@ pub fn wait_for_log(member: &Member, text: &str) -> Result {
 }
 
 /// Waits until the packets to all peers are encrypted, or none.
-fn wait_for_path(member: &Member, is_encrypted: bool) -> Result {
+pub fn wait_for_path(member: &Member, is_encrypted: bool) -> Result {
     member.wait_for("the expected paths", |status| {
         let peers = status["peers"].as_object();
         let mut peers = peers.into_iter().flat_map(|peers| peers.values());
@@ -108,7 +108,7 @@ fn wait_for_path(member: &Member, is_encrypted: bool) -> Result {
 }
 
 /// The packets on the underlay that contain the address of a pod, outside of WireGuard.
-fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
+pub fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
     let cluster = CLUSTER.iter().map(|cidr| cidr.parse());
     let cluster: Vec<IpNetwork> = cluster.collect::<std::result::Result<_, _>>()?;
     let is_pod = |ip: IpAddr| cluster.iter().any(|cidr| cidr.contains(ip));
@@ -123,7 +123,7 @@ fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
 }
 
 /// Stops a capture on the underlay, which must contain encrypted packets only.
-fn expect_encrypted(capture: Capture, what: &str) -> Result {
+pub fn expect_encrypted(capture: Capture, what: &str) -> Result {
     let packets = capture.stop()?;
     let clear = clear_packets(&packets)?;
     ensure!(

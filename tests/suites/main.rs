@@ -15,6 +15,7 @@ mod doctor;
 mod domain_names;
 mod egress;
 mod electors;
+mod encrypted_fast_path;
 mod encryption;
 mod etcd;
 mod examples;
@@ -73,6 +74,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("domain_names", domain_names::cases()),
         ("egress", egress::cases()),
         ("electors", electors::cases()),
+        ("encrypted_fast_path", encrypted_fast_path::cases()),
         ("encryption", encryption::cases()),
         ("etcd", etcd::cases()),
         ("examples", examples::cases()),

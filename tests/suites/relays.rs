@@ -3,6 +3,7 @@
 
 mod changes;
 mod failures;
+mod fast_path;
 mod hidden_hosts;
 mod lines;
 mod routers;
@@ -36,6 +37,7 @@ pub fn cases() -> Vec<Case> {
         hidden_hosts::small_mtus_and_host_firewalls_are_no_obstacle,
         public_addresses_work_with_encryption,
         networks_are_isolated_through_a_relay,
+        fast_path::relayed_connections_use_it_and_stay_encrypted,
         changes::direct_path_loses_no_packet,
         changes::relayed_path_loses_no_packet,
         failures::pair_outlives_its_relay_and_its_public_address,

@@ -132,7 +132,7 @@ fn wait_for_tunnel_peers(member: &Member, expected: usize) -> Result {
     })
 }
 
-fn with_tunnel<T: Send>(
+pub fn with_tunnel<T: Send>(
     member: &Member,
     request: impl FnOnce(&mut wireguard::Handle, u32) -> netlink::Result<T> + Send,
 ) -> Result<T> {
@@ -192,7 +192,7 @@ pub fn only_old_keys_are_replaced_automatically() -> Result {
     cluster.ready()
 }
 
-fn set_encryption(member: &Member, from: &str, to: &str) -> Result {
+pub fn set_encryption(member: &Member, from: &str, to: &str) -> Result {
     member.node.run(|| -> Result {
         let file = "/etc/heddle/heddle.toml";
         let text = fs::read_to_string(file)?;

@@ -303,7 +303,7 @@ impl RoundTrips for Streams {
 }
 
 /// The numbers of frames that a link has received and sent.
-fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
+pub fn counters(node: &Node, link: &str) -> Result<[u64; 2]> {
     /// The columns of `/proc/net/dev`, after the name.
     const RECEIVED: usize = 1;
     const SENT: usize = 9;
