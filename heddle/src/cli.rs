@@ -163,8 +163,8 @@ enum Command {
     Flows(options::Flows),
     /// Check this node for known causes of lost connectivity; exits with 0 if it finds none
     Doctor(options::Doctor),
-    /// Follow a packet hop by hop; exits with 0 if the packet arrives or, for an external address,
-    /// leaves this host
+    /// Follow a packet hop by hop, and test a TCP port; exits with 0 if the packet arrives, even at
+    /// a closed port, or leaves this host for an external address that is not tested
     Trace(options::Trace),
     /// Show which NetworkPolicies apply to the pods on this node
     #[command(mut_subcommand("suggest", |suggest| suggest.mut_arg("namespace", |option| option.required_unless_present("all_namespaces"))))]

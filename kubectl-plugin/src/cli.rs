@@ -314,7 +314,8 @@ impl Session<'_> {
         let node = self.node.as_ref().or(source.node.as_ref());
         let node = node.ok_or_else(|| failure(Error::NoNode(from.clone())))?;
         let destination = self.resolver.end(&to).await.map_err(failure)?;
-        let operands = trace_operands(&source, &destination).ok_or_else(|| {
+        let mut families = trace_operands(&source, &destination).into_iter();
+        let operands = families.next().ok_or_else(|| {
             Failure::invalid_input(format!(
                 "{from} and {to} have no address of the same family"
             ))
@@ -323,8 +324,19 @@ impl Session<'_> {
         if let Some(port) = port {
             arguments.push(format!("--port={port}"));
         }
-        arguments.extend(operands);
         let daemon = self.daemons.on(node).await.map_err(failure)?;
+        if port.is_some()
+            && let Some([from, to]) = families.next()
+        {
+            let option = format!("--other-family={from},{to}");
+            // A release before 0.6.0 rejects the option before it gets to `--help`.
+            let trial = ["trace".into(), option.clone(), "--help".into()];
+            let output = self.daemons.output(&daemon, &trial).await;
+            if output.is_ok_and(|output| output.code == 0) {
+                arguments.push(option);
+            }
+        }
+        arguments.extend(operands);
         let runner = self.privileged_runner().await?;
         runner.stream(&daemon, &arguments, None).await
     }

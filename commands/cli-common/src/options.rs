@@ -62,12 +62,19 @@ pub struct Trace {
     /// Destination: a container or pod on this node, a name from `heddle names` or `heddle nodes`,
     /// or any address, including a Service's; you can append :PORT instead of using --port
     pub to: String,
-    /// Destination port, for policies and Services [default: a Service's first port]
+    /// Destination port; a TCP port is tested with a SYN that the server's application does not see
+    /// [default: a Service's first port, untested]
     #[arg(long)]
     pub port: Option<u16>,
     /// Protocol of the destination port
     #[arg(long, value_parser = protocol_parser())]
     pub proto: Option<Protocol>,
+    /// Do not test the port; use it only to evaluate policies, firewalls and Services
+    #[arg(long)]
+    pub no_probe: bool,
+    /// FROM,TO in the other address family, for the kubectl plugin, which resolves names itself
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub other_family: Vec<String>,
     /// Also send marked UDP packets and capture them on each interface
     #[arg(long)]
     pub live: bool,

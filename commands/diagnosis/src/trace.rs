@@ -7,8 +7,8 @@
 //! appends hops, and returns `Step::Break` if the packet is lost, so that `?` ends the trace.
 //! `result` has the output.
 //!
-//! The caller can then refine the [`Trace`] with [`apply_networks`], [`apply_policies`] and
-//! [`live()`].
+//! The caller can then refine the [`Trace`] with [`apply_networks`], [`apply_policies`], [`live()`]
+//! and [`test_port`], in this order.
 
 mod bridge;
 mod egress;
@@ -21,6 +21,7 @@ mod node;
 mod peer;
 mod pod;
 mod policies;
+mod port;
 mod reject_route;
 mod result;
 pub mod service;
@@ -37,15 +38,17 @@ use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
 
 use self::bridge::BridgeExit;
-pub use self::ends::resolve;
+pub use self::ends::{in_other_family, resolve};
 pub use self::live::live;
 use self::lookup::{NODE, TraceEnd};
 pub use self::networks::apply_networks;
 use self::node::NextStep;
 pub use self::policies::apply_policies;
+pub use self::port::test_port;
 use self::result::HopKind;
 pub use self::result::{
-    Backend, Counters, Hop, HopProblem, Live, Packet, Protocol, ProxyMode, Service, Trace,
+    Backend, Counters, Hop, HopProblem, Live, Packet, PortResult, PortTest, Protocol, ProxyMode,
+    Service, Trace,
 };
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::service::parse_ipvs;
@@ -69,6 +72,8 @@ pub enum Error {
         /// How to find the name or address on this host.
         remedy: String,
     },
+    #[error("{0} is not on a Heddle network: run `docker network connect heddle {0}`")]
+    ForeignContainer(String),
     #[error(transparent)]
     Ambiguous(#[from] crate::directory::Ambiguous),
     #[error(
@@ -118,6 +123,7 @@ pub fn trace(
         hops: Vec::new(),
         service: None,
         is_masqueraded: false,
+        older_peer: None,
     };
     let local_destination = destination.is_local().then_some(destination);
     // `step` alone does not tell whether the packet arrives: for a Service, it is the result for
@@ -137,6 +143,9 @@ pub fn trace(
         hops: tracer.hops,
         service: tracer.service,
         live: None,
+        port: None,
+        other_family: None,
+        older_peer: tracer.older_peer,
         is_masqueraded: tracer.is_masqueraded,
     })
 }

@@ -21,7 +21,7 @@
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
 //! - `addresses`, `catalog`, `stored`: the addresses of each network, what its id stands for, and
 //!   their files
-//! - `api`, `events`, `network`, `inspection`, `settings`: what the driver learns from Docker
+//! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale
 //!   endpoints
 //! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following
@@ -42,6 +42,7 @@ mod driver;
 mod endpoint;
 mod error;
 mod events;
+mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gwbridge;
@@ -82,6 +83,7 @@ use self::api::Api;
 use self::endpoint::Endpoint;
 pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
+pub use self::foreign::is_foreign_container;
 use self::handler::Handler;
 pub use self::queries::RESOLVER;
 use self::settings::DockerSettings;

@@ -1,15 +1,20 @@
 //! `heddle trace`: the hops as lines of text.
 
+mod conclusion;
+
+use std::thread;
+
 use cli_common::options;
 use cli_common::output::{Result, exit_code, print_error, wrapped_line};
-use diagnosis::trace::{self, Counters, Hop, Packet, Trace};
+use diagnosis::trace::{self, Backend, Counters, Hop, Packet, PortResult, Protocol, Trace};
 use diagnosis::{client, services};
 use node_api::config::Config;
+use node_api::status::Status;
 
-/// Follows a packet through the kernel's state, applies the rules of networks and policies, and
-/// prints the hops.
+/// Follows a packet through the kernel's state, applies the rules of networks and policies, tests
+/// the port, and prints the hops.
 pub async fn run(config: &Config, options: options::Trace) -> Result {
-    let (to, port) = options::split_port(&options.to, options.port)?;
+    let (destination, port) = options::split_port(&options.to, options.port)?;
     let packet = Packet {
         port,
         protocol: options.proto,
@@ -17,14 +22,22 @@ pub async fn run(config: &Config, options: options::Trace) -> Result {
     // The trace also works without the daemon. Its absence is reported with the result.
     let response = client::get(&config.run_dir, "/status").await;
     let status = response.as_ref().ok();
-    let [from, to] = trace::resolve(config, status, [&options.from, &to]).await?;
-    // The kernel's table lacks the names of the Services at the destination.
-    let names = services::names(config, &to).await;
-    let mut trace = trace::trace(config, status, &names, [&from, &to], packet)?;
-    trace::apply_networks(config, status, &mut trace, packet).await;
-    trace::apply_policies(config, &mut trace, packet).await;
+    let [from, to] = trace::resolve(config, status, [&options.from, &destination]).await?;
+    let request = Request {
+        config,
+        status,
+        from: &from,
+        packet,
+    };
+    let mut trace = request.follow([&from, &to]).await?;
     if options.live {
         trace::live(&config.network, &mut trace, &from, packet)?;
+    }
+    if !options.no_probe {
+        let other_family = request
+            .other_family(&trace, &destination, options.other_family)
+            .await;
+        request.test_port(&mut trace, other_family).await;
     }
     if let Err(error) = &response {
         print_error(&format!(
@@ -35,24 +48,81 @@ pub async fn run(config: &Config, options: options::Trace) -> Result {
     Ok(exit_code(trace.arrives))
 }
 
-/// The hops, the endpoints of a Service, the result of `--live`, and whether the packet arrives.
+/// What the traces in both address families have in common.
+struct Request<'a> {
+    config: &'a Config,
+    status: Option<&'a Status>,
+    from: &'a str,
+    packet: Packet,
+}
+
+impl Request<'_> {
+    /// Traces without sending anything to the destination.
+    async fn follow(&self, [from, to]: [&str; 2]) -> std::result::Result<Trace, trace::Error> {
+        let Self {
+            config,
+            status,
+            packet,
+            ..
+        } = *self;
+        // The kernel's table lacks the names of the Services at the destination.
+        let names = services::names(config, to).await;
+        let mut trace = trace::trace(config, status, &names, [from, to], packet)?;
+        trace::apply_networks(config, status, &mut trace, packet).await;
+        trace::apply_policies(config, &mut trace, packet).await;
+        Ok(trace)
+    }
+
+    /// Tests the port, and at the same time that of the source and the destination in
+    /// `other_family`.
+    async fn test_port(&self, trace: &mut Trace, other_family: Option<[String; 2]>) {
+        let mut other = None;
+        if let Some([from, to]) = &other_family {
+            // This fails if the source lacks that family.
+            let followed = self.follow([from, to]).await;
+            other = followed.ok().map(|trace| (trace, from));
+        }
+        let test = |trace: &mut Trace, from: &str| {
+            trace::test_port(self.config, self.status, trace, from, self.packet);
+        };
+        thread::scope(|scope| {
+            if let Some((other, from)) = &mut other {
+                scope.spawn(|| test(other, from));
+            }
+            test(trace, self.from);
+        });
+        trace.other_family = other.map(|(other, _)| Box::new(other));
+    }
+
+    /// The ends of a second trace, for a TCP port of a `destination` with both families. `given`
+    /// is the value of `--other-family`.
+    async fn other_family(
+        &self,
+        trace: &Trace,
+        destination: &str,
+        given: Vec<String>,
+    ) -> Option<[String; 2]> {
+        let Packet { port, protocol } = self.packet;
+        if port.is_none() || protocol.unwrap_or_default() != Protocol::Tcp {
+            return None;
+        }
+        if let Ok(ends) = given.try_into() {
+            return Some(ends);
+        }
+        let address = trace::in_other_family(self.config, destination, trace.dst).await?;
+        Some([self.from.to_owned(), address.to_string()])
+    }
+}
+
+/// The hops, the endpoints of a Service, the results of `--live` and of the probes, and whether the
+/// packet arrives.
 fn text(trace: &Trace, columns: usize) -> String {
     let mut text = format!("{} -> {}\n", trace.src, trace.dst);
     for (number, hop) in (1..).zip(&trace.hops) {
         text += &hop_lines(number, hop, columns);
     }
     for backend in trace.service.iter().flat_map(|service| &service.backends) {
-        let mark = if backend.arrives == Some(false) {
-            'X'
-        } else {
-            ' '
-        };
-        let result = match backend.arrives {
-            Some(true) => "arrives",
-            Some(false) => "does not arrive",
-            None => "not traced",
-        };
-        text += &format!("{mark}    backend  {}: {result}\n", backend.address);
+        text += &backend_line(backend);
     }
     if let Some(live) = trace.live {
         let response = if live.is_answered {
@@ -62,19 +132,28 @@ fn text(trace: &Trace, columns: usize) -> String {
         };
         text += &format!("{} marked packets sent: {response}\n", live.sent);
     }
-    let conclusion = if trace.ends_at_uplink() {
-        "leaves this host"
-    } else {
-        "arrives"
-    };
-    if !trace.arrives {
-        text += "does not arrive\n";
-    } else if let Some(mtu) = trace.mtu {
-        text += &format!("{conclusion}; the path MTU is {mtu} bytes\n");
-    } else {
-        text += &format!("{conclusion}\n");
+    for note in conclusion::notes(trace) {
+        text += &wrapped_line(columns, "note ", &note);
     }
-    text
+    // Scripts read the last line, so it is never wrapped.
+    text + &conclusion::last_line(trace) + "\n"
+}
+
+fn backend_line(backend: &Backend) -> String {
+    let mark = if backend.arrives == Some(false) {
+        'X'
+    } else {
+        ' '
+    };
+    let result = match (backend.arrives, backend.port) {
+        (None, _) => "not traced",
+        (Some(false), _) => "does not arrive",
+        (Some(true), Some(PortResult::Answers)) => "arrives, and answers",
+        (Some(true), Some(PortResult::NothingListens)) => "arrives, but nothing listens",
+        (Some(true), Some(PortResult::NoAnswer)) => "no answer to a direct probe",
+        (Some(true), Some(PortResult::NotTested) | None) => "arrives",
+    };
+    format!("{mark}    backend  {}: {result}\n", backend.address)
 }
 
 /// The line of a hop, and below it its dropped packets, its problem and the remedy. An X marks a
@@ -104,7 +183,7 @@ fn describe(hop: &Hop) -> String {
     if let Some(mtu) = hop.mtu {
         text += &format!(", mtu {mtu}");
     }
-    if !hop.ours && hop.problem.is_some() {
+    if hop.is_foreign_obstacle() {
         text += " (not created by Heddle)";
     }
     match hop.seen {

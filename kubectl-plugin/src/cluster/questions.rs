@@ -95,21 +95,22 @@ fn target_port(mapping: &PortMapping, port: &TracedPort) -> Option<TracedPort> {
     })
 }
 
-/// Source and destination for `heddle trace` on the source's node; `None` if they have no addresses
-/// of the same family.
-pub fn trace_operands(source: &Host, destination: &End) -> Option<[String; 2]> {
+/// Source and destination for `heddle trace` on the source's node, for each address family that
+/// both have.
+pub fn trace_operands(source: &Host, destination: &End) -> Vec<[String; 2]> {
     let addresses = match destination {
         End::Service { addresses, .. } if !addresses.is_empty() => addresses.clone(),
-        _ => destination.host()?.addresses,
+        _ => destination.host().unwrap_or_default().addresses,
     };
-    addresses.into_iter().find_map(|to| {
+    let operands = |to: IpAddr| {
         let from = if source.is_node {
             "node".to_owned()
         } else {
             same_family(&source.addresses, to)?.to_string()
         };
         Some([from, to.to_string()])
-    })
+    };
+    addresses.into_iter().filter_map(operands).collect()
 }
 
 /// The first of the addresses that has the family of `other`.
@@ -200,20 +201,17 @@ mod tests {
     }
 
     #[test]
-    fn trace_gets_addresses_of_one_family() {
+    fn trace_gets_addresses_of_each_common_family() {
         let mut client = host(Some("n1"), &["10.1.1.5", "fd00:1::5"]);
         let operands = |client: &Host, to| trace_operands(client, &service(to));
         assert_eq!(
-            operands(&client, &["fd00::9"]).unwrap(),
-            ["fd00:1::5", "fd00::9"]
+            operands(&client, &["fd00::9", "10.96.0.9"]),
+            [["fd00:1::5", "fd00::9"], ["10.1.1.5", "10.96.0.9"]]
         );
-        assert_eq!(operands(&client, &[]).unwrap(), ["10.1.1.5", "10.1.1.9"]);
+        assert_eq!(operands(&client, &[]), [["10.1.1.5", "10.1.1.9"]]);
         client.addresses.pop();
-        assert_eq!(operands(&client, &["fd00::9"]), None);
+        assert!(operands(&client, &["fd00::9"]).is_empty());
         client.is_node = true;
-        assert_eq!(
-            operands(&client, &["fd00::9"]).unwrap(),
-            ["node", "fd00::9"]
-        );
+        assert_eq!(operands(&client, &["fd00::9"]), [["node", "fd00::9"]]);
     }
 }

@@ -32,6 +32,9 @@ pub const BRIDGE_ALIAS: &str = "heddle";
 pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
 /// The prefix of the packets that the table of the policies logs.
 pub const POLICY_LOG_PREFIX: &str = "policy";
+/// The initial sequence number with which `heddle trace` probes a TCP port, and by which the flows
+/// leave the probe out. An application cannot choose it without `CAP_NET_RAW` or `CAP_NET_ADMIN`.
+pub const PORT_PROBE_SEQUENCE: u32 = 0x4865_646c;
 
 /// The bits of the packet mark that have the slot of a pod's egress address. kube-proxy, portmap,
 /// Istio, Tailscale and wg-quick use lower ones.

@@ -27,6 +27,11 @@ pub const SERVICES_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_services",
 };
+/// The table that logs allowed connections, with `flow_history`.
+pub const FLOWS_TABLE: Table = Table {
+    family: Family::Inet,
+    name: "heddle_flows",
+};
 /// The table that drops unencrypted packets.
 pub const ENCRYPTION_TABLE: Table = Table {
     family: Family::Inet,

@@ -13,10 +13,9 @@ mod reader;
 mod table;
 
 use ::flows::Sighting;
-use netlink::nft::Family;
-use netlink::nft::Table;
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
+pub(super) use node_host::tables::FLOWS_TABLE;
 
 use self::reader::LogReader;
 use super::ABOUT;
@@ -24,12 +23,6 @@ use crate::core::conditions::Conditions;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, State};
 use crate::nft::delete_table;
-
-/// The nftables table that logs allowed connections.
-pub(super) const FLOWS_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_flows",
-};
 
 produces!(super::Flows: LogHealth);
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use netlink::nft;
 use overlay_daemon::inspect::{self, EgressTreatment};
 
-use super::result::Hop;
+use super::result::{Hop, HopKind};
 use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 
 /// Which route a packet takes out of the node.
@@ -45,7 +45,7 @@ impl Tracer<'_> {
             }
             EgressTreatment::Refuse => {
                 let hop = Hop::new("node", "egress address", "").of_heddle();
-                self.end_at(hop.lost(
+                self.end_at(hop.with_kind(HopKind::Refusal).lost(
                     "a Service selects the pod for an egress address, but has none that this node can use",
                     "heddle services shows why",
                 ))
@@ -73,7 +73,7 @@ impl Tracer<'_> {
         };
         self.pass_interface("underlay", &link, &effect)?;
         let effect = "becomes the source on its holder: the rest of the path is unknown";
-        self.pass(Hop::new("underlay", address.to_string(), effect))
+        self.pass(Hop::new("underlay", address.to_string(), effect).with_kind(HopKind::Outside))
     }
 
     fn egress_hop(&self, address: IpAddr, effect: &str) -> Hop {

@@ -25,16 +25,28 @@ pub async fn resolve(
     let source = if is_node {
         NODE.to_owned()
     } else {
-        resolve_end(config, status, &directory, from, to)?
+        resolve_end(config, status, &directory, from, to).await?
     };
-    let destination = resolve_end(config, status, &directory, to, from)?;
+    let destination = resolve_end(config, status, &directory, to, from).await?;
     Ok([source, destination])
+}
+
+/// The destination's address in the family that `traced` does not have; `None` if `to` is an
+/// address itself, or has only one family.
+pub async fn in_other_family(config: &Config, to: &str, traced: IpAddr) -> Option<IpAddr> {
+    let addresses = match lookup::find(&config.network, to) {
+        Ok(end) => end.addresses,
+        Err(_) => Directory::read(config).await.addresses(to).ok()?,
+    };
+    addresses
+        .into_iter()
+        .find(|address| address.is_ipv4() != traced.is_ipv4())
 }
 
 /// Returns `text` if this node knows it, and otherwise the address of the container or node with
 /// this name. The address is IPv6 if `other_end` is an IPv6 address, and otherwise IPv4, as far as
 /// there is a choice.
-fn resolve_end(
+async fn resolve_end(
     config: &Config,
     status: Option<&Status>,
     directory: &Directory,
@@ -58,6 +70,9 @@ fn resolve_end(
         .find(|address| address.is_ipv6() == wants_ipv6);
     match preferred.or(addresses.first()) {
         Some(address) => Ok(address.to_string()),
+        None if docker_driver::is_foreign_container(text).await => {
+            Err(Error::ForeignContainer(text.to_owned()))
+        }
         None => Err(Error::UnknownEnd {
             remedy: remedy(config.membership, &cause),
             cause,

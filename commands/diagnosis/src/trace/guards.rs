@@ -8,7 +8,7 @@ use node_api::{Guard, node_addresses};
 use node_host::tables::TABLE;
 use overlay_daemon::inspect;
 
-use super::result::Hop;
+use super::result::{Hop, HopKind};
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
@@ -96,5 +96,7 @@ impl Tracer<'_> {
 }
 
 fn guard_hop(guard: Guard) -> Hop {
-    Hop::new("node", format!("guard {}", guard.name()), "").of_heddle()
+    Hop::new("node", format!("guard {}", guard.name()), "")
+        .with_kind(HopKind::Refusal)
+        .of_heddle()
 }

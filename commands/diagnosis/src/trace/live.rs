@@ -18,7 +18,7 @@ use nix::sys::socket::{
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use super::lookup::{self, TraceEnd};
+use super::lookup::{self, TraceEnd, run_in};
 use super::result::{HopKind, HopProblem, LinkId, LinkNetns, Live, Packet, Trace};
 
 /// The first packets can be lost during address resolution.
@@ -52,10 +52,7 @@ pub enum Error {
 /// the first interface where they were not.
 pub fn live(network: &str, trace: &mut Trace, from: &str, packet: Packet) -> Result<(), Error> {
     let to = destination(trace, packet);
-    let source_pod = match from {
-        lookup::NODE => None,
-        pod => lookup::find(network, pod)?.netns,
-    };
+    let source_pod = lookup::source_netns(network, from)?;
     let destination_pod = TraceEnd::at(to.ip()).netns;
     let mut captures = vec![PacketCapture::open(LinkNetns::Node, None)?];
     if let Some(netns) = &source_pod {
@@ -227,17 +224,6 @@ impl PacketCapture {
             netns: place,
             socket: socket.map_err(Error::Capture)?,
         })
-    }
-}
-
-/// Runs a function in a network namespace, or in the current one if that is `None`.
-fn run_in<T: Send>(
-    netns: Option<&Netns>,
-    function: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
-    match netns {
-        Some(netns) => netns.run(function).map_err(io::Error::other)?,
-        None => function(),
     }
 }
 

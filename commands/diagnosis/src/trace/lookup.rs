@@ -1,5 +1,6 @@
 //! Finds the pod that the user means, and its network namespace if it is on this node.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -96,6 +97,25 @@ pub fn find(network: &str, text: &str) -> Result<TraceEnd, Error> {
         });
     }
     by_id_prefix(network, text).ok_or_else(|| Error::Unknown(text.to_owned()))
+}
+
+/// The network namespace of a trace's source; `None` for the node.
+pub fn source_netns(network: &str, from: &str) -> Result<Option<Netns>, Error> {
+    match from {
+        NODE => Ok(None),
+        pod => Ok(find(network, pod)?.netns),
+    }
+}
+
+/// Runs a function in a network namespace, or in the current one if that is `None`.
+pub fn run_in<T: Send>(
+    netns: Option<&Netns>,
+    function: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    match netns {
+        Some(netns) => netns.run(function).map_err(io::Error::other)?,
+        None => function(),
+    }
 }
 
 fn by_netns_path(path: &str) -> Result<TraceEnd, Error> {

@@ -13,7 +13,7 @@ use node_host::resolver_files::DNS_PORT;
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
-use super::result::{Hop, Packet, Trace};
+use super::result::{Hop, HopKind, Packet, Trace};
 use crate::client;
 
 /// Ends the trace of a container's packet where it reaches the node, if the rules refuse it or
@@ -65,18 +65,19 @@ async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr) -> Option<Ho
     let hop = Hop::new("node", "networks", "").of_heddle();
     let refusal: Result<Option<String>, _> =
         client::get_slowly(&config.run_dir, &format!("{REFUSAL_PATH}/{src}/{dst}")).await;
+    let refusing = hop.clone().with_kind(HopKind::Refusal);
     let lost = match refusal.as_ref().map(Option::as_deref) {
         Ok(None) => return None,
-        Ok(Some(NO_COMMON_NETWORK)) => hop.lost(
+        Ok(Some(NO_COMMON_NETWORK)) => refusing.lost(
             format!("{src} and {dst} have {NO_COMMON_NETWORK}"),
             "connect both containers to the same network; `heddle networks` lists the networks",
         ),
-        Ok(Some(INTERNAL_NETWORK)) => hop.lost(
+        Ok(Some(INTERNAL_NETWORK)) => refusing.lost(
             format!("{src} is only in an {INTERNAL_NETWORK}"),
             "connect the container to a network that is not internal",
         ),
         // The only other reason is that the destination's node has not acknowledged the source yet.
-        Ok(Some(reason)) => hop.lost(
+        Ok(Some(reason)) => refusing.lost(
             format!("{reason}: the node of {dst} has not heard of {src}"),
             "run heddle peers to check that the daemon on that node is running and reachable",
         ),

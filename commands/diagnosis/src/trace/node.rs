@@ -211,7 +211,10 @@ impl Tracer<'_> {
                 return self.end_at(hop.lost(obstacle.cause, obstacle.remedy));
             }
             let effect = format!("may drop the packet: {}", obstacle.cause);
-            self.pass(Hop { effect, ..hop })?;
+            self.pass(Hop {
+                effect,
+                ..hop.doubtful()
+            })?;
         }
         Step::Continue(())
     }

@@ -9,6 +9,7 @@ mod query;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use foreign_rules::TCP;
 use ipnetwork::IpNetwork;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::names::is_overlay_device;
@@ -36,6 +37,7 @@ impl Tracer<'_> {
             src,
             dst: egress.dst,
             is_vxlan: is_overlay_device(&egress.dev.name),
+            tcp_port: self.packet.port.filter(|_| self.protocol() == TCP),
         };
         let QueryResults { overlay, underlay } = self.query_peer(peer, &query);
         let is_unreachable = matches!(
@@ -64,12 +66,12 @@ impl Tracer<'_> {
                 Hop {
                     effect: "unknown: no daemon is running there, but the path to the node works"
                         .into(),
-                    ..hop
+                    ..hop.doubtful()
                 }
             }
             (QueryResult::SilentDaemon, _) => Hop {
                 effect: "unknown: no daemon responds there, but the path to the node works".into(),
-                ..hop
+                ..hop.doubtful()
             },
             (_, QueryResult::NoDaemon) if is_unreachable => hop.lost(
                 format!("no daemon is running on {name}, and the overlay does not reach it"),
@@ -84,7 +86,7 @@ impl Tracer<'_> {
                     "unknown: the daemon there does not respond; run heddle trace node {} there",
                     egress.dst
                 ),
-                ..hop
+                ..hop.doubtful()
             },
         };
         self.pass(hop)
@@ -124,6 +126,9 @@ impl Tracer<'_> {
     /// response.
     fn pass_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let PathQuery { src, dst, .. } = *query;
+        if !reply.ignores_port_probes {
+            self.older_peer = Some(name.to_owned());
+        }
         if !reply.passes_rp_filter {
             let hop = Hop::new(name, "sysctl rp_filter", "").lost(
                 format!("the reverse path filter of {name} drops it: the response would take another path"),
@@ -156,12 +161,12 @@ impl Tracer<'_> {
                 show_route,
             ))?,
         }
-        self.pass_peer_forwarding(name, reply)?;
+        self.pass_peer_forwarding(name, query, reply)?;
         self.enter_pod_of_peer(name, query, reply)
     }
 
     /// The sysctls for forwarding on the peer `name`, and the firewall there.
-    fn pass_peer_forwarding(&mut self, name: &str, reply: &PathReply) -> Step {
+    fn pass_peer_forwarding(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let hop = Hop::new(name, "forwarding", "enabled");
         if !reply.forwards {
             let reason = format!(
@@ -172,11 +177,14 @@ impl Tracer<'_> {
         }
         self.pass(hop)?;
         if reply.is_forward_dropped {
-            let hop = Hop::new(name, "chain FORWARD", "").lost(
-                format!("another program's firewall on {name} drops or rejects forwarded packets"),
-                format!("heddle doctor on {name} shows the chain"),
-            );
-            self.pass(hop)?;
+            let mut reason =
+                format!("another program's firewall on {name} drops or rejects forwarded packets");
+            let mut remedy = format!("heddle doctor on {name} shows the chain");
+            if let Some(port) = query.tcp_port {
+                reason += &format!(" to port {port}");
+                remedy += ", unless its rule applies only to some ports";
+            }
+            self.pass(Hop::new(name, "chain FORWARD", "").lost(reason, remedy))?;
         }
         Step::Continue(())
     }

@@ -22,8 +22,7 @@ pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) 
     if !trace.arrives || trace.src == trace.dst || !may_have_policies(config) {
         return;
     }
-    let starts_in_pod = trace.hops.first().is_some_and(|hop| hop.place == "pod");
-    let sender = if starts_in_pod {
+    let sender = if trace.starts_in_pod() {
         Sender::Pod
     } else {
         Sender::Node
@@ -157,6 +156,10 @@ async fn ask(config: &Config, question: Question, sender: Sender) -> Vec<Hop> {
 /// The hop for the answer of the node `place`; `None` if no policy applies.
 fn hop(place: &str, answer: Answer, Question { server, port, .. }: Question) -> Option<Hop> {
     let hop = |effect| Hop::new(place, "policies", effect).of_heddle();
+    let kind = match answer {
+        Answer::Unknown(_) => HopKind::Other,
+        _ => HopKind::Refusal,
+    };
     let (reason, remedy) = match (answer, port) {
         // The default reason names no policy.
         (Answer::Allowed(by), _) if by == Reason::default() => return None,
@@ -183,5 +186,5 @@ fn hop(place: &str, answer: Answer, Question { server, port, .. }: Question) -> 
             "heddle policy trace FROM TO on that node",
         ),
     };
-    Some(hop(String::new()).lost(reason, remedy))
+    Some(hop(String::new()).with_kind(kind).lost(reason, remedy))
 }

@@ -35,6 +35,16 @@ pub struct Trace {
     /// The result of `--live`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live: Option<Live>,
+    /// The test of the destination port; absent without a port, and with `--no-probe`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<PortTest>,
+    /// The same trace in the other address family, if the port was probed and both ends have such
+    /// an address. It does not affect `arrives` or the exit code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_family: Option<Box<Trace>>,
+    /// A node on the path whose daemon would record the probe of a port as a flow.
+    #[serde(skip)]
+    pub(super) older_peer: Option<String>,
     /// Whether the backends of the Service see this node as the source.
     #[serde(skip)]
     pub is_masqueraded: bool,
@@ -43,16 +53,72 @@ pub struct Trace {
 impl Trace {
     /// Whether the path is known only up to this node's uplink, and no reply has confirmed the rest.
     pub fn ends_at_uplink(&self) -> bool {
-        let is_answered = self.live.is_some_and(|live| live.is_answered);
-        !is_answered && self.hops.iter().any(|hop| hop.kind == HopKind::Outside)
+        !self.is_confirmed() && self.hops.iter().any(|hop| hop.kind == HopKind::Outside)
     }
+
+    /// The index of the first hop that may lose the packet, unless a reply has shown that it does
+    /// not.
+    pub fn doubtful_hop(&self) -> Option<usize> {
+        if self.is_confirmed() {
+            return None;
+        }
+        self.hops.iter().position(|hop| hop.is_doubtful)
+    }
+
+    /// Whether the destination has responded to a marked packet or to the probe of its port.
+    pub fn is_confirmed(&self) -> bool {
+        let result = self.port.as_ref().map(|port| port.result);
+        matches!(
+            result,
+            Some(PortResult::Answers | PortResult::NothingListens)
+        ) || self.live.is_some_and(|live| live.is_answered)
+    }
+
+    pub(super) fn starts_in_pod(&self) -> bool {
+        self.hops.first().is_some_and(|hop| hop.place == "pod")
+    }
+
+    /// Whether the source is a pod, and the destination is not that pod itself.
+    pub(super) fn leaves_pod(&self) -> bool {
+        self.starts_in_pod() && self.hops.iter().any(|hop| hop.link.is_some())
+    }
+}
+
+/// The test of a port with a TCP SYN, which the server's application does not notice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct PortTest {
+    /// The port number.
+    pub number: u16,
+    /// The result.
+    pub result: PortResult,
+    /// Why nothing listens, or why the port was not tested. The cause of `no_answer` is the
+    /// `problem` of a hop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+/// How a port has responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum PortResult {
+    /// A server accepts connections.
+    Answers,
+    /// The packet arrives, and the destination responds with a reset.
+    NothingListens,
+    /// The packet or its response is dropped or rejected.
+    NoAnswer,
+    /// The port could not be tested.
+    NotTested,
 }
 
 /// A kernel object that processes the packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Hop {
-    /// Where the object is: `pod`, `node`, `underlay`, or the name of a peer.
+    /// Where the object is: `pod`, `node`, `underlay`, the name of a peer, or `path` if a probe is
+    /// lost at an unknown place.
     pub place: String,
     /// The kind and name of the object.
     pub object: String,
@@ -78,9 +144,12 @@ pub struct Hop {
     pub(super) link: Option<LinkId>,
     #[serde(skip)]
     pub(super) kind: HopKind,
+    /// Whether the packet may be lost here for a reason that could not be checked.
+    #[serde(skip)]
+    pub(super) is_doubtful: bool,
 }
 
-/// The hops that `--live` and the policies have to find in a finished trace.
+/// The hops that `--live`, the policies and the probe have to find in a finished trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HopKind {
     /// The choice of a Service's backend.
@@ -91,6 +160,10 @@ pub(super) enum HopKind {
     Delivery,
     /// A destination outside the cluster, about which this node knows nothing.
     Outside,
+    /// A policy, network or guard that is known to refuse the packet.
+    Refusal,
+    /// The loss of a probe, which no kernel object explains.
+    Probe,
     Other,
 }
 
@@ -237,6 +310,9 @@ pub struct Backend {
     /// Whether a packet arrives; absent if this was not traced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrives: Option<bool>,
+    /// The result of a probe straight to this backend; absent if none was sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<PortResult>,
 }
 
 /// The result of sending marked packets.
@@ -264,6 +340,7 @@ impl Hop {
             problem: None,
             link: None,
             kind: HopKind::Other,
+            is_doubtful: false,
         }
     }
 
@@ -292,6 +369,18 @@ impl Hop {
 
     pub(super) fn with_kind(self, kind: HopKind) -> Self {
         Self { kind, ..self }
+    }
+
+    /// Whether the packet is lost here at an object that Heddle has not created.
+    pub fn is_foreign_obstacle(&self) -> bool {
+        self.problem.is_some() && !self.ours && self.kind != HopKind::Probe
+    }
+
+    pub(super) fn doubtful(self) -> Self {
+        Self {
+            is_doubtful: true,
+            ..self
+        }
     }
 
     pub(super) fn with_ours(self, ours: bool) -> Self {

@@ -40,7 +40,9 @@ impl<'a> Tracer<'a> {
             let mut peers = self.status.iter().flat_map(|status| &status.peers);
             let hop = |effect: &str| Hop::new("underlay", outer.to_string(), effect);
             let hop = match peers.find(|(_, peer)| peer.endpoint == Some(egress.dst)) {
-                Some((name, _)) => hop(&format!("is the node {name}: its firewall is not checked")),
+                Some((name, _)) => {
+                    hop(&format!("is the node {name}: its firewall is not checked")).doubtful()
+                }
                 None => hop("is outside of the cluster: the rest of the path is unknown")
                     .with_kind(HopKind::Outside),
             };

@@ -18,6 +18,13 @@ const TCP: u8 = ip_number::TCP.0;
 const UDP: u8 = ip_number::UDP.0;
 const SCTP: u8 = ip_number::SCTP.0;
 
+// Offsets in the TCP header, and two of its flags (RFC 9293, section 3.1).
+const SEQUENCE_OFFSET: usize = 4;
+const ACKNOWLEDGMENT_OFFSET: usize = 8;
+const TCP_FLAGS_OFFSET: usize = 13;
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
 /// What the network and transport headers of a packet say about its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Headers {
@@ -36,6 +43,8 @@ pub struct Headers {
     pub excerpt: Option<[u8; 16]>,
     /// Whether the packet is a TCP segment that cannot open a connection.
     pub is_midstream: bool,
+    /// The client's initial sequence number, if the packet is a SYN or a SYN-ACK.
+    pub client_sequence: Option<u32>,
 }
 
 impl Headers {
@@ -43,10 +52,6 @@ impl Headers {
 
     /// Parses the start of a packet; `None` if it has no complete IPv4 or IPv6 header.
     pub(super) fn parse(packet: &[u8]) -> Option<Self> {
-        /// The offset of the flags in the TCP header, and two of them (RFC 9293, section 3.1).
-        const TCP_FLAGS_OFFSET: usize = 13;
-        const SYN: u8 = 0x02;
-        const ACK: u8 = 0x10;
         let IpPacket {
             source,
             destination,
@@ -66,7 +71,19 @@ impl Headers {
             source_port: ports.map(|&[high, low, _, _]| u16::from_be_bytes([high, low])),
             excerpt: packet.get(excerpt_offset..)?.first_chunk().copied(),
             is_midstream: tcp_flags.is_some_and(|flags| flags & (SYN | ACK) != SYN),
+            client_sequence: tcp_flags.and_then(|flags| client_sequence(transport, *flags)),
         })
+    }
+}
+
+fn client_sequence(segment: &[u8], flags: u8) -> Option<u32> {
+    let number_at = |offset| Some(u32::from_be_bytes(*skip(segment, offset).first_chunk()?));
+    if flags & SYN == 0 {
+        None
+    } else if flags & ACK == 0 {
+        number_at(SEQUENCE_OFFSET)
+    } else {
+        Some(number_at(ACKNOWLEDGMENT_OFFSET)?.wrapping_sub(1))
     }
 }
 

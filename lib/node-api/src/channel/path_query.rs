@@ -7,7 +7,8 @@
 //! with a forged source address.
 //!
 //! Queries are not encrypted, because only gossip gives nodes a common key; an observer learns no
-//! more than by a ping. A change of the fields requires a new kind of query.
+//! more than by a ping. A field can be appended if zero stands for its absence, because older
+//! versions ignore trailing bytes. Any other change requires a new kind of query.
 
 use std::net::IpAddr;
 
@@ -25,12 +26,14 @@ pub struct PathQuery {
     pub dst: IpAddr,
     /// Whether it arrives through VXLAN, not directly on the underlay.
     pub is_vxlan: bool,
+    /// The destination port of a TCP packet. The padding of an older query reads as `None`.
+    pub tcp_port: Option<u16>,
 }
 
 /// How the queried node would forward the packet. It does not enter network namespaces of pods to
 /// find out.
 ///
-/// The encoding is positional: a change of the fields requires new magic numbers.
+/// The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathReply {
     /// Whether `rp_filter` accepts the packet.
@@ -47,6 +50,8 @@ pub struct PathReply {
     /// Whether there is a route of ours back to the source. True for sources that are not in the
     /// pod CIDR of a peer.
     pub has_return_route: bool,
+    /// Whether the node leaves the probes of ports out of its flows. False before 0.6.0.
+    pub ignores_port_probes: bool,
 }
 
 /// Where a route leads. The order of the variants is the wire format.
@@ -124,7 +129,8 @@ impl PathReply {
         if found != id {
             return None;
         }
-        postcard::from_bytes(rest).ok()
+        // The zero stands in for the last field, which older daemons do not send.
+        postcard::from_bytes(&[rest, &[0]].concat()).ok()
     }
 }
 
@@ -140,6 +146,7 @@ mod tests {
             src: "fd32::1".parse().unwrap(),
             dst: "fd32::2".parse().unwrap(),
             is_vxlan: true,
+            tcp_port: Some(u16::MAX),
         };
         let encoded_query = query.encode(u64::MAX);
         assert_eq!(PathQuery::decode(&encoded_query), Some((u64::MAX, query)));
@@ -159,10 +166,13 @@ mod tests {
             bridge: Some(interface),
             pod: PodState::Interface(interface),
             has_return_route: true,
+            ignores_port_probes: true,
         };
         let encoded = reply.encode(7);
         assert!(encoded.len() < encoded_query.len());
         assert_eq!(PathReply::decode(&encoded, 7), Some(reply));
         assert_eq!(PathReply::decode(&encoded, 8), None);
+        let of_older_daemon = PathReply::decode(&encoded[..encoded.len() - 1], 7).unwrap();
+        assert!(of_older_daemon.has_return_route && !of_older_daemon.ignores_port_probes);
     }
 }

@@ -49,6 +49,7 @@ pub fn lookup(
         bridge: bridge.as_ref().map(interface_state),
         pod: pod_state(&mut handle, &config.network, query.dst)?,
         has_return_route: has_return_route(report, &mut handle, query.src),
+        ignores_port_probes: true,
     })
 }
 
@@ -153,8 +154,8 @@ fn has_return_route(report: &OverlayReport, handle: &mut Handle, src: IpAddr) ->
     logged(handle.routes(ours)).is_none_or(|routes| routes.iter().any(covers))
 }
 
-/// Whether a chain of another program refuses every forwarded TCP connection from the query's
-/// source to its destination.
+/// Whether a chain of another program refuses forwarded TCP connections from the query's source
+/// to its destination: to its port, or else to every port.
 fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -> bool {
     let packet = FirstPacket {
         source: query.src,
@@ -162,7 +163,7 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
         input: interface_to(handle, query.src),
         output: Some(config.bridge.clone()),
         protocol: TCP,
-        port: None,
+        port: query.tcp_port,
     };
     let Some(mut nft) = logged(nft::Handle::new()) else {
         return false;

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use netlink::nflog::{Headers, Packet};
 use netlink::nft::Table;
 use node_api::Guard;
-use node_api::names::POLICY_LOG_PREFIX;
+use node_api::names::{POLICY_LOG_PREFIX, PORT_PROBE_SEQUENCE};
 use node_host::tables::POLICY_TABLE;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 
@@ -95,13 +95,18 @@ impl Collector {
     }
 
     /// Counts a logged packet in its group. Ignores the packets of other programs' rules, and
-    /// allowed ones that open no connection.
+    /// allowed ones that open no connection, such as the probes of `heddle trace`.
     pub fn add(&mut self, packet: &Packet) {
         let mut headers = packet.headers;
         let Some(rule) = LogRule::with_prefix(packet.prefix) else {
             return;
         };
         if rule.outcome == Outcome::Allowed && !opens_connection(&headers) {
+            return;
+        }
+        // Refusals always count, so that a scanner cannot hide them by posing as a probe.
+        let is_allowed = matches!(rule.outcome, Outcome::Allowed | Outcome::Accepted);
+        if is_allowed && headers.client_sequence == Some(PORT_PROBE_SEQUENCE) {
             return;
         }
         if rule.outcome == Outcome::Accepted {
@@ -199,6 +204,7 @@ mod tests {
             port: Some(80),
             excerpt: Some([number; 16]),
             is_midstream: false,
+            client_sequence: None,
             source_port: None,
         };
         Packet {
@@ -246,6 +252,16 @@ mod tests {
             (Outcome::Guard("vxlan_source"), 0, 1, None),
         ];
         assert_eq!(collect(&packets), expected);
+    }
+
+    #[test]
+    fn port_probes_count_only_if_refused() {
+        let prefixes = [DIRECT, TRANSLATED, ACCEPTED, POLICY_LOG_PREFIX];
+        let mut packets = prefixes.map(|prefix| packet(prefix, 1, None));
+        for packet in &mut packets {
+            packet.headers.client_sequence = Some(PORT_PROBE_SEQUENCE);
+        }
+        assert_eq!(collect(&packets), [(Outcome::Policy, 0, 1, Some(1))]);
     }
 
     #[test]

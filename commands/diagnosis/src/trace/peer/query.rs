@@ -15,6 +15,10 @@ use socket2::{Domain, Socket, Type};
 /// The timeout of each attempt. Twice the expected round trip time is added.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(120)];
 
+/// A further attempt for a query with a port. Only its reply tells a firewall's reset from a closed
+/// port, so it is worth waiting for a busy node.
+const PORT_TIMEOUT: Duration = Duration::from_millis(850);
+
 /// The time for the response to a TCP handshake. Twice the expected round trip time is added.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -54,7 +58,8 @@ pub fn query<const N: usize>(
         socket: addresses.and_then(|addresses| connect(addresses, port).ok()),
         result: QueryResult::Timeout,
     });
-    for timeout in TIMEOUTS {
+    let last_attempt = query.tcp_port.map(|_| PORT_TIMEOUT);
+    for timeout in TIMEOUTS.into_iter().chain(last_attempt) {
         for socket in queries.iter().filter_map(QueryOnPath::waiting_socket) {
             // An error has the same result as a lost packet.
             let _ = socket.send(&bytes);

@@ -46,6 +46,7 @@ pub fn backends(addresses: &[SocketAddr]) -> Vec<Backend> {
     let backend = |address: &SocketAddr| Backend {
         address: *address,
         arrives: None,
+        port: None,
     };
     addresses.iter().map(backend).collect()
 }

@@ -1,0 +1,186 @@
+//! Tests the destination's TCP port from the source's network namespace.
+//!
+//! The hops predict what the kernel will do, and the probe observes it, so the probe has the last
+//! word. `syn` sends it, `finding` interprets the response, and `server` inspects a server on this
+//! host.
+
+mod finding;
+mod server;
+mod syn;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::thread;
+
+use netlink::netns::Netns;
+use netlink::{Handle, nft};
+use node_api::config::Config;
+use node_api::status::Status;
+use node_host::tables::FLOWS_TABLE;
+
+use self::finding::{Attempt, Finding};
+use self::server::LocalServer;
+use self::syn::Response;
+use super::lookup::{self, run_in};
+use super::result::{HopKind, Packet, PortResult, PortTest, Protocol, Trace};
+
+/// Tests the port of `packet`, if it has one, and corrects the trace by the result. `from` is the
+/// source of the trace.
+pub fn test_port(
+    config: &Config,
+    status: Option<&Status>,
+    trace: &mut Trace,
+    from: &str,
+    packet: Packet,
+) {
+    let Some(port) = packet.port else {
+        return;
+    };
+    let finding = match reason_to_skip(status, trace, packet) {
+        Some(reason) => Finding::NotTested(reason),
+        None => probe(config, trace, from, port)
+            .unwrap_or_else(|error| Finding::NotTested(format!("cannot send the probe: {error}"))),
+    };
+    let (result, detail) = apply(trace, finding);
+    trace.port = Some(PortTest {
+        number: port,
+        result,
+        detail,
+    });
+}
+
+/// Why no probe may be sent, if so.
+fn reason_to_skip(status: Option<&Status>, trace: &Trace, packet: Packet) -> Option<String> {
+    let protocol = match &trace.service {
+        Some(service) => service.protocol,
+        None => packet.protocol.unwrap_or_default(),
+    };
+    if protocol != Protocol::Tcp {
+        return Some(format!(
+            "{} cannot be probed",
+            protocol.keyword().to_uppercase()
+        ));
+    }
+    // The probe would count as a refused connection, in the flows and in metrics with alerts.
+    if trace.hops.iter().any(|hop| hop.kind == HopKind::Refusal) {
+        return Some("Heddle's rules refuse the connection".to_owned());
+    }
+    let other_version = status.filter(|status| status.version != env!("CARGO_PKG_VERSION"));
+    let node = other_version.map(|status| &status.node);
+    let node = node.or(trace.older_peer.as_ref())?;
+    records_flows().then(|| {
+        format!("the daemon of {node} has another version, and would record the probe as a flow")
+    })
+}
+
+/// Whether this node records allowed connections. Its peers are assumed to do the same.
+fn records_flows() -> bool {
+    let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(FLOWS_TABLE));
+    has_table.unwrap_or(true)
+}
+
+fn probe(config: &Config, trace: &mut Trace, from: &str, port: u16) -> io::Result<Finding> {
+    let source = Source {
+        netns: lookup::source_netns(&config.network, from).map_err(io::Error::other)?,
+        address: from.parse().ok(),
+    };
+    if source.is_virtual_machine() {
+        return Ok(Finding::NotTested("the source is a virtual machine".into()));
+    }
+    let to = SocketAddr::new(trace.dst, port);
+    // The sockets are read first, so that a server that is just starting contradicts no reset.
+    let server = LocalServer::find(trace, to);
+    let response = source.probe(to)?;
+    let finding = Attempt { trace, to, server }.interpret(response);
+    if !matches!(finding, Finding::NotTested(_)) {
+        probe_backends(trace, &source);
+    }
+    Ok(finding)
+}
+
+/// The probe of a Service reaches only one backend, so this sends one to each of the others too.
+/// These bypass the Service's rules, and therefore do not decide whether the packet arrives.
+fn probe_backends(trace: &mut Trace, source: &Source) {
+    // Policies might refuse a direct probe, whose source is not masqueraded.
+    let is_comparable = trace.arrives && trace.starts_in_pod() && !trace.is_masqueraded;
+    let Some(service) = &mut trace.service else {
+        return;
+    };
+    if !is_comparable || service.backends.len() < 2 {
+        return;
+    }
+    let backends = service.backends.iter_mut();
+    thread::scope(|scope| {
+        for backend in backends.filter(|backend| backend.arrives.is_some()) {
+            scope.spawn(move || {
+                backend.port = Some(match source.probe(backend.address) {
+                    Ok(Response::Accepted(_)) => PortResult::Answers,
+                    Ok(Response::Reset(_)) => PortResult::NothingListens,
+                    Ok(_) => PortResult::NoAnswer,
+                    Err(_) => PortResult::NotTested,
+                });
+            });
+        }
+    });
+}
+
+/// Corrects the trace by the finding, and returns the result with its detail.
+fn apply(trace: &mut Trace, finding: Finding) -> (PortResult, Option<String>) {
+    match finding {
+        Finding::NotTested(reason) => (PortResult::NotTested, Some(reason)),
+        Finding::Answers => {
+            withdraw_problems(trace);
+            (PortResult::Answers, None)
+        }
+        // The trace already has the cause. A reset then comes from the rule that it names.
+        Finding::NothingListens(_) | Finding::NoAnswer(_) if !trace.arrives => {
+            (PortResult::NoAnswer, None)
+        }
+        Finding::NothingListens(detail) => (PortResult::NothingListens, Some(detail)),
+        Finding::NoAnswer(hop) => {
+            trace.arrives = false;
+            trace.hops.push(*hop);
+            (PortResult::NoAnswer, None)
+        }
+    }
+}
+
+/// Turns the predicted losses into remarks, since the port has answered. With several backends, the
+/// answer may be another one's, so they stay.
+fn withdraw_problems(trace: &mut Trace) {
+    if let Some(service) = &mut trace.service {
+        let [backend] = &mut service.backends[..] else {
+            return;
+        };
+        backend.arrives = Some(true);
+    }
+    for hop in &mut trace.hops {
+        if let Some(problem) = hop.problem.take() {
+            hop.effect = format!("the probe has passed, despite this: {}", problem.reason);
+        }
+    }
+    trace.arrives = true;
+}
+
+struct Source {
+    /// `None` for the node.
+    netns: Option<Netns>,
+    /// Set if the user has named an address. Otherwise the kernel selects one, as for a real client.
+    address: Option<IpAddr>,
+}
+
+impl Source {
+    fn probe(&self, to: SocketAddr) -> io::Result<Response> {
+        run_in(self.netns.as_ref(), || syn::probe(self.address, to))
+    }
+
+    /// Whether this is a pod of Kata Containers, whose namespace passes all received packets on to
+    /// a virtual machine. The probe would never see its response.
+    fn is_virtual_machine(&self) -> bool {
+        let Some(netns) = &self.netns else {
+            return false;
+        };
+        let links = Handle::in_netns(netns).and_then(|mut inside| inside.links());
+        links.is_ok_and(|links| links.iter().any(|link| link.name.ends_with("_kata")))
+    }
+}
