@@ -5,7 +5,7 @@ mod exclusions;
 mod explanations;
 mod lifecycle;
 mod sources;
-mod testbed;
+pub mod testbed;
 
 use lab::overlay::NEEDS;
 use lab::releases::PREVIOUS;

@@ -1,13 +1,17 @@
 //! `heddle trace`: all hops of a packet that arrives, and the hop at which another is lost.
 
 mod live;
+mod oracle;
+mod probe;
 mod remote;
 mod scale;
 mod services;
+mod site;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS, Placed, REPAIR_TIMEOUT};
+use lab::releases::PREVIOUS;
 use lab::wait::TIMEOUT;
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
@@ -21,6 +25,14 @@ pub fn cases() -> Vec<Case> {
         remote::pods_get_no_response,
         remote::blocked_vxlan_and_stopped_daemon_are_distinguished,
         live::marked_packets_are_seen_up_to_their_loss,
+        oracle::common_faults_agree_with_a_connection,
+        oracle::networks_agree_with_a_connection,
+        oracle::all_server_and_container_faults_agree_with_a_connection,
+        oracle::all_host_and_path_faults_agree_with_a_connection,
+        oracle::all_policy_service_and_egress_faults_agree_with_a_connection,
+        probe::neither_server_nor_flows_notice_it,
+        probe::it_tolerates_loss_and_says_what_it_has_not_tested: [Need::Program("setpriv")],
+        probe::previous_release_gets_none_that_it_would_record: [Need::Release(PREVIOUS)],
         scale::trace_is_fast_with_1000_peers,
         services::rules_of_every_proxy_mode_are_followed:
             [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],
@@ -73,11 +85,14 @@ fn packets_are_traced_to_their_destination() -> Result {
     expect_hops(member, &v4(&pods[0]), "198.51.100.1", &to_outside)?;
     let output = member.heddle("trace node 198.51.100.1").ok()?;
     ensure!(output.contains("\nleaves this host"), "{output}");
-    let output = member
-        .heddle(&format!("trace {} {}", v4(&pods[0]), v4(&pods[2])))
-        .ok()?;
-    let conclusion = "arrives; the path MTU is 1450 bytes";
-    ensure!(output.trim_end().ends_with(conclusion), "{output}");
+    wait::until(TIMEOUT, "a conclusion without doubts", || {
+        let output = member
+            .heddle(&format!("trace {} {}", v4(&pods[0]), v4(&pods[2])))
+            .ok()?;
+        let conclusion = "arrives; the path MTU is 1450 bytes";
+        ensure!(output.trim_end().ends_with(conclusion), "{output}");
+        Ok(())
+    })?;
     let output = member.heddle("trace 10.32.2.99 10.32.1.2").output()?;
     ensure!(
         !output.status.success()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use lab::docker::{Docker, IMAGE, Release};
-use lab::failure::{Failure, ensure_fails};
+use lab::failure::{Failure, ensure_fails, ensure_fails_with};
 use lab::inspect::sh;
 use lab::overlay::{Member, gossip_config};
 use lab::probe::dns::Server;
@@ -108,6 +108,14 @@ impl Site {
             MAC
         );
         self.heddle(&format!("trace web {}", self.remote.addresses[0]))?;
+        self.docker.run(&format!(
+            "run -d --name apart --network none {IMAGE} sleep 600"
+        ))?;
+        ensure_fails_with(
+            self.heddle("trace web apart"),
+            "apart is not on a Heddle network",
+        )?;
+        self.docker.run("rm -f apart")?;
 
         // The first address after the reserved ones, not the neighbour of the requested one.
         self.start("--name next")?;
