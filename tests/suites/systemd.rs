@@ -7,6 +7,7 @@ mod encryption;
 mod examples;
 mod firewalls;
 mod host;
+mod lifecycle;
 mod names;
 mod nat;
 mod projects;
@@ -20,7 +21,7 @@ mod unit;
 mod vpn;
 mod vpn_ports;
 
-use lab::releases::{PREVIOUS, V0_3};
+use lab::releases::{PREVIOUS, V0_3, V0_4};
 use lab::{Case, Need, cases, systemd};
 
 pub fn cases() -> Vec<Case> {
@@ -50,6 +51,16 @@ pub fn cases() -> Vec<Case> {
     cases.extend(cases![
         [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
         encryption::config_set_turns_it_on_behind_ufw,
+    ]);
+    cases.extend(cases![
+        [Need::Variable(runtimes::CURRENT_DOCKER), Need::Link("vxlan"), Need::Release(PREVIOUS)];
+        lifecycle::cluster_is_upgraded_under_traffic_and_uninstalled,
+        lifecycle::v0_4_cluster_is_upgraded_under_traffic_and_uninstalled: [Need::Release(V0_4)],
+        lifecycle::lost_peer_fails_every_run_until_it_returns,
+        lifecycle::killed_upgrade_is_finished_by_the_next_run,
+        lifecycle::refused_upgrade_changes_nothing,
+        lifecycle::init_is_brief_unless_it_is_verbose,
+        lifecycle::daemon_outside_the_unit_is_neither_started_nor_stopped,
     ]);
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());
