@@ -22,6 +22,7 @@ mod electors;
 mod encryption;
 mod events;
 mod examples;
+mod facts;
 mod firewall;
 mod flows;
 mod gc;
@@ -35,6 +36,7 @@ mod peers;
 mod pods;
 mod policy;
 mod process;
+mod provision;
 mod remote;
 mod removal;
 mod report;
@@ -104,6 +106,8 @@ struct Settings {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Set up or upgrade hosts over SSH
+    Provision(provision::Options),
     #[command(flatten)]
     Setup(setup::SetupCommand),
     /// Run the node daemon until SIGTERM; pods stay connected after it stops
@@ -235,6 +239,8 @@ enum Command {
     /// Show, change or check this host's settings
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Describe this host for provisioning tools; needs no daemon, and prints no secrets
+    Facts(Format),
     /// Show the versions of this binary and of the running daemon
     Version {
         #[command(flatten)]
@@ -335,6 +341,8 @@ impl Command {
 
     async fn run(self, settings: &Settings) -> Result {
         match self {
+            Self::Provision(options) => provision::run(options, settings),
+            Self::Facts(format) => facts::run(settings, format).await,
             Self::Setup(command) => command.run(settings).await,
             Self::Gossip(command) => command.run(settings).await,
             Self::Docker(docker) => docker.run(settings).await,

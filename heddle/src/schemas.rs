@@ -45,5 +45,6 @@ fn json_output_is_documented() {
     expect_documented::<Vec<status::ListedService>>("services");
     expect_documented::<electors::ElectorsStatus>("electors");
     expect_documented::<Vec<cluster::Node>>("cluster");
+    expect_documented::<provision::Facts>("facts");
     expect_documented::<cluster::Connectivity>("cluster-check");
 }

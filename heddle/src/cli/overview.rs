@@ -12,6 +12,7 @@ type Group = (&'static str, &'static [(&'static str, &'static str)]);
 #[rustfmt::skip]
 const GROUPS: [Group; 7] = [
     ("Set up", &[
+        ("provision", "Set up or upgrade hosts over SSH"),
         ("init", "Create a cluster with this host as its first node"),
         ("join", "Join this host to a cluster, using a token"),
         ("token", "Create, list or revoke join tokens"),
@@ -50,6 +51,7 @@ const GROUPS: [Group; 7] = [
         ("upgrade", "Replace this host's Heddle with this binary"),
         ("uninstall", "Leave the cluster, and remove Heddle from this host"),
         ("config", "Show, change or check this host's settings"),
+        ("facts", "Describe this host for provisioning tools"),
         ("import", "Import the nodes' pod CIDRs from another network plugin"),
         ("completion", "Print a shell completion script"),
     ]),

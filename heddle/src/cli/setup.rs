@@ -23,6 +23,8 @@ mod token;
 use clap::Subcommand;
 use cli_common::output::{Failure, Result};
 
+pub(super) use self::draft::{expect_no_state, host_settings};
+pub(super) use self::init::free_ranges;
 pub(super) use self::leave::Leave;
 use super::Settings;
 use super::uninstall::Uninstall;

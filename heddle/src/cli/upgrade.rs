@@ -18,7 +18,8 @@ use nix::unistd::Pid;
 use node_api::config::{Config, ConfigText};
 use node_api::status::Status;
 
-use self::baseline::{Baseline, reached_peers};
+use self::baseline::Baseline;
+pub(super) use self::baseline::reached_peers;
 use super::install::{self, Listing, location};
 use super::systemd::{self, Unit, systemctl};
 use super::{Settings, config, process, status};

@@ -41,32 +41,12 @@ impl Draft {
     /// The existing text with a new gossip key and the options of the command line. Fails if the
     /// host still has the state of a node.
     pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
+        let local = host_settings(text.clone(), settings)?;
+        expect_no_state(&local, settings)?;
         // This generates the gossip key, and resets the electors to the example's placeholders.
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
-        // This copy is parsed only to learn the settings of this host, such as its name and its
-        // uplink.
-        let mut provisional = text.clone();
-        // The value "none" is valid only with encryption, a setting of the cluster that is not
-        // known yet.
-        provisional.unset(PUBLIC_ADDRESS)?;
         set_public_address(&mut text, start.public_address.as_ref())?;
-        let mut placeholder = Table::new();
-        placeholder.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
-        provisional.set(&placeholder)?;
-        let mut local = provisional
-            .parse(host_addresses)
-            .map_err(Failure::configuration)?;
-        if StoredIdentity::load(&local.state_dir).is_some() {
-            return Err(Failure::new(format!(
-                "{} contains the state of a node, but {} does not define a cluster: restore this file, or run `heddle leave --force`",
-                local.state_dir.display(),
-                settings.config.display()
-            )));
-        }
-        // The electors influence the choice of the uplink, but these are only the example's
-        // placeholders.
-        local.electors.clear();
         let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
             has_chosen_path: local.underlay.is_some() || text.has_own(PUBLIC_ADDRESS),
@@ -124,6 +104,34 @@ impl Draft {
         expect_usable_kernel(&config)?;
         Ok((self.text, config))
     }
+}
+
+/// The settings of a host that is in no cluster, such as its name and its uplink.
+pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config> {
+    text.forget_cluster()?;
+    let mut values = Table::try_from(settings)?;
+    values.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
+    text.set(&values)?;
+    // The value "none" is valid only with encryption, a setting of the cluster that is not known
+    // yet.
+    text.unset(PUBLIC_ADDRESS)?;
+    let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
+    // The electors influence the choice of the uplink, but these are only the example's
+    // placeholders.
+    local.electors.clear();
+    Ok(local)
+}
+
+/// Fails if a host whose configuration names no cluster still has the state of a node.
+pub fn expect_no_state(local: &Config, settings: &Settings) -> Result<()> {
+    if StoredIdentity::load(&local.state_dir).is_some() {
+        return Err(Failure::new(format!(
+            "{} contains the state of a node, but {} does not define a cluster: restore this file, or run `heddle leave --force`",
+            local.state_dir.display(),
+            settings.config.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if another program has a port of the daemon. At the next boot the daemon would be first,

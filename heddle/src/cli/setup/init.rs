@@ -232,7 +232,7 @@ fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
 /// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table, and
 /// no address that the host uses. Heddle's own routes, which have the protocol number `PROTOCOL`,
 /// do not count.
-fn free_ranges() -> Result<Vec<IpNetwork>> {
+pub fn free_ranges() -> Result<Vec<IpNetwork>> {
     let mut handle = Handle::new()?;
     let routes = handle.routes(RouteFilter::default())?;
     // Tailscale routes only its peers' addresses, but drops its whole range on other interfaces.

@@ -1,0 +1,88 @@
+//! The local binaries that a run installs.
+
+use std::path::Path;
+use std::{fmt, fs};
+
+use cli_common::output::{Failure, Result};
+use sha2::{Digest, Sha256};
+
+/// The ELF machine numbers, with the names that `uname -m` prints.
+const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
+/// The magic number of a little-endian ELF file for 64 bits.
+const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
+const ELF_MACHINE_OFFSET: usize = 18;
+
+/// `heddle` and `heddle-cni` for one architecture. They are read once, so that a build during the
+/// run cannot give the hosts different files.
+#[derive(Debug)]
+pub struct Binaries {
+    pub(crate) heddle: Binary,
+    pub(crate) plugins: Binary,
+}
+
+#[derive(Debug)]
+pub(crate) struct Binary {
+    pub architecture: &'static str,
+    pub bytes: Vec<u8>,
+    pub sha256: String,
+}
+
+impl Binaries {
+    /// Fails unless both files are Linux binaries for the same supported architecture.
+    pub fn read(heddle: &Path, plugins: &Path) -> Result<Self> {
+        let binaries = Self {
+            heddle: Binary::read(heddle)?,
+            plugins: Binary::read(plugins)?,
+        };
+        if binaries.heddle.architecture != binaries.plugins.architecture {
+            return Err(Failure::invalid_input(format!(
+                "{} and {} are for different architectures: use the binaries of one build",
+                heddle.display(),
+                plugins.display()
+            )));
+        }
+        Ok(binaries)
+    }
+}
+
+impl Binary {
+    fn read(path: &Path) -> Result<Self> {
+        let invalid = |cause: &dyn fmt::Display| {
+            Failure::invalid_input(format!(
+                "cannot use {}: {cause}: pass a directory that contains heddle and heddle-cni with --binaries",
+                path.display()
+            ))
+        };
+        let bytes = fs::read(path).map_err(|error| invalid(&error))?;
+        Ok(Self {
+            architecture: architecture(&bytes)
+                .ok_or_else(|| invalid(&"it is not a binary for x86_64 or aarch64"))?,
+            sha256: sha256(&bytes),
+            bytes,
+        })
+    }
+}
+
+fn architecture(file: &[u8]) -> Option<&'static str> {
+    let machine = u16::from_le_bytes(*file.get(ELF_MACHINE_OFFSET..)?.first_chunk()?);
+    let (_, name) = ARCHITECTURES.iter().find(|(known, _)| *known == machine)?;
+    file.starts_with(ELF_MAGIC).then_some(*name)
+}
+
+/// The hash as `sha256sum` prints it.
+pub fn sha256(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_elf_files_have_an_architecture() {
+        let own = fs::read("/proc/self/exe").unwrap();
+        assert_eq!(architecture(&own), Some(std::env::consts::ARCH));
+        assert_eq!(architecture(&own[..ELF_MACHINE_OFFSET + 1]), None);
+        assert_eq!(architecture(b"#!/bin/sh\n# script>\0"), None);
+    }
+}

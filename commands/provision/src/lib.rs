@@ -1,0 +1,94 @@
+//! `heddle provision`: sets up and upgrades hosts through the user's own `ssh`.
+//!
+//! A run keeps one root shell open on each host. It reads every host's [`Facts`], plans from them,
+//! and only then runs `heddle upgrade`, `init` and `join`, one host at a time. It stores nothing:
+//! a repeated run learns from the facts what is left to do.
+//!
+//! A *member* is a host that has been admitted to a cluster. The *issuer* is the member that
+//! creates the join tokens.
+//!
+//! # Layout
+//! - `run`: the order of the steps, and the output
+//! - `plan`: what to do, as a pure function of the facts
+//! - `host`: the commands that run on a host
+//! - `shell`, `password`: the connection, and the prompt for sudo's password
+//! - `binaries`, `destination`: the local input
+
+mod binaries;
+mod destination;
+pub mod facts;
+mod host;
+mod password;
+mod plan;
+mod run;
+mod shell;
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+pub use binaries::{Binaries, sha256};
+use clap::Args;
+use destination::Destination;
+pub use facts::Facts;
+use ipnetwork::IpNetwork;
+use node_api::config::PublicAddress;
+use node_api::escape;
+pub use run::run;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+#[derive(Debug, Default, Args)]
+#[command(after_help = "\
+Run it on any Linux machine, without sudo. It uses your own ssh, and logs in as root or as a user \
+who may run sudo. All hosts are checked before any is changed. Then nodes are upgraded one at a \
+time, and the other hosts join their cluster; --underlay applies to those. Exits with 0 if all \
+hosts run these binaries and reach each other. After a failure or an interruption, run the same \
+command again.
+
+Examples:
+  # Create a cluster of three hosts
+  heddle provision --init host1 host2 root@192.168.1.13
+  # Add a host to the cluster of host1
+  heddle provision host1 host4
+  # Upgrade to the binaries in dist/
+  dist/heddle provision host1 host2 host3")]
+pub struct Options {
+    /// A host, as for ssh: [USER@]HOST, an alias from ~/.ssh/config, or ssh://[USER@]HOST[:PORT]
+    #[arg(value_name = "DESTINATION", required = true)]
+    destinations: Vec<Destination>,
+    /// Create a cluster on the first host, unless a listed host is in one already
+    #[arg(long)]
+    init: bool,
+    /// Encrypt all traffic between containers on different nodes
+    #[arg(long, requires = "init")]
+    encrypt: bool,
+    /// Address range for the containers; at most one each for IPv4 and IPv6 [default: ranges that
+    /// the first host does not use]
+    #[arg(long = "cidr", value_name = "CIDR", value_delimiter = ',')]
+    #[arg(requires = "init")]
+    cidrs: Vec<IpNetwork>,
+    /// If the first host is behind NAT: the IP address or DNS name at which the others can reach it
+    #[arg(long, value_name = "ADDRESS", requires = "init")]
+    public_address: Option<PublicAddress>,
+    /// Directory with heddle and heddle-cni for the hosts of one architecture; can be repeated
+    /// [default: this binary and its heddle-cni]
+    #[arg(long, value_name = "DIR")]
+    pub binaries: Vec<PathBuf>,
+    /// Wait up to this many seconds for each host to become ready and reach its peers
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+    /// Check the hosts and print the plan, without installing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// The global option of that name.
+    #[arg(skip)]
+    pub underlay: Option<String>,
+}
+
+/// Prints progress or a host's output to stderr, escaped, with the host's name on each line.
+fn report(host: &Destination, text: &str) {
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+        // A closed stderr must not interrupt an upgrade.
+        let _ = writeln!(io::stderr(), "{host}: {}", escape(line));
+    }
+}

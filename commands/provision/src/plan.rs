@@ -1,0 +1,350 @@
+//! Decides what a run does, from the hosts' facts and the options alone.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+
+use gossip::transit::is_private;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use node_api::config::{Config, Encryption, MembershipKind};
+
+use crate::facts::{Cluster, Standing};
+use crate::{Destination, Facts, Options, VERSION};
+
+/// A listed host, with the hashes of the binaries that it should run.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    pub name: Destination,
+    pub facts: Facts,
+    pub heddle_sha256: String,
+    pub plugins_sha256: String,
+}
+
+/// Hosts are identified by their position in the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub host: usize,
+    pub action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Upgrade,
+    Create,
+    Join { issuer: usize },
+}
+
+/// Why a run changes nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("{0}: {1}")]
+    Host(Destination, Obstacle),
+    #[error("these hosts belong to different clusters ({0}): list the hosts of only one")]
+    SeveralClusters(String),
+    #[error(
+        "no listed host is in a cluster: also list a node of your cluster, or create one with --init"
+    )]
+    NoMember,
+    #[error("no listed node can invite hosts: also list one that accepts incoming connections")]
+    NoIssuer,
+}
+
+/// What is wrong with one host.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("the binaries for this host are version {0}, not {VERSION}: use those of one release")]
+    OtherBinaries(String),
+    #[error("it has Heddle {0}, which is newer than {VERSION}: run this command with that version")]
+    Newer(String),
+    #[error("it has a package of another version: install {VERSION} with its package manager")]
+    OtherPackage,
+    #[error("it does not run systemd: run `heddle init` or `heddle join` on it, and leave it out")]
+    NoSystemd,
+    #[error(
+        "it belongs to a cluster that `heddle init` did not create, such as Kubernetes: leave it out"
+    )]
+    Unmanaged,
+    #[error("its daemon is not running: run `sudo systemctl start heddle` on it, or leave it out")]
+    Stopped,
+    #[error(
+        "it was removed from its cluster, or its state is damaged: leave it out, or run `sudo heddle leave --force` on it to add it again"
+    )]
+    Removed,
+    #[error(
+        "it belongs to a cluster with no working node in the list: also list one, or run `sudo heddle leave --force` on this host"
+    )]
+    Orphaned,
+    #[error(
+        "it has the same node name as {0}, so it is probably a clone: run `sudo heddle leave --force` on the clone while it is offline"
+    )]
+    Namesake(Destination),
+    #[error("it is in a cluster already, whose settings differ from {0}: omit that option")]
+    Differs(&'static str),
+    #[error(
+        "it has no interface for reaching other hosts: name one that has an address with --underlay"
+    )]
+    NoUplink,
+    #[error("its kernel has no WireGuard, which encryption requires: install a kernel that has it")]
+    NoWireGuard,
+    #[error(
+        "it has the public address {0}, so others could read and forge its traffic: add --encrypt, or name a trusted network's interface with --underlay"
+    )]
+    Public(String),
+    #[error("it uses all the usual private ranges: choose one for the containers with --cidr")]
+    NoFreeRange,
+    #[error(
+        "the cluster's range {0}: renumber that network, or create the cluster with another --cidr"
+    )]
+    RangeInUse(String),
+}
+
+/// The steps in their order: upgrades, the creation of the cluster, joins.
+pub fn plan(hosts: &[Survey], options: &Options) -> Result<Vec<Step>, Refusal> {
+    for host in hosts {
+        host.blame(check_host(host))?;
+    }
+    expect_one_cluster(hosts)?;
+    let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
+
+    // A host that failed its check in an earlier run goes first, and so stops this run too.
+    let outdated = members.iter().copied().filter(|i| !hosts[*i].is_current());
+    let mut steps = outdated
+        .sorted_by_key(|i| !hosts[*i].facts.upgrade_unfinished)
+        .map(|host| Action::Upgrade.on(host))
+        .collect_vec();
+
+    let issuer = match members.first() {
+        Some(_) => choose_issuer(hosts, &members),
+        None => choose_founder(hosts, options)?,
+    };
+    let first = &hosts[issuer];
+    let (cidrs, is_encrypted) = cluster_settings(hosts, first, options)?;
+    if !others.is_empty() && first.is_hidden() {
+        return Err(Refusal::NoIssuer);
+    }
+    for index in others.into_iter().sorted_by_key(|i| *i != issuer) {
+        let host = &hosts[index];
+        host.blame(check_newcomer(&host.facts, &cidrs, is_encrypted))?;
+        if index == issuer {
+            steps.push(Action::Create.on(index));
+        } else {
+            steps.push(Action::Join { issuer }.on(index));
+        }
+        // `init` and `join` may leave a running daemon as it is.
+        if host.facts.daemon.is_some() && !host.is_current() {
+            steps.push(Action::Upgrade.on(index));
+        }
+    }
+    Ok(steps)
+}
+
+fn check_host(host: &Survey) -> Result<(), Obstacle> {
+    let facts = &host.facts;
+    if facts.version != VERSION {
+        return Err(Obstacle::OtherBinaries(facts.version.clone()));
+    }
+    let is_unmanaged = match &facts.cluster {
+        Some(cluster) => cluster.membership != MembershipKind::Gossip,
+        // A DaemonSet's configuration is not on the host.
+        None => facts.daemon.is_some(),
+    };
+    if is_unmanaged {
+        return Err(Obstacle::Unmanaged);
+    }
+    if let Some(newer) = host
+        .versions()
+        .find(|other| installer::is_newer(other, VERSION))
+    {
+        return Err(Obstacle::Newer(newer.to_owned()));
+    }
+    if facts.package().is_some() && !host.is_current() {
+        return Err(Obstacle::OtherPackage);
+    }
+    match facts.standing() {
+        // It may have been locked out on purpose.
+        Some(Standing::Ended) => Err(Obstacle::Removed),
+        Some(Standing::Member) if facts.daemon.is_none() => Err(Obstacle::Stopped),
+        Some(Standing::Member) if host.is_current() => Ok(()),
+        _ if !facts.systemd => Err(Obstacle::NoSystemd),
+        _ => Ok(()),
+    }
+}
+
+fn expect_one_cluster(hosts: &[Survey]) -> Result<(), Refusal> {
+    // After a key rotation, two hosts may be linked only by a third that knows both keys.
+    let mut groups: Vec<Vec<&Survey>> = Vec::new();
+    for host in hosts.iter().filter(|host| host.facts.cluster.is_some()) {
+        let is_linked = |group: &mut Vec<&Survey>| group.iter().any(|other| other.is_with(host));
+        let mut merged = groups.extract_if(.., is_linked).flatten().collect_vec();
+        merged.push(host);
+        groups.push(merged);
+    }
+    if groups.len() > 1 {
+        let names = |group: &Vec<&Survey>| group.iter().map(|host| &host.name).join(", ");
+        let list = groups.iter().map(names).sorted().join("; ");
+        return Err(Refusal::SeveralClusters(list));
+    }
+    let members = hosts.iter().filter(|host| host.is_member());
+    for [first, second] in members.array_combinations() {
+        if first.facts.node == second.facts.node {
+            return second.blame(Err(Obstacle::Namesake(first.name.clone())));
+        }
+    }
+    Ok(())
+}
+
+/// Prefers a member that accepts connections, and then the one that reaches the most peers.
+fn choose_issuer(hosts: &[Survey], members: &[usize]) -> usize {
+    let handicap = |index: &usize| {
+        let host = &hosts[*index];
+        let daemon = host.facts.daemon.as_ref();
+        let peers = daemon.map(|daemon| daemon.reached_peers.len());
+        (host.is_hidden(), std::cmp::Reverse(peers))
+    };
+    members.iter().copied().min_by_key(handicap).unwrap_or(0)
+}
+
+/// The host on which an earlier `init` was interrupted, or else the first one.
+fn choose_founder(hosts: &[Survey], options: &Options) -> Result<usize, Refusal> {
+    let is_begun = |host: &Survey| host.facts.standing() == Some(Standing::New);
+    let begun = hosts.iter().position(is_begun);
+    if begun.is_none()
+        && let Some(host) = hosts.iter().find(|host| host.facts.cluster.is_some())
+    {
+        host.blame(Err(Obstacle::Orphaned))?;
+    }
+    if !options.init || hosts.is_empty() {
+        return Err(Refusal::NoMember);
+    }
+    Ok(begun.unwrap_or(0))
+}
+
+/// The cluster's ranges, and whether it requires encryption. `first` is its issuer or founder.
+fn cluster_settings(
+    hosts: &[Survey],
+    first: &Survey,
+    options: &Options,
+) -> Result<(Vec<IpNetwork>, bool), Refusal> {
+    if let Some(cluster) = &first.facts.cluster {
+        first.blame(check_options(cluster, hosts, options))?;
+        let is_encrypted = cluster.encryption == Encryption::Required;
+        return Ok((cluster.cidrs.clone(), is_encrypted));
+    }
+    if !options.encrypt && options.underlay.is_none() {
+        if let Some(address) = &options.public_address {
+            first.blame(Err(Obstacle::Public(address.to_string())))?;
+        }
+        for host in hosts {
+            host.blame(check_private(&host.facts.addresses))?;
+        }
+    }
+    let cidrs = match &options.cidrs[..] {
+        [] => &first.facts.default_cidrs[..],
+        given => given,
+    };
+    if cidrs.is_empty() {
+        first.blame(Err(Obstacle::NoFreeRange))?;
+    }
+    Ok((cidrs.to_vec(), options.encrypt))
+}
+
+/// The options of `--init` cannot change an existing cluster, so they must agree with it.
+fn check_options(cluster: &Cluster, hosts: &[Survey], options: &Options) -> Result<(), Obstacle> {
+    if options.encrypt && cluster.encryption != Encryption::Required {
+        return Err(Obstacle::Differs("--encrypt"));
+    }
+    if options
+        .cidrs
+        .iter()
+        .any(|cidr| !cluster.cidrs.contains(cidr))
+    {
+        return Err(Obstacle::Differs("--cidr"));
+    }
+    // Only the founder has this setting, and it need not be the issuer.
+    let mut views = hosts.iter().filter_map(|host| host.facts.cluster.as_ref());
+    let address = options.public_address.as_ref().map(ToString::to_string);
+    if address.is_some() && !views.any(|view| view.public_address == address) {
+        return Err(Obstacle::Differs("--public-address"));
+    }
+    Ok(())
+}
+
+/// Hosts in a LAN often have a global IPv6 address too, so only the first address counts.
+fn check_private(addresses: &[IpAddr]) -> Result<(), Obstacle> {
+    match addresses.first() {
+        Some(address) if !is_private(*address) => Err(Obstacle::Public(address.to_string())),
+        _ => Ok(()),
+    }
+}
+
+fn check_newcomer(facts: &Facts, cidrs: &[IpNetwork], is_encrypted: bool) -> Result<(), Obstacle> {
+    if facts.addresses.is_empty() {
+        return Err(Obstacle::NoUplink);
+    }
+    if is_encrypted && !facts.wireguard {
+        return Err(Obstacle::NoWireGuard);
+    }
+    let config = Config {
+        cluster_cidrs: cidrs.to_vec(),
+        ..Config::default()
+    };
+    let result = config.validate_for_host(&facts.addresses, &facts.routes);
+    result.map_err(|problem| Obstacle::RangeInUse(problem.cause))
+}
+
+impl Action {
+    fn on(self, host: usize) -> Step {
+        Step { host, action: self }
+    }
+}
+
+impl Survey {
+    /// Whether the wanted binaries are installed, and no daemon runs another one. Source builds
+    /// share a version number, so only a package is judged by its version.
+    pub fn is_current(&self) -> bool {
+        let facts = &self.facts;
+        let Some(installed) = &facts.installed else {
+            return false;
+        };
+        if installed.packaged {
+            return installed.version.is_some() && self.versions().all(|other| other == VERSION);
+        }
+        let is_wanted = |sha256: &Option<String>| sha256.as_ref() == Some(&self.heddle_sha256);
+        is_wanted(&installed.sha256)
+            && installed.plugins_sha256.as_ref() == Some(&self.plugins_sha256)
+            && facts.daemon.iter().all(|daemon| is_wanted(&daemon.sha256))
+            && !facts.upgrade_unfinished
+    }
+
+    /// The versions of the installed binary and of the daemon.
+    fn versions(&self) -> impl Iterator<Item = &str> {
+        let installed = self.facts.installed.iter();
+        let running = self.facts.daemon.iter().map(|daemon| &*daemon.version);
+        installed
+            .filter_map(|files| files.version.as_deref())
+            .chain(running)
+    }
+
+    fn is_member(&self) -> bool {
+        self.facts.standing() == Some(Standing::Member)
+    }
+
+    fn is_hidden(&self) -> bool {
+        self.facts.cluster.iter().any(|cluster| cluster.hidden)
+    }
+
+    fn is_with(&self, other: &Survey) -> bool {
+        let clusters = self
+            .facts
+            .cluster
+            .as_ref()
+            .zip(other.facts.cluster.as_ref());
+        clusters.is_some_and(|(own, other)| own.shares_key_with(other))
+    }
+
+    fn blame(&self, result: Result<(), Obstacle>) -> Result<(), Refusal> {
+        result.map_err(|obstacle| Refusal::Host(self.name.clone(), obstacle))
+    }
+}

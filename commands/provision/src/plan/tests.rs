@@ -1,0 +1,200 @@
+use super::*;
+use crate::facts::{Daemon, Installed};
+
+/// A host from words that each change a fresh one, in order.
+fn host(number: usize, traits: &str) -> Survey {
+    let mut facts = Facts {
+        version: VERSION.into(),
+        node: format!("h{number}"),
+        systemd: true,
+        wireguard: true,
+        addresses: vec![[192, 168, 0, u8::try_from(number).unwrap()].into()],
+        routes: cidrs("0.0.0.0/0,10.0.0.0/8,192.168.0.0/24"),
+        default_cidrs: cidrs("10.32.0.0/12"),
+        ..Facts::default()
+    };
+    for word in traits.split(' ') {
+        apply(&mut facts, word);
+    }
+    Survey {
+        name: format!("h{number}").parse().unwrap(),
+        facts,
+        heddle_sha256: "heddle".into(),
+        plugins_sha256: "plugins".into(),
+    }
+}
+
+fn apply(facts: &mut Facts, word: &str) {
+    fn some<T>(part: &mut Option<T>) -> &mut T {
+        part.as_mut().unwrap()
+    }
+    let (name, value) = word.split_once('=').unwrap_or((word, ""));
+    match name {
+        "fresh" => {}
+        "member" => make_member(facts),
+        "keys" => {
+            some(&mut facts.cluster).key_fingerprints = value.split(',').map_into().collect();
+        }
+        "standing" => {
+            some(&mut facts.cluster).standing = serde_json::from_value(value.into()).unwrap()
+        }
+        "etcd" => some(&mut facts.cluster).membership = MembershipKind::Etcd,
+        "encrypted" => some(&mut facts.cluster).encryption = Encryption::Required,
+        "hidden" => some(&mut facts.cluster).hidden = true,
+        "public" => some(&mut facts.cluster).public_address = Some(value.into()),
+        "unconfigured" => facts.cluster = None,
+        "old" => some(&mut facts.installed).sha256 = Some("old".into()),
+        "old-plugins" => some(&mut facts.installed).plugins_sha256 = None,
+        "installed" => some(&mut facts.installed).version = Some(value.into()),
+        "packaged" => some(&mut facts.installed).packaged = true,
+        "old-daemon" => some(&mut facts.daemon).sha256 = Some("old".into()),
+        "running" => some(&mut facts.daemon).version = value.into(),
+        "isolated" => some(&mut facts.daemon).reached_peers.clear(),
+        "stopped" => facts.daemon = None,
+        "unfinished" => facts.upgrade_unfinished = true,
+        "binaries" => facts.version = value.into(),
+        "node" => facts.node = value.into(),
+        "no-systemd" => facts.systemd = false,
+        "no-wireguard" => facts.wireguard = false,
+        "no-range" => facts.default_cidrs.clear(),
+        "addresses" => facts.addresses = value.split(',').flat_map(str::parse).collect(),
+        "routes" => facts.routes = cidrs(value),
+        _ => panic!("unknown trait {word}"),
+    }
+}
+
+fn make_member(facts: &mut Facts) {
+    facts.cluster = Some(Cluster {
+        membership: MembershipKind::Gossip,
+        standing: Some(Standing::Member),
+        key_fingerprints: vec!["a".into()],
+        cidrs: cidrs("10.32.0.0/12"),
+        encryption: Encryption::Off,
+        public_address: None,
+        hidden: false,
+    });
+    facts.installed = Some(Installed {
+        version: Some(VERSION.into()),
+        sha256: Some("heddle".into()),
+        plugins_sha256: Some("plugins".into()),
+        ..Installed::default()
+    });
+    facts.daemon = Some(Daemon {
+        version: VERSION.into(),
+        sha256: Some("heddle".into()),
+        ready: true,
+        reached_peers: vec!["peer".into()],
+    });
+}
+
+fn cidrs(list: &str) -> Vec<IpNetwork> {
+    list.split(',').map(|cidr| cidr.parse().unwrap()).collect()
+}
+
+fn options(words: &str) -> Options {
+    let mut options = Options::default();
+    for word in words.split_whitespace() {
+        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        match name {
+            "init" => options.init = true,
+            "underlay" => options.underlay = Some(value.into()),
+            "encrypt" => options.encrypt = true,
+            "cidr" => options.cidrs = cidrs(value),
+            "public" => options.public_address = Some(value.parse().unwrap()),
+            _ => panic!("unknown option {word}"),
+        }
+    }
+    options
+}
+
+/// The plan as text, for hosts that are separated by `|`.
+fn planned(option_words: &str, hosts: &str) -> Result<String, Refusal> {
+    let hosts = (1..).zip(hosts.split(" | "));
+    let hosts = hosts.map(|(number, traits)| host(number, traits));
+    let steps = plan(&hosts.collect_vec(), &options(option_words))?;
+    let text = |Step { host, action }| match action {
+        Action::Upgrade => format!("upgrade h{}", host + 1),
+        Action::Create => format!("create h{}", host + 1),
+        Action::Join { issuer } => format!("join h{} via h{}", host + 1, issuer + 1),
+    };
+    Ok(steps.into_iter().map(text).join(", "))
+}
+
+#[test]
+fn plans() {
+    #[rustfmt::skip]
+    let table = [
+        ("init", "fresh | fresh | fresh", "create h1, join h2 via h1, join h3 via h1"),
+        ("init", "member | member", ""),
+        ("init encrypt cidr=10.32.0.0/12", "member encrypted", ""),
+        ("init public=a.example", "member | member public=a.example", ""),
+        // A reinstalled first host, and one that has left with its old binaries.
+        ("init", "fresh | member", "join h1 via h2"),
+        ("", "member old unconfigured stopped | member", "join h1 via h2"),
+        ("", "fresh | member hidden | member isolated | member", "join h1 via h4"),
+        ("", "member hidden old", "upgrade h1"),
+        ("", "fresh | member old | member", "upgrade h2, join h1 via h2"),
+        ("", "member old-daemon | member old-plugins", "upgrade h1, upgrade h2"),
+        ("", "member old installed=0.5.0 running=0.5.0", "upgrade h1"),
+        // The host that failed its check is checked again before any other is touched.
+        ("", "member old | member unfinished", "upgrade h2, upgrade h1"),
+        // Interrupted runs.
+        ("init", "fresh | member standing=new stopped", "create h2, join h1 via h2"),
+        ("init", "member | member standing=joining stopped", "join h2 via h1"),
+        ("", "member | member standing=lost old-daemon", "join h2 via h1, upgrade h2"),
+        // Rotated keys, and duplicate hostnames.
+        ("", "member keys=a | member keys=b | member keys=a,b", ""),
+        ("init", "fresh node=pi | fresh node=pi", "create h1, join h2 via h1"),
+        ("", "member old packaged | member packaged unconfigured stopped", "join h2 via h1"),
+        ("", "member no-systemd", ""),
+        // Public addresses and ranges that an option settles.
+        ("init encrypt", "fresh addresses=203.0.113.1", "create h1"),
+        ("init underlay=eth0", "fresh addresses=203.0.113.1", "create h1"),
+        ("init", "fresh addresses=192.168.0.1,2001:db8::1", "create h1"),
+        ("init cidr=10.48.0.0/12", "no-range | routes=10.42.0.0/16", "create h1, join h2 via h1"),
+    ];
+    for (options, hosts, expected) in table {
+        let steps = planned(options, hosts).map_err(|refusal| refusal.to_string());
+        assert_eq!(steps.as_deref(), Ok(expected), "{options}: {hosts}");
+    }
+}
+
+#[test]
+fn refusals() {
+    #[rustfmt::skip]
+    let table = [
+        ("", "fresh | fresh", "no listed host is in a cluster"),
+        ("", "member standing=new", "no listed host is in a cluster"),
+        ("init", "member | member keys=b | fresh | member", "these hosts belong to different clusters (h1, h4; h2)"),
+        ("init", "member | member keys=b standing=new", "these hosts belong to different clusters"),
+        ("", "member hidden | fresh", "no listed node can invite"),
+        ("init", "fresh | member standing=lost", "h2: it belongs to a cluster with no working node"),
+        ("init", "fresh | member stopped", "h2: its daemon is not running"),
+        ("", "member | member standing=ended", "h2: it was removed"),
+        ("", "member | member node=h1", "h2: it has the same node name as h1"),
+        ("init", "fresh | member etcd", "h2: it belongs to a cluster that `heddle init` did not"),
+        ("init", "member unconfigured", "h1: it belongs to a cluster that `heddle init` did not"),
+        ("", "member running=0.100.0", "h1: it has Heddle 0.100.0, which is newer"),
+        ("init", "member unconfigured stopped installed=99.0.0", "h1: it has Heddle 99.0.0"),
+        ("", "member packaged installed=0.5.0", "h1: it has a package of another version"),
+        ("", "member packaged running=0.5.0", "h1: it has a package of another version"),
+        ("init", "fresh | binaries=0.5.0", "h2: the binaries for this host are version 0.5.0"),
+        ("init", "fresh | no-systemd", "h2: it does not run systemd"),
+        ("", "member old no-systemd", "h1: it does not run systemd"),
+        ("init encrypt", "member", "h1: it is in a cluster already, whose settings differ from --encrypt"),
+        ("init cidr=10.48.0.0/12", "member", "h1: it is in a cluster already, whose settings differ from --cidr"),
+        ("init public=a.example", "member", "h1: it is in a cluster already, whose settings differ from --public"),
+        ("init", "fresh | addresses=203.0.113.1", "h2: it has the public address 203.0.113.1"),
+        ("init public=a.example", "fresh", "h1: it has the public address a.example"),
+        ("init underlay=wg0", "fresh | addresses=", "h2: it has no interface"),
+        ("init encrypt", "fresh | no-wireguard", "h2: its kernel has no WireGuard"),
+        ("", "member encrypted | no-wireguard", "h2: its kernel has no WireGuard"),
+        ("init", "no-range", "h1: it uses all the usual private ranges"),
+        ("init", "fresh | routes=10.42.0.0/16", "h2: the cluster's range 10.32.0.0/12 contains 10.42.0.0/16"),
+        ("", "member old | addresses=10.33.0.1", "h2: the cluster's range 10.32.0.0/12 contains"),
+    ];
+    for (options, hosts, expected) in table {
+        let refusal = planned(options, hosts).expect_err(hosts).to_string();
+        assert!(refusal.starts_with(expected), "{hosts}: {refusal}");
+    }
+}

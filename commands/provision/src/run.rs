@@ -1,0 +1,198 @@
+//! A run from the first connection to the summary.
+
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cli_common::output::{
+    Failure, Result, UNLIMITED_COLUMNS, exit_code, print, print_error, table,
+};
+use itertools::Itertools;
+
+use crate::host::{Host, POLL_INTERVAL};
+use crate::plan::{Action, Step, Survey, plan};
+use crate::shell::random_word;
+use crate::{Binaries, Destination, Options, report};
+
+/// A step that failed after the planning.
+struct Stop {
+    host: usize,
+    step: &'static str,
+    cause: Failure,
+}
+
+struct Run<'a> {
+    options: &'a Options,
+    hosts: Vec<Host<'a>>,
+    /// In the order of `hosts`.
+    surveys: Vec<Survey>,
+}
+
+/// Succeeds if all hosts end up as members that run the wanted binaries and reach each other.
+/// Each host gets the first `binaries` for its architecture.
+pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
+    let mut run = Run::survey(options, binaries)?;
+    let steps = plan(&run.surveys, options)?;
+    for step in steps.iter().filter(|step| step.action == Action::Upgrade) {
+        let host = &mut run.hosts[step.host];
+        let checked = host.check_configuration();
+        checked.map_err(|cause| failure(host.name(), "upgrade", &cause))?;
+    }
+    if options.dry_run {
+        run.print_summary(|host| planned(&steps, host))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let mut done = Vec::new();
+    let apply = |step: &Step| run.apply(*step).map(|()| done.push(*step));
+    let result = steps.iter().try_for_each(apply);
+    let stop = result.and_then(|()| run.verify()).err();
+    if let Some(stop) = &stop {
+        let failure = failure(run.hosts[stop.host].name(), stop.step, &stop.cause);
+        print_error(&failure.to_string());
+        print_error("once that is fixed, run the same command again to continue");
+    }
+    run.print_summary(|host| match &stop {
+        Some(stop) if stop.host == host => "failed",
+        _ => outcome(&steps, &done, host),
+    })?;
+    Ok(exit_code(stop.is_none()))
+}
+
+impl<'a> Run<'a> {
+    /// Connects to all hosts before the first upload, so that prompts and typos come at once.
+    fn survey(options: &'a Options, binaries: &'a [Binaries]) -> Result<Self> {
+        let id = random_word()?;
+        let mut hosts = Vec::new();
+        for name in &options.destinations {
+            report(name, "connecting");
+            let connected = Host::connect(name, binaries, options);
+            let mut host = connected.map_err(|cause| failure(name, "use this host", &cause))?;
+            let locked = host.lock(&id);
+            locked.map_err(|cause| failure(name, "use this host", &cause))?;
+            hosts.push(host);
+        }
+        let mut surveys = Vec::new();
+        for host in &mut hosts {
+            let facts = host.inspect();
+            surveys.push(Survey {
+                facts: facts.map_err(|cause| failure(host.name(), "inspect it", &cause))?,
+                name: host.name().clone(),
+                heddle_sha256: host.binaries.heddle.sha256.clone(),
+                plugins_sha256: host.binaries.plugins.sha256.clone(),
+            });
+        }
+        Ok(Self {
+            options,
+            hosts,
+            surveys,
+        })
+    }
+
+    fn apply(&mut self, Step { host, action }: Step) -> std::result::Result<(), Stop> {
+        let name = &self.surveys[host].name;
+        match action {
+            Action::Upgrade => {
+                report(name, "upgrading");
+                self.hosts[host].upgrade().map_err(stop(host, "upgrade"))?;
+            }
+            Action::Create => {
+                report(name, "creating the cluster");
+                let created = self.hosts[host].init();
+                created.map_err(stop(host, "create the cluster"))?;
+            }
+            Action::Join { issuer } => {
+                report(name, "joining");
+                let token = self.hosts[issuer].create_token();
+                let token = token.map_err(stop(issuer, "create a token"))?;
+                self.hosts[host].join(&token).map_err(stop(host, "join"))?;
+            }
+        }
+        // `join` gives a duplicate hostname a suffix.
+        self.refresh(host)
+    }
+
+    fn refresh(&mut self, host: usize) -> std::result::Result<(), Stop> {
+        self.surveys[host].facts = self.hosts[host].facts().map_err(stop(host, "inspect it"))?;
+        Ok(())
+    }
+
+    /// Waits until each host works and reaches all other listed ones.
+    fn verify(&mut self) -> std::result::Result<(), Stop> {
+        let timeout = Duration::from_secs(self.options.wait.into());
+        for host in 0..self.hosts.len() {
+            let deadline = Instant::now() + timeout;
+            self.refresh(host)?;
+            if self.defect(host).is_some() {
+                report(self.hosts[host].name(), "waiting for its peers");
+            }
+            while let Some(defect) = self.defect(host) {
+                if Instant::now() >= deadline {
+                    let cause = Failure::new(format!("{defect}: run `sudo heddle doctor` on it"));
+                    return Err(stop(host, "confirm that it works")(cause));
+                }
+                thread::sleep(POLL_INTERVAL);
+                self.refresh(host)?;
+            }
+        }
+        self.hosts[0].show_cluster().map_err(stop(0, "inspect it"))
+    }
+
+    fn defect(&self, host: usize) -> Option<String> {
+        let survey = &self.surveys[host];
+        let Some(daemon) = survey.facts.daemon.as_ref().filter(|daemon| daemon.ready) else {
+            return Some("it is not ready".into());
+        };
+        if !survey.is_current() {
+            return Some("it runs other binaries".into());
+        }
+        let others = self
+            .surveys
+            .iter()
+            .filter(|other| other.name != survey.name);
+        let unreached = others.filter(|other| !daemon.reached_peers.contains(&other.facts.node));
+        let names = unreached.map(|other| &other.name).join(", ");
+        (!names.is_empty()).then(|| format!("it does not reach {names}"))
+    }
+
+    fn print_summary(&self, result: impl Fn(usize) -> &'static str) -> Result<()> {
+        let row = |(index, host): (usize, &Survey)| [host.name.to_string(), result(index).into()];
+        let rows = self.surveys.iter().enumerate().map(row).collect_vec();
+        print(table(UNLIMITED_COLUMNS, &rows).trim_end())
+    }
+}
+
+fn first_action(steps: &[Step], host: usize) -> Option<Action> {
+    let step = steps.iter().find(|step| step.host == host)?;
+    Some(step.action)
+}
+
+fn planned(steps: &[Step], host: usize) -> &'static str {
+    match first_action(steps, host) {
+        None => "unchanged",
+        Some(Action::Upgrade) => "would be upgraded",
+        Some(Action::Create) => "would create the cluster",
+        Some(Action::Join { .. }) => "would join",
+    }
+}
+
+fn outcome(steps: &[Step], done: &[Step], host: usize) -> &'static str {
+    match first_action(done, host) {
+        Some(Action::Upgrade) => "upgraded",
+        Some(Action::Create) => "created",
+        Some(Action::Join { .. }) => "joined",
+        None if first_action(steps, host).is_some() => "not tried",
+        None => "unchanged",
+    }
+}
+
+fn stop(host: usize, step: &'static str) -> impl Fn(Failure) -> Stop {
+    move |cause| Stop { host, step, cause }
+}
+
+fn failure(host: &Destination, step: &str, cause: &Failure) -> Failure {
+    // `join` and `upgrade` may name the step themselves.
+    let (prefix, cause) = (format!("cannot {step}: "), cause.to_string());
+    let cause = cause.strip_prefix(&prefix).unwrap_or(&cause);
+    Failure::new(format!("{host}: {prefix}{cause}"))
+}
