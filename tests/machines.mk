@@ -1,5 +1,5 @@
 # The tests in a new Debian, and on machines that boot one with systemd.
-.PHONY: fresh fresh-sid test-package test-systemd runtime-deps test-runtimes firewall-system test-firewalls cargo-install machine-deps
+.PHONY: fresh fresh-sid test-package test-systemd runtime-deps test-runtimes test-provision firewall-system test-firewalls cargo-install machine-deps
 
 # Root has another home directory.
 export CARGO_HOME ?= $(HOME)/.cargo
@@ -35,6 +35,10 @@ test-runtimes: runtime-deps tailscale programs packages previous-release program
 	@$(AS_ROOT) tests/fresh.sh examples
 	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" \
 	HEDDLE_EXAMPLES="$(CURDIR)/target/fresh/examples" $(PACKAGES) $(SHIPPED) $(call run_part,runtimes)
+
+test-provision: runtime-deps programs build previous-release ## `heddle provision` and the tutorial for hosts, on machines with OpenSSH, systemd and Docker
+	@$(AS_ROOT) tests/fresh.sh ssh
+	HEDDLE_SSH="$(CURDIR)/target/fresh/ssh" RUST_TEST_THREADS=2 HEDDLE_TIME_LIMIT=1800 $(SHIPPED) $(call run_part,provision)
 
 firewall-system: runtime-deps # The system of the machines with firewalls.
 	@scripts/unpack-programs.sh $(TOOLS)/with-quadlet trixie podman

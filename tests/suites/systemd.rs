@@ -11,6 +11,7 @@ mod lifecycle;
 mod names;
 mod nat;
 mod projects;
+mod provision;
 mod publishing;
 mod restrictions;
 mod runtimes;
@@ -65,6 +66,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(nat::cases());
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
+    cases.extend(provision::cases());
     cases.extend(tutorial::cases());
     cases.extend(examples::cases());
     cases.extend(vpn::cases());

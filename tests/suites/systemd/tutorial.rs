@@ -1,10 +1,13 @@
-//! Two machines with the current Docker follow the tutorial for hosts: `make test-runtimes`.
+//! A laptop and two machines with the current Docker follow the tutorial for hosts:
+//! `make test-provision`.
 use std::fs;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use lab::systemd::Machine;
-use lab::{Case, Fabric, Need, Result, find, tutorial};
+use lab::{Case, Fabric, Result, tutorial};
 
+use crate::compatibility::programs::Programs;
+use crate::systemd::provision::site::{self, Site};
 use crate::systemd::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE};
 
 /// No registry is reachable, so the image `busybox` is made here. sudo complains if it cannot
@@ -18,48 +21,67 @@ const REMAINS: &str = "find /etc /opt /root /run /usr /var/lib -name '*heddle*'
 { docker network ls; ip -brief link; nft list ruleset; } | grep -e heddle -e cbr0 || true";
 
 pub fn cases() -> Vec<Case> {
-    let needs = [Need::Variable(CURRENT_DOCKER), Need::Link("vxlan")];
     vec![
         Case::new(
             "tutorial::containers_of_two_hosts_are_connected",
             containers_of_two_hosts_are_connected,
         )
-        .needs(needs),
+        .needs(site::NEEDS),
     ]
 }
 
 fn containers_of_two_hosts_are_connected() -> Result {
-    let fabric = Fabric::new()?;
-    fabric.switch(1)?;
-    fabric.switch(2)?;
-    let host1 = prepared_machine(&fabric, "host1", 1, 11)?;
-    let host2 = prepared_machine(&fabric, "host2", 2, 12)?;
+    let site = Site::new(2)?;
     let mut token = String::new();
     tutorial::follow(tutorial::HOSTS, |step| {
-        let machine = match step.host.as_deref().context("the prompt names no host")? {
-            "host1" => &host1,
-            _ => &host2,
-        };
         let script = step.script().replace("TOKEN", &token);
-        let output = machine.sh(&format!("cd\n{script}"))?;
+        let Some(name) = &step.host else {
+            return Ok(site.run(&script, &[])?.stdout);
+        };
+        let host = site.host(name)?;
+        // The section for hosts without SSH begins with clean hosts, and copies the binaries.
+        if step.command.contains("./heddle") {
+            let remains = host.sh(REMAINS)?;
+            ensure!(remains.is_empty(), "{remains}");
+            copy_binaries(&Programs::current()?, host, "/root")?;
+        }
+        let output = host.sh(&format!("cd\n{script}"))?;
         if let Some(printed) = tutorial::token(&output) {
             printed.clone_into(&mut token);
         }
         Ok(output)
     })?;
-    for machine in [host1, host2] {
-        let remains = machine.sh(REMAINS)?;
-        ensure!(remains.is_empty(), "{remains}");
-    }
-    Ok(())
+    site.expect_containers_to_connect()
 }
 
-/// A machine as the section "Before you start" leaves it.
+/// A machine with Docker, and with the binaries in /root.
 pub fn prepared_machine(fabric: &Fabric, name: &str, switch: u8, host: u8) -> Result<Machine> {
-    let machine = Machine::with_system(CURRENT_DOCKER, fabric, name, switch, host)?;
-    machine.sh(&[IMAGE, PREPARATION, DOCKER].join("\n"))?;
-    machine.write("/root/heddle", fs::read(find::heddle()?)?)?;
-    machine.write("/root/heddle-cni", fs::read(find::heddle_cni()?)?)?;
-    machine.sh("chmod +x /root/heddle /root/heddle-cni")?;
+    let machine = docker_machine(CURRENT_DOCKER, fabric, name, switch, host)?;
+    copy_binaries(&Programs::current()?, &machine, "/root")?;
     Ok(machine)
+}
+
+/// A machine as the section "Before you start" expects it.
+pub fn docker_machine(
+    system: &str,
+    fabric: &Fabric,
+    name: &str,
+    switch: u8,
+    host: u8,
+) -> Result<Machine> {
+    let machine = Machine::with_system(system, fabric, name, switch, host)?;
+    machine.sh(&[IMAGE, PREPARATION, DOCKER].join("\n"))?;
+    Ok(machine)
+}
+
+pub fn copy_binaries(programs: &Programs, machine: &Machine, directory: &str) -> Result {
+    for (name, source) in [
+        ("heddle", &programs.heddle),
+        ("heddle-cni", &programs.heddle_cni),
+    ] {
+        let path = format!("{directory}/{name}");
+        machine.write(&path, fs::read(source)?)?;
+        machine.sh(&format!("chmod +x {path}"))?;
+    }
+    Ok(())
 }
