@@ -115,7 +115,7 @@ pub fn trace_names_each_cause_of_a_refusal() -> Result {
             "Kubernetes has no such pod",
         )
     })?;
-    for (stopped, arguments) in [(1, to_far), (0, format!("{from} {near_address} --port 80"))] {
+    for (stopped, arguments) in [(1, to_far), (0, format!("{from} {near_address} --port 81"))] {
         testbed.members[stopped].stop(false)?;
         expect(
             &testbed,
@@ -124,7 +124,9 @@ pub fn trace_names_each_cause_of_a_refusal() -> Result {
             "it is unknown whether the policies allow",
         )?;
     }
-    Ok(())
+    // The probe shows what the stopped daemon cannot tell.
+    let to_near = format!("{from} {near_address} --port 80");
+    expect(&testbed, to_near, true, "port 80 answers")
 }
 
 pub fn refused_client_of_another_node_has_its_name() -> Result {
