@@ -97,7 +97,8 @@ fn reinstalled_first_host_rejoins() -> Result {
 
     drop(site.hosts.remove(0));
     site.hosts.insert(0, site.fresh_host(1)?);
-    assert!(site.refusal("host1")?.contains("no listed host is in"));
+    let refusal = site.refusal("host1")?;
+    assert!(refusal.contains("no listed host is in"), "{refusal}");
     site.expect(&init, &["joined", "unchanged", "unchanged"])?;
 
     // A host that has left still has the binaries and a key. The installed command adds it again.

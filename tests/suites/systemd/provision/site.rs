@@ -76,6 +76,9 @@ impl Site {
         make_private(&host, number, 11)?;
         host.write("/etc/ssh/operator", self.public_key.as_str())?;
         host.sh(SERVER)?;
+        // An earlier machine at this address had another MAC.
+        self.laptop.sh("ip neighbour flush all")?;
+        lab::inspect::sh(self.fabric.space(), "ip neighbour flush all")?;
         Ok(host)
     }
 

@@ -52,7 +52,6 @@ pub fn previous_release_loses_no_packet() -> Result {
     for meter in meters {
         let loss = meter.stop()?;
         ensure!(loss.lost.is_empty(), "{loss:?}");
-        println!("0 of {} packets lost", loss.sent);
     }
     for host in &site.hosts {
         host.sh("for unit in heddle heddle-docker; do
