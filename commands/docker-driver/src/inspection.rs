@@ -138,7 +138,9 @@ impl Inspection {
         let mut names = vec![self.name.trim_start_matches('/').to_owned()];
         names.extend(connection.aliases.iter().cloned());
         names.push(self.config.hostname.clone());
-        if let Some(name) = self.healthy_name(&names) {
+        if !self.is_outside_service(connection)
+            && let Some(name) = self.healthy_name(&names)
+        {
             names.push(name.clone());
         }
         let service = self.config.labels.get(SERVICE_LABEL);
@@ -151,14 +153,22 @@ impl Inspection {
         })
     }
 
+    /// Whether this is a one-off container from which Compose withholds the service's name, because
+    /// it serves nothing. `docker compose run --use-aliases` starts one that does serve.
+    fn is_outside_service(&self, connection: &Connection) -> bool {
+        let labels = &self.config.labels;
+        let is_one_off = labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "True");
+        // Older versions of Docker list the hostname as an alias too.
+        let has_service_name = labels
+            .get(SERVICE_LABEL)
+            .is_some_and(|name| connection.aliases.contains(name) && *name != self.config.hostname);
+        is_one_off && !has_service_name
+    }
+
     /// The name in the container's [`LABEL`], if it has that name at present. An empty value
-    /// switches off the label of an image. One-off containers usually serve nothing, so they don't
-    /// get the name, just as Compose withholds the service's name from them.
+    /// switches off the label of an image.
     fn healthy_name(&self, permanent: &[String]) -> Option<&String> {
         let labels = &self.config.labels;
-        if labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "True") {
-            return None;
-        }
         let name = labels.get(LABEL).filter(|name| !name.is_empty())?;
         if let Err(reason) = healthy_name::check(name, permanent) {
             let container = self.name.trim_start_matches('/');
@@ -230,12 +240,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_off_container_lacks_the_healthy_name() {
-        for (one_off, has_name) in [("False", true), ("True", false)] {
+    fn one_off_container_has_the_healthy_name_only_with_the_services_name() {
+        for (one_off, alias, hostname, has_name) in [
+            ("False", "shop-app-1", "1a2b", true),
+            ("True", "shop-app-run", "1a2b", false),
+            ("True", "app", "1a2b", true),
+            ("True", "app", "app", false),
+        ] {
+            let labels = json!({LABEL: "live", ONE_OFF_LABEL: one_off, SERVICE_LABEL: "app"});
+            let connection = json!({"EndpointID": "e", "Aliases": [alias]});
             let inspection = json!({
-                "Name": "/app",
-                "Config": {"Labels": {LABEL: "live", ONE_OFF_LABEL: one_off}},
-                "NetworkSettings": {"Networks": {"heddle": {"EndpointID": "e"}}},
+                "Name": "/container",
+                "Config": {"Hostname": hostname, "Labels": labels},
+                "NetworkSettings": {"Networks": {"heddle": connection}},
             });
             let inspection = Inspection::deserialize(inspection).unwrap();
             let names = inspection.description("e").unwrap().names;
