@@ -53,7 +53,15 @@ pub fn needs_update(old: &Config, new: &Config) -> bool {
         return true;
     };
     let old_vpn = vpn_interface(&mut route, old, None);
-    old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None)
+    let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None);
+    // Only our rules for the old VPN become outdated. Without any, the ports are open already, or
+    // the administrator manages them.
+    leaves_vpn && has_vpn_rules().unwrap_or(true)
+}
+
+/// Whether we have opened ports only for a VPN in an active firewall.
+fn has_vpn_rules() -> Result<bool> {
+    Ok(ufw::has_vpn_rules()? || firewalld::has_vpn_rules()?)
 }
 
 /// Removes our rules, and returns what was removed.

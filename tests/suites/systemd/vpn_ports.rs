@@ -87,6 +87,11 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
 
     second.sh("heddle leave --force")?;
     assert_eq!(second.sh(firewall.settings)?, settings);
+
+    // Another path to a host opens nothing in a firewall that its administrator manages.
+    second.sh("heddle init --underlay wg0 --no-firewall")?;
+    second.sh("heddle config set --force public_address 192.0.1.12")?;
+    assert_eq!(second.sh(firewall.settings)?, settings);
     Ok(())
 }
 

@@ -71,6 +71,21 @@ pub(super) fn open(
     Ok(())
 }
 
+/// Whether firewalld runs, and one of our rules opens a port only on a VPN's addresses.
+pub(super) fn has_vpn_rules() -> Result<bool> {
+    let Some(mut firewalld) = Firewalld::connect()? else {
+        return Ok(false);
+    };
+    for zone in firewalld.zones()? {
+        let rules = firewalld.list(&zone, ZoneItem::RichRule)?;
+        let is_for_vpn = |rule: &String| has_own_rule(rule) && rule.contains(" destination ");
+        if rules.iter().any(is_for_vpn) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The addresses to which other nodes send. The VPN's ranges stand in for this host's addresses in
 /// them, so that the rules still match after the VPN has assigned new ones.
 fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {

@@ -17,7 +17,7 @@ const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 /// Adds the missing rules if ufw is enabled, and deletes ours that forward too much. With a
 /// `vpn` interface, the ports for other nodes are opened only there.
 pub(super) fn open(needed: &[Opening], vpn: Option<&str>, report: Report) -> Result<()> {
-    if !is_set("/etc/ufw/ufw.conf", "ENABLED")? || !is_installed()? {
+    if !is_enabled()? {
         return Ok(());
     }
     let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
@@ -46,6 +46,17 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&str>, report: Report) -> Res
         }
     }
     Ok(())
+}
+
+/// Whether ufw is enabled, and one of our rules opens ports on a single interface.
+pub(super) fn has_vpn_rules() -> Result<bool> {
+    if !is_enabled()? {
+        return Ok(false);
+    }
+    let added = run_ufw("show added")?;
+    Ok(own_rules(&added)
+        .iter()
+        .any(|rule| rule.contains(" in on ")))
 }
 
 /// Deletes our rules, also from a disabled ufw. Returns whether there were any.
@@ -116,6 +127,10 @@ fn is_set(file: &str, variable: &str) -> Result<bool> {
         .rev()
         .find_map(|line| line.trim().strip_prefix(variable)?.strip_prefix('='));
     Ok(last_value.is_some_and(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes")))
+}
+
+fn is_enabled() -> Result<bool> {
+    Ok(is_set("/etc/ufw/ufw.conf", "ENABLED")? && is_installed()?)
 }
 
 /// Whether ufw's rules and its program exist. A package that was removed without `purge` leaves its
