@@ -17,7 +17,7 @@ use node_api::ports::{BFD, BGP};
 
 pub use self::blockades::{Blockade, blockades};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
-pub use self::vpn::vpn_interface;
+pub use self::vpn::{gateway_ranges, vpn_interface};
 
 /// Packets that the firewall has to accept.
 #[derive(Clone, Debug, PartialEq, Eq)]

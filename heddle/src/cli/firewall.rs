@@ -39,7 +39,7 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
             "{error}: fix that, or open the ports yourself and use --no-firewall"
         ))
     };
-    ufw::open(&needed, vpn.as_deref(), report).map_err(remedy)?;
+    ufw::open(config, &needed, vpn.as_deref(), report).map_err(remedy)?;
     firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
 }
 

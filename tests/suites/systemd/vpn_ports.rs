@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
+use lab::inspect::sh;
 use lab::systemd::Machine;
 use lab::vpn::{self, Client, Vpn};
 use lab::{Case, Fabric, Need, Result, Space, find, wait};
@@ -22,6 +23,8 @@ struct Firewall {
     settings: &'static str,
     /// Adds a rule as release 0.5.0 did, for all interfaces.
     old_rule: &'static str,
+    /// Makes the host a gateway from its LAN into the VPN.
+    forward: &'static str,
 }
 
 const UFW: Firewall = Firewall {
@@ -29,12 +32,14 @@ const UFW: Firewall = Firewall {
     enable: "ufw --force enable",
     settings: "ufw show added",
     old_rule: "ufw allow 7946/tcp comment heddle",
+    forward: "ufw route allow in on eth0 out on wg0",
 };
 const FIREWALLD: Firewall = Firewall {
     name: "firewalld",
     enable: "systemctl start firewalld; firewall-cmd --state",
     settings: "firewall-cmd --permanent --list-all-zones",
     old_rule: r#"firewall-cmd --add-rich-rule 'rule priority="176" port port="7946" protocol="tcp" accept'"#,
+    forward: "firewall-cmd --add-forward",
 };
 
 pub fn cases() -> Vec<Case> {
@@ -73,6 +78,19 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     ensure!(!repeated.contains("opened"), "{repeated}");
     let findings = first.sh("heddle doctor --json || true")?;
     ensure!(!findings.contains(" or reject"), "{findings}");
+
+    // Hosts in a gateway's LAN reach its VPN address without entering the VPN.
+    let rules = first.sh(firewall.settings)?;
+    ensure!(!rules.contains("allow to 10.8."), "{rules}");
+    first.sh(firewall.forward)?;
+    first.sh("heddle init")?;
+    sh(stranger, "ip route add 10.8.0.1 via 192.0.1.11")?;
+    wait::until(TIMEOUT, "the gateway's port", || {
+        connect(stranger, "10.8.0.1:7946")
+    })?;
+    ensure!(connect(stranger, PUBLIC).is_err());
+    let repeated = first.sh("heddle init")?;
+    ensure!(!repeated.contains("opened"), "{repeated}");
 
     // Hosts outside the VPN can join a node that has a public address.
     first.sh("heddle config set --force public_address 192.0.1.11")?;

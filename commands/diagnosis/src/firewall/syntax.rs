@@ -27,6 +27,21 @@ impl Opening {
         }
     }
 
+    /// The `ufw` arguments that open the ports for other nodes on this host's addresses in a range;
+    /// `None` for other openings.
+    pub fn ufw_rule_to(&self, range: IpNetwork) -> Option<String> {
+        let Self::Ports {
+            protocol,
+            ports,
+            from: None,
+        } = self
+        else {
+            return None;
+        };
+        let (ports, protocol) = (ports.iter().join(","), protocol.keyword());
+        Some(format!("allow to {range} port {ports} proto {protocol}"))
+    }
+
     /// The arguments of `ufw`, as `ufw show added` prints them. ufw accepts replies by itself.
     /// With an `interface`, the ports for other nodes are opened only there.
     pub fn ufw_rule(&self, interface: Option<&str>) -> String {

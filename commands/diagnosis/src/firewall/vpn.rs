@@ -3,13 +3,17 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::Protocol;
+use foreign_rules::{FilterHook, FirstPacket};
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::Handle;
+use netlink::{Handle, Link, nft};
 use node_api::config::{Config, MembershipKind};
+use node_api::names::is_overlay_device;
 use node_api::status::Status;
-use overlay_daemon::inspect::{self, Uplink};
+use overlay_daemon::inspect::{self, Uplink, Vpn};
 
-use crate::packet_filter::interface_to;
+use crate::packet_filter::{interface_to, refusing_chains};
 
 /// The VPN interface to which the ports for other nodes are restricted; `None` if they must be open
 /// on all interfaces. `status` supplies the addresses of the peers.
@@ -31,6 +35,58 @@ pub fn vpn_interface(
     };
     let is_only_path = uplink.is_vpn && nodes_outside(route, &uplink, config, status).is_empty();
     is_only_path.then_some(interface)
+}
+
+/// The ranges of the VPN on `interface` into which this host's firewall forwards a LAN. Nodes in
+/// that LAN send to this host's VPN address, but their packets arrive on another interface.
+pub fn gateway_ranges(
+    route: &mut Handle,
+    config: &Config,
+    interface: &str,
+) -> netlink::Result<Vec<IpNetwork>> {
+    // Tailscale's rules forward into its interface on every host, so they don't reveal a gateway.
+    let is_meant = |vpn: &Vpn| vpn.name == interface && !vpn.is_tailscale();
+    let Some(vpn) = Vpn::all(route)?.into_iter().find(is_meant) else {
+        return Ok(Vec::new());
+    };
+    let mut nft = nft::Handle::new()?;
+    let links = route.links()?;
+    let mut ranges = Vec::new();
+    for address in route.addresses(None)? {
+        let source = address.network.ip();
+        let is_link_local = matches!(source, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let Some(link) = links.iter().find(|link| link.index == address.index) else {
+            continue;
+        };
+        if is_link_local || link.name == interface || !leads_to_hosts(link, &links) {
+            continue;
+        }
+        for range in vpn.ranges() {
+            let packet = FirstPacket {
+                source,
+                destination: range.ip(),
+                input: Some(link.name.clone()),
+                output: Some(interface.to_owned()),
+                protocol: Protocol::Udp.number(),
+                port: Some(config.gossip_port),
+            };
+            if range.is_ipv4() == source.is_ipv4()
+                && refusing_chains(&mut nft, FilterHook::Forward, &packet)?.is_empty()
+            {
+                ranges.push(range);
+            }
+        }
+    }
+    Ok(ranges.into_iter().unique().collect())
+}
+
+/// False for the overlay, and for bridges of containers or guests, which runtimes forward anywhere.
+fn leads_to_hosts(link: &Link, links: &[Link]) -> bool {
+    if link.kind.as_deref() != Some("bridge") {
+        return link.name != "lo" && !is_overlay_device(&link.name);
+    }
+    let mut ports = links.iter().filter(|port| port.master == Some(link.index));
+    ports.any(|port| !matches!(port.kind.as_deref(), Some("veth" | "tun" | "dummy")))
 }
 
 /// Nodes that are outside the uplink's VPN, such as those in the LAN of a VPN gateway: an address

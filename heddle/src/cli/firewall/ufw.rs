@@ -6,7 +6,9 @@ use std::process::Command;
 
 use base::IpFamily;
 use cli_common::output::{Failure, Result, print};
-use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
+use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES, gateway_ranges};
+use netlink::Handle;
+use node_api::config::Config;
 
 use super::Report;
 
@@ -15,8 +17,14 @@ use super::Report;
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
 /// Adds the missing rules if ufw is enabled, and deletes ours that forward too much. With a
-/// `vpn` interface, the ports for other nodes are opened only there.
-pub(super) fn open(needed: &[Opening], vpn: Option<&str>, report: Report) -> Result<()> {
+/// `vpn` interface, the ports for other nodes are opened only there, and on a gateway also on its
+/// VPN addresses.
+pub(super) fn open(
+    config: &Config,
+    needed: &[Opening],
+    vpn: Option<&str>,
+    report: Report,
+) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
     }
@@ -27,16 +35,23 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&str>, report: Report) -> Res
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
     let interface = vpn.filter(|_| !has_unrestricted_ports(&added));
+    let mut ranges = match interface {
+        Some(name) => gateway_ranges(&mut Handle::new()?, config, name)?,
+        None => Vec::new(),
+    };
+    ranges.retain(|range| has_ipv6 || range.is_ipv4());
     let mut wanted = Vec::new();
     for opening in supported {
-        let rule = opening.ufw_rule(interface);
+        wanted.push(opening.ufw_rule(interface));
+        wanted.extend(ranges.iter().filter_map(|to| opening.ufw_rule_to(*to)));
+    }
+    for rule in &wanted {
         // An existing rule for the same packets is kept whatever its action is, because ours would
         // replace the administrator's.
-        if !existing.contains(&packets_of(&rule)) {
+        if !existing.contains(&packets_of(rule)) {
             run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
-            report("ufw", &rule)?;
+            report("ufw", rule)?;
         }
-        wanted.push(rule);
     }
     // Ports stay open: the daemon may use them until it has read the configuration.
     for rule in own_rules(&added) {
