@@ -15,7 +15,7 @@ use netlink::nft::{Handle, Notification, Notifications, Table, TablePart};
 use nix::libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
 use parking_lot::Mutex;
 use socket2::{SockFilter, SockRef};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::table::{Expectation, KernelTable};
 use crate::core::SharedLayer;
@@ -345,7 +345,8 @@ impl Subject {
             false
         };
         if is_drift {
-            warn!(table, "another program has changed the nftables table");
+            // Firewall reloads do this routinely, and the repair has a warning of its own.
+            info!(table, "another program has changed the nftables table");
         } else {
             debug!(table, "nftables table verified");
         }
