@@ -109,13 +109,17 @@ fn uncompared(nodes: &[Node]) -> Option<String> {
 fn difference_text(difference: &Difference, membership: MembershipKind, columns: usize) -> String {
     let values = groups(&difference.nodes_by_value);
     let line = format!("\"{}\" differs: {values}", difference.key);
+    let commands = difference.commands();
+    if commands.is_empty() {
+        return wrapped_line(columns, "note: ", &line);
+    }
     let mut text = wrapped_line(columns, "warning: ", &line);
     if membership == MembershipKind::Kubernetes {
         let remedy =
             "finish the rollout, or restart Heddle's pods, which read the ConfigMap at startup";
         return text + &wrapped_line(columns, "  -> ", remedy);
     }
-    for (names, command) in difference.commands() {
+    for (names, command) in commands {
         text += &wrapped_line(columns, "  -> ", &format!("on {}, run:", names.join(", ")));
         text += &format!("     {command}\n");
     }

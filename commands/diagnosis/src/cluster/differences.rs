@@ -1,6 +1,5 @@
 //! The settings that should be the same on all nodes, and are not.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use node_api::status::UNSET;
@@ -51,15 +50,15 @@ fn is_plain(value: &str) -> bool {
     value == "[]" || (!value.is_empty() && !value.starts_with('-') && value.bytes().all(is_allowed))
 }
 
-/// The most common value, or this node's in a tie. The advice never lifts a requirement to encrypt,
-/// and never removes `direct_access`.
+/// The most common value, or this node's in a tie. The advice never weakens encryption, and never
+/// removes `direct_access`.
 fn wanted<'a>(key: &str, own: &'a str, nodes_by_value: &BTreeMap<&'a str, Vec<&str>>) -> &'a str {
     let rank = |(value, nodes): &(&&str, &Vec<&str>)| {
         let is_encryption = |mode| key == "encryption" && **value == mode;
         (
             is_encryption("required"),
+            is_encryption("preferred"),
             nodes.len(),
-            Reverse(is_encryption("off")),
             **value == own,
         )
     };
@@ -78,15 +77,20 @@ impl Difference<'_> {
         {
             commands.push((nodes.clone(), self.command("preferred")));
         }
-        commands.push((self.deviating_nodes(), self.command(self.wanted)));
+        let nodes = self.deviating_nodes();
+        if !nodes.is_empty() {
+            commands.push((nodes, self.command(self.wanted)));
+        }
         commands
     }
 
-    /// The nodes that lack the wanted value.
+    /// The nodes that should get the wanted value. A node's own `direct_access` list may suit its
+    /// site, and replacing it would admit or lock out networks.
     fn deviating_nodes(&self) -> Vec<&str> {
         let groups = self.nodes_by_value.iter();
         groups
             .filter(|(value, _)| **value != self.wanted)
+            .filter(|(value, _)| self.key != "direct_access" || **value == UNSET)
             .flat_map(|(_, nodes)| nodes.iter().copied())
             .collect()
     }
@@ -147,13 +151,22 @@ mod tests {
             ]
         );
         assert_eq!(
-            advice("encryption", &["off", "preferred"]),
-            ["n1: heddle config set encryption preferred"]
+            advice(
+                "encryption",
+                &["off", "off", "off", "preferred", "preferred"]
+            ),
+            ["n1 n2 n3: heddle config set encryption preferred"]
         );
         assert_eq!(
             advice("direct_access", &[UNSET, UNSET, "[]"]),
             ["n1 n2: heddle config set direct_access '[]'"]
         );
+    }
+
+    #[test]
+    fn direct_access_lists_are_not_overwritten() {
+        let lan = "192.168.1.0/24";
+        assert!(advice("direct_access", &[lan, lan, "[]", "10.8.0.0/24"]).is_empty());
     }
 
     #[test]
