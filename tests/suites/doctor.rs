@@ -59,6 +59,7 @@ pub fn cases() -> Vec<Case> {
         cluster::lost_packets_are_reported_with_direction_and_family,
         paths::node_that_is_cut_off_fails_right_after_its_start,
         paths::lost_ipv6_is_reported_on_both_nodes,
+        paths::lost_ipv6_that_never_worked_fails_only_when_used,
         paths::host_without_ipv6_raises_no_alarm_on_its_peers,
         cluster::printed_command_removes_a_difference,
         cluster::contradictory_and_hostile_reports_are_limited,

@@ -69,6 +69,7 @@ fn peer(host: u8) -> Peer {
         received_ipv4: Some(Received::All),
         received_ipv6: Some(Received::All),
         ipv6_problem: None,
+        has_had_ipv6: None,
     }
 }
 

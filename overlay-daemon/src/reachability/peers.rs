@@ -66,6 +66,7 @@ pub(super) fn add_results(state: &State, status: &mut Status) {
             && let Some(paths) = programmed.get(name.as_str())
         {
             peer.ipv6_problem = lost_ipv6::problem(&probes, name, paths, loss);
+            peer.has_had_ipv6 = probes.get(name).map(|probe| probe.has_had_ipv6);
         }
     }
     let warning = lost_ipv6::warning(status);

@@ -1,5 +1,8 @@
 //! Losses between nodes that take the daemon some seconds to notice.
 
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES};
@@ -44,6 +47,11 @@ pub fn lost_ipv6_is_reported_on_both_nodes() -> Result {
         anyhow::bail!("the cluster has three nodes")
     };
     let _pods = cluster.pods()?;
+    for (member, peer) in [(n1, "n3"), (n3, "n1")] {
+        member.wait_for("IPv6 probes", |status| {
+            status["peers"][peer]["received_ipv6"] == "all"
+        })?;
+    }
     drop_only(n3, "ip6 saddr fd32:0:0:1::/64")?;
     for (member, text) in [
         (n3, "n1: IPv4 works, but its IPv6 packets are lost"),
@@ -72,6 +80,30 @@ pub fn lost_ipv6_is_reported_on_both_nodes() -> Result {
         status["peers"]["n3"]["ipv6_problem"].is_null()
     })
     .map(drop)
+}
+
+/// Clusters are dual-stack by default, also where only IPv4 was ever allowed.
+pub fn lost_ipv6_that_never_worked_fails_only_when_used() -> Result {
+    let mut cluster = Cluster::new("membership = \"static\"")?;
+    cluster.write_nodes(&NODES)?;
+    drop_only(&cluster.members[2], "ip6 saddr fd32:0:0:1::/64")?;
+    cluster.start()?;
+    cluster.ready()?;
+    let n1 = &cluster.members[0];
+    n1.wait_for("the loss", |status| {
+        status["peers"]["n3"]["ipv6_problem"].is_string()
+    })?;
+    let output = n1.heddle("doctor").ok()?;
+    ensure!(output.contains("IPv6 packets to it are lost"), "{output}");
+
+    let pods = cluster.pods()?;
+    let server = SocketAddr::new(pods[2].addresses[1], 80);
+    let connect = || TcpStream::connect_timeout(&server, Duration::from_secs(2));
+    ensure!(pods[0].pod.run(connect).is_err(), "IPv6 works");
+    let output = n1.heddle("doctor").output()?;
+    let is_error = |line: &str| line.starts_with("BAD") && line.contains("n3: IPv4 works");
+    ensure!(output.stdout.lines().any(is_error), "{output:?}");
+    Ok(())
 }
 
 /// That host reports its own problem, and containers use IPv4.

@@ -59,6 +59,9 @@ pub struct Peer {
     /// If IPv4 works but IPv6 probes are lost: the direction and the likely cause. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipv6_problem: Option<String>,
+    /// With `ipv6_problem`: whether IPv6 has worked since the daemon started. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_had_ipv6: Option<bool>,
 }
 
 /// The relay to a peer.

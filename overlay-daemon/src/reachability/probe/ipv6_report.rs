@@ -11,9 +11,10 @@ const POSITION: usize = OPINION_POSITION + 1;
 /// The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ipv6Report {
-    /// The sender is older, or sends no IPv6 probes: its silence is no sign of a broken path.
+    /// The sender is older, sends no IPv6 probes, or has no result yet. Its silence is no sign of a
+    /// broken path.
     Absent = 0,
-    /// The sender sends IPv6 probes, and has noticed no loss.
+    /// The sender sends IPv6 probes, and receives them.
     NoLoss = 1,
     /// The sender sends IPv6 probes, and receives none.
     Loss = 2,

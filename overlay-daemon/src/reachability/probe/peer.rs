@@ -91,6 +91,8 @@ pub struct PeerProbe {
     pub(super) peer_ipv6: Ipv6Report,
     /// What this node's last probe has said about IPv6.
     pub(super) own_ipv6: Ipv6Report,
+    /// Whether both nodes have ever reported at the same time that IPv6 probes arrive.
+    pub has_had_ipv6: bool,
     /// When the peer last sent a probe to this node.
     pub(super) last_request: Option<Instant>,
     /// When the last one-way probes were sent, and which.
@@ -122,6 +124,7 @@ impl PeerProbe {
             opinion: Opinion::Works,
             peer_ipv6: Ipv6Report::Absent,
             own_ipv6: Ipv6Report::Absent,
+            has_had_ipv6: false,
             last_request: None,
             last_one_way: None,
             limit: None,

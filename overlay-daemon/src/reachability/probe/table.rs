@@ -172,11 +172,10 @@ impl ProbeTable {
         let Some(address) = address.filter(|_| !self.lacks_ipv6) else {
             return Ipv6Report::Absent;
         };
-        let is_silent = self.received_from(name, address, now) == Some(Received::None);
-        if is_silent && self.has_working_path(name, now) {
-            Ipv6Report::Loss
-        } else {
-            Ipv6Report::NoLoss
+        match self.received_from(name, address, now) {
+            Some(Received::All | Received::Small) => Ipv6Report::NoLoss,
+            Some(Received::None) if self.has_working_path(name, now) => Ipv6Report::Loss,
+            _ => Ipv6Report::Absent,
         }
     }
 
@@ -324,7 +323,10 @@ impl ProbeTable {
         let name = self.schedule.due(now)?;
         let pace = self.pace();
         let report = self.ipv6_report(&name, now);
-        self.change(&name, |probe| probe.own_ipv6 = report);
+        self.change(&name, |probe| {
+            probe.own_ipv6 = report;
+            probe.has_had_ipv6 |= [report, probe.peer_ipv6] == [Ipv6Report::NoLoss; 2];
+        });
         let probe = self.peers.get_mut(&name)?;
         self.sent += 1;
         let id = random_id(self.sent);

@@ -1,7 +1,8 @@
 //! Peers that answer over IPv4, while the daemon's IPv6 probes are lost.
 //!
 //! A host firewall may drop only the probes and still forward the containers' packets, so a ping
-//! over the same path confirms the loss.
+//! over the same path confirms the loss. Clusters are dual-stack by default, so a path that never
+//! carried IPv6 and that no container tries to use is not an error.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -9,6 +10,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
+use netlink::conntrack;
 use node_api::config::Config;
 use node_api::status::{Peer, Status};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -22,7 +24,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 const ECHO_REQUEST: [u8; 8] = [128, 0, 0, 0, b'h', b'd', 0, 1];
 const ECHO_REPLY_TYPE: u8 = 129;
 
-/// One problem for each such peer: an error, unless it answers the ping.
+/// One problem for each such peer.
 pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     let affected = status.peers.iter().filter_map(|(name, peer)| {
         let cause = peer.ipv6_problem.as_ref()?;
@@ -34,14 +36,27 @@ pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     };
     // Without CAP_NET_RAW, the daemon's finding stands.
     let answering = ping(source, &targets).unwrap_or_default();
+    let awaited = awaited_servers().unwrap_or_default();
     let problems = affected.map(|(name, peer, cause, address)| {
+        let is_on_peer = |server: &IpAddr| peer.pod_cidrs.iter().any(|cidr| cidr.contains(*server));
         if answering.contains(&address) {
             filtered_probes(name, config)
-        } else {
+        } else if peer.has_had_ipv6 == Some(true) || awaited.iter().any(is_on_peer) {
             NodeProblem::error(name, cause, remedy(name, peer, address))
+        } else {
+            let text = format!("{cause}; no connection is waiting for IPv6");
+            NodeProblem::warning(name, text, remedy(name, peer, address))
         }
     });
     problems.collect()
+}
+
+/// The IPv6 servers of the TCP connections that have recently gone unanswered.
+fn awaited_servers() -> netlink::Result<BTreeSet<IpAddr>> {
+    let mut servers = BTreeSet::new();
+    conntrack::Handle::new()?
+        .unanswered(|entry| entry.responder.is_ipv6() && servers.insert(entry.responder))?;
+    Ok(servers)
 }
 
 /// A node's IPv6 address in the overlay.

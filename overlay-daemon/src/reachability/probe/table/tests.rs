@@ -404,6 +404,20 @@ fn both_nodes_learn_the_direction_of_lost_ipv6() {
 }
 
 #[test]
+fn ipv6_has_worked_only_if_it_arrived_in_both_directions() {
+    let has_had_ipv6 = |pair: &Pair| {
+        let tables = pair.tables.each_ref();
+        tables.map(|table| table.get("peer").expect("a peer").has_had_ipv6)
+    };
+    let mut pair = Pair::new();
+    assert!(pair.run(30, |sender, to| sender == 1 || to.is_ipv4()));
+    assert_eq!(has_had_ipv6(&pair), [false; 2]);
+    pair.run(15, |_, _| true);
+    assert!(pair.run(30, |_, to| to.is_ipv4()));
+    assert_eq!(has_had_ipv6(&pair), [true; 2]);
+}
+
+#[test]
 fn ipv6_that_returns_late_after_an_outage_is_not_lost() {
     for outage in 1..40 {
         let mut pair = Pair::new();
