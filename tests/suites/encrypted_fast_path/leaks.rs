@@ -108,12 +108,14 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
 
         // n1 still requires encryption when its peer stops using it.
         let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
-        set_encryption(n3, "required", "off")?;
+        set_encryption(n3, "required", "preferred")?;
+        set_encryption(n3, "preferred", "off")?;
         load.outlast_cache()?;
         let mut packets = capture.stop()?;
         packets.retain(|packet| is_sent_by(packet, &pods[0]));
         ensure!(packets.is_empty(), "{packets:?}");
-        set_encryption(n1, "required", "off")?;
+        set_encryption(n1, "required", "preferred")?;
+        set_encryption(n1, "preferred", "off")?;
         load.wait_until_fast(&cluster).context("off again")
     })
 }
