@@ -60,6 +60,7 @@ pub fn cases() -> Vec<Case> {
         lifecycle::lost_peer_fails_every_run_until_it_returns,
         lifecycle::killed_upgrade_is_finished_by_the_next_run,
         lifecycle::refused_upgrade_changes_nothing,
+        lifecycle::operators_changes_survive_upgrade_and_uninstall,
         lifecycle::init_is_brief_unless_it_is_verbose,
         lifecycle::daemon_outside_the_unit_is_neither_started_nor_stopped,
     ]);

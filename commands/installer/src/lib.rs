@@ -58,6 +58,7 @@ use apply::Outcome;
 pub use drivers::{Podman, has_docker, has_docker_driver, has_systemd};
 pub use error::Error;
 use error::Result;
+use manifest::Manifest;
 pub use notice::{Action, Change, Files, Notice, Report};
 pub use options::{NewFile, Options};
 use plan::Content;
@@ -108,6 +109,32 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     }
     if !options.dry_run {
         report_missing_features(report);
+    }
+    Ok(())
+}
+
+/// Updates Heddle's plugins in the usual directories that no detected runtime names, where
+/// `--bin-dir` or an earlier runtime may have put them. Adds no standard name.
+pub fn update_leftover_plugins(options: &Options, report: Report) -> Result<()> {
+    let program = Program::read(options.from.as_deref())?;
+    let mut bins = runtimes::bin_dirs(options)?;
+    for detected in runtimes::directories(options)? {
+        bins.remove(&detected.bin);
+    }
+    for bin in bins {
+        let manifest = Manifest::read(&bin)?;
+        if !manifest.lists(&bin.join(program::NAME)) {
+            continue;
+        }
+        let directories = Directories {
+            bin,
+            ..Directories::default()
+        };
+        let mut files = wanted_files(&directories, &program);
+        files.retain(|(path, content)| {
+            !matches!(content, Content::Standard { .. }) || manifest.lists(path)
+        });
+        apply::install(&directories, &files, options, report)?;
     }
     Ok(())
 }

@@ -172,7 +172,16 @@ pub(super) fn replace_node(
         conflist: conflist(settings),
         ..node::options_for(prefix, plugins)?
     };
+    if location::installed_plugins().is_err() {
+        print_error(
+            "warning: Heddle's plugins are in none of the usual directories: if you installed them with --bin-dir, also run `heddle install --bin-dir DIR`",
+        );
+    }
     install_and_summarise(&options, listing)?;
+    // No runtime is known to use these plugins, so they must not block the upgrade.
+    if let Err(error) = installer::update_leftover_plugins(&options, &mut |_notice| ()) {
+        print_error(&format!("warning: {error}"));
+    }
     for file in &options.daemon_files {
         let is_unit = file.path.starts_with(UNIT_DIRECTORY);
         if is_unit && fs::read(&file.path).is_ok_and(|bytes| bytes != file.bytes) {

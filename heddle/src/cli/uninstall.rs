@@ -14,15 +14,15 @@ use node_api::config::{Config, ConfigText, MembershipKind};
 use overlay_daemon::commands::check_cleanup;
 
 use super::install::{self, Listing, location};
-use super::setup::{Leave, service};
-use super::systemd::{self, UNIT_CONFIG, systemctl};
-use super::{Settings, process};
+use super::setup::{Leave, is_written_by_setup, service};
+use super::systemd::{self, UNIT_CONFIG, Unit, systemctl};
+use super::{Settings, process, status};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Leaves the cluster as `heddle leave` does, stops the services, and removes the network, the \
-binaries, the plugins and /etc/heddle/heddle.toml. While containers are attached, it refuses and \
-changes nothing.")]
+binaries and the plugins. It also removes /etc/heddle/heddle.toml, unless that has settings that \
+`init` and `join` do not write. While containers are attached, it refuses and changes nothing.")]
 pub struct Uninstall {
     /// Leave the cluster even if the daemon is not running, or if the electors (the nodes that
     /// assign subnets) would lose their quorum
@@ -60,9 +60,23 @@ impl Uninstall {
             return Ok(ExitCode::SUCCESS);
         }
 
+        if !is_node && !self.force {
+            expect_no_peers(&config, settings).await?;
+        }
+        let has_other_manager = daemon.is_some() && daemon != Unit::find("heddle")?.process;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_node && is_gossip {
-            Leave { force: self.force }.run(settings).await?;
+            let leave = Leave {
+                force: self.force,
+                is_uninstalling: true,
+            };
+            leave.run(settings).await?;
+        }
+        // A supervisor would restart the daemon, and no binary would be left to clean up after it.
+        if has_other_manager {
+            return Err(Failure::unavailable(
+                "Heddle is still installed, because heddle.service does not run the daemon: stop and disable `heddle daemon` and `heddle docker` yourself, then run this command again",
+            ));
         }
         if binary.is_some() {
             systemd::disable_units()?;
@@ -71,7 +85,7 @@ impl Uninstall {
                 self.listing.print(&format!("removed {removed}"))?;
             }
             if has_default_path && !self.keep_config {
-                self.remove_configuration(&settings.config)?;
+                self.remove_configuration(&settings.config, &text)?;
             }
         }
         install::run_installer(&options, |notice| {
@@ -90,7 +104,14 @@ impl Uninstall {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn remove_configuration(&self, path: &Path) -> Result<()> {
+    /// Keeps a file with the operator's own settings, since it may be the only copy.
+    fn remove_configuration(&self, path: &Path, text: &ConfigText) -> Result<()> {
+        if let Some(key) = text.own_keys().find(|key| !is_written_by_setup(key)) {
+            return print(&format!(
+                "kept {}, which has your own settings, such as {key:?}",
+                path.display()
+            ));
+        }
         files::remove(path)
             .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))?;
         self.listing.print(&format!("removed {}", path.display()))?;
@@ -118,6 +139,19 @@ fn expect_own_installation(binary: Option<&Path>, has_daemon: bool) -> Result<()
         return Err(Failure::new(
             "cannot uninstall: Heddle did not install this host's daemon: run `heddle leave` and `heddle install --uninstall`, then delete the binary",
         ));
+    }
+    Ok(())
+}
+
+/// Fails if the daemon is in a cluster although this configuration names none. The node would
+/// vanish without leaving it.
+async fn expect_no_peers(config: &Config, settings: &Settings) -> Result<()> {
+    let status = status::request(config).await;
+    if status.is_ok_and(|status| !status.peers.is_empty()) {
+        return Err(Failure::new(format!(
+            "cannot uninstall: the daemon has peers, but {} defines no cluster: pass the daemon's configuration with --config, or use --force",
+            settings.config.display()
+        )));
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ Run the new binary, with the new heddle-cni in the same directory. It checks the
 installs both binaries, restarts the daemon and the Docker driver, and succeeds once this node \
 reaches every peer that it reached before. Containers stay connected. If this binary is already \
 running, nothing changes. A stopped daemon stays stopped. After a failure or an interruption, run \
-the command again.")]
+the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.")]
 pub struct Upgrade {
     /// Install this binary even if the host has a newer version
     #[arg(long)]

@@ -206,10 +206,49 @@ pub fn daemon_outside_the_unit_is_neither_started_nor_stopped() -> Result {
 
     host.sh("systemctl stop own")?;
     expect_refusal(&host, "heddle uninstall", "use --force")?;
+    host.sh("systemd-run --unit supervised -p Restart=always -p RestartSec=2 heddle daemon")?;
+    host.sh("heddle status --wait 60")?;
+    expect_refusal(
+        &host,
+        "heddle uninstall",
+        "stop and disable `heddle daemon`",
+    )?;
     host.sh(&format!(
-        "heddle uninstall --force --keep-config; rm {CONFIG}; rmdir /etc/heddle"
+        "systemctl stop supervised; heddle uninstall --keep-config; rm {CONFIG}; rmdir /etc/heddle"
     ))?;
     expect_no_remains(&host)
+}
+
+/// n1 has another prefix, a second plugin directory, and a unit that names another configuration.
+pub fn operators_changes_survive_upgrade_and_uninstall() -> Result {
+    let fabric = fabric()?;
+    let (host, peer) = (
+        machine(&fabric, PREVIOUS, 1)?,
+        machine(&fabric, PREVIOUS, 2)?,
+    );
+    host.sh("/root/old/heddle install --daemon --prefix /opt/h
+        /root/old/heddle install --bin-dir /usr/libexec/cni
+        /opt/h/bin/heddle init")?;
+    let token = host.sh("/opt/h/bin/heddle token create")?;
+    peer.sh(&format!("/root/old/heddle join {}", token.trim()))?;
+    host.sh(&format!(
+        "mv {CONFIG} /etc/own.toml
+        sed -i '/^ExecStart=/s|$| --config /etc/own.toml|' /etc/systemd/system/heddle.service
+        systemctl daemon-reload; systemctl restart heddle"
+    ))?;
+    host.sh(&format!("{UPGRADE} --config /etc/own.toml"))?;
+    expect_upgraded(&host)?;
+    host.sh("cmp /root/new/heddle-cni /usr/libexec/cni/heddle-cni
+        cmp /root/new/heddle-cni /usr/libexec/cni/bridge
+        grep -q own.toml /etc/systemd/system/heddle.service")?;
+    expect_refusal(&host, "/root/new/heddle uninstall", "with --config")?;
+
+    peer.sh("rm -r /usr/lib/cni; heddle config set masquerade_exclude 10.8.0.0/24")?;
+    let output = peer.sh(&format!("{UPGRADE} 2>&1"))?;
+    ensure!(output.contains("install --bin-dir DIR"), "{output}");
+    let output = peer.sh("heddle uninstall")?;
+    ensure!(output.contains("has your own settings"), "{output}");
+    peer.sh(&format!("grep -q 10.8.0.0/24 {CONFIG}")).map(drop)
 }
 
 pub fn init_is_brief_unless_it_is_verbose() -> Result {

@@ -63,8 +63,9 @@ pub fn installed_plugins() -> Result<PathBuf> {
 /// The unit is installed on hosts without systemd too, so it always records the prefix.
 fn binary_of_unit() -> Option<PathBuf> {
     let unit = fs::read_to_string(Path::new(UNIT_DIRECTORY).join("heddle.service")).ok()?;
-    let binary = unit
+    // The operator may have added options.
+    let command = unit
         .lines()
-        .find_map(|line| line.strip_prefix("ExecStart=")?.strip_suffix(" daemon"))?;
-    Some(binary.into())
+        .find_map(|line| line.strip_prefix("ExecStart="))?;
+    command.split_whitespace().next().map(PathBuf::from)
 }

@@ -9,7 +9,7 @@ use node_api::Problem;
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
 use node_api::host::identity::StoredIdentity;
 use node_host::host_addresses;
-use overlay_daemon::commands::VpnToIssuer;
+use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
 use overlay_daemon::inspect::{self, Uplink};
 use toml::Table;
 
@@ -120,6 +120,19 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     // placeholders.
     local.electors.clear();
     Ok(local)
+}
+
+/// Whether `init` or `join` may write this key.
+pub fn is_written_by_setup(key: &str) -> bool {
+    CLUSTER_KEYS.contains(&key)
+        || [
+            PUBLIC_ADDRESS,
+            DIRECT_ACCESS,
+            AUTOMATIC_ELECTORS,
+            PREFER_IPV4,
+        ]
+        .contains(&key)
+        || matches!(key, "node_name" | "underlay")
 }
 
 /// Fails if a host whose configuration names no cluster still has the state of a node.

@@ -36,6 +36,9 @@ pub struct Leave {
     /// CIDRs) would lose their quorum
     #[arg(long)]
     pub force: bool,
+    /// `heddle uninstall` gives its own advice.
+    #[arg(skip)]
+    pub is_uninstalling: bool,
 }
 
 impl Leave {
@@ -53,6 +56,9 @@ impl Leave {
             Err(_) if self.force => false,
             result => result?,
         };
+        if !self.is_uninstalling {
+            service::note_other_service_manager(settings);
+        }
         service::stop(settings, &config).await?;
         if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));

@@ -229,10 +229,15 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     systemd::stop_docker_driver(settings);
     if has_unit(settings) {
         systemctl(&["disable", "--now", "heddle"])?;
-    } else {
-        print_error(OTHER_SERVICE_MANAGER);
     }
     terminate(config).await
+}
+
+/// Says how to keep the daemon stopped if the unit does not run it.
+pub fn note_other_service_manager(settings: &Settings) {
+    if !has_unit(settings) {
+        print_error(OTHER_SERVICE_MANAGER);
+    }
 }
 
 /// Stops the daemon until its next start.

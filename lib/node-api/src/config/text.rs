@@ -84,6 +84,12 @@ impl ConfigText {
         value.is_some() && value != example_table().get(key)
     }
 
+    /// The keys and tables for which [`Self::has_own`] holds.
+    pub fn own_keys(&self) -> impl Iterator<Item = &str> {
+        let keys = self.table.keys().map(String::as_str);
+        keys.filter(|key| self.has_own(key))
+    }
+
     /// Sets a new gossip key, and the electors of the example. Removes a detected `underlay`.
     ///
     /// # Errors
