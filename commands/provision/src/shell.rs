@@ -103,7 +103,10 @@ impl Shell {
             return Ok(());
         }
         let marker = &self.marker;
-        let command = format!("exec sudo -S -p {marker}: sh -c 'echo {marker}+; exec sh'\n");
+        // sudo's refusal quotes the command, which therefore must not contain the whole marker.
+        let (start, rest) = marker.split_at(1);
+        let script = quote(&format!("echo {start}\"{rest}\"+; exec sh"));
+        let command = format!("exec sudo -S -p {marker}: sh -c {script}\n");
         self.send(command.as_bytes())?;
         let mut has_sent_password = false;
         while self.read_marker()?.1 == b':' {
@@ -306,6 +309,20 @@ mod tests {
             assert!(shell.write_file(path, file.as_bytes()).is_err());
         }
         assert!(!witness.exists());
+    }
+
+    #[test]
+    fn refusal_that_quotes_the_command_is_reported_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let login = format!(
+            r#"cd {}; PATH=$PWD:$PATH
+            printf '#!/bin/sh\necho 1000' >id
+            printf '#!/bin/sh\nshift 3; echo "may not run $*"' >sudo
+            chmod +x id sudo"#,
+            directory.path().display()
+        );
+        let failure = shell_after(&login).unwrap().become_root().unwrap_err();
+        assert!(failure.to_string().starts_with("may not run sh -c "));
     }
 
     #[test]
