@@ -49,6 +49,11 @@ pub fn cases() -> Vec<Case> {
             opens_only_the_vpn(&UFW)
         })
         .needs(needs.clone()),
+        Case::new(
+            "firewalls::ufw_recognises_a_tailscale_gateway",
+            recognises_a_tailscale_gateway,
+        )
+        .needs(needs.clone()),
         Case::new("firewalls::firewalld_opens_only_the_vpn", || {
             opens_only_the_vpn(&FIREWALLD)
         })
@@ -110,6 +115,27 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     second.sh("heddle init --underlay wg0 --no-firewall")?;
     second.sh("heddle config set --force public_address 192.0.1.12")?;
     assert_eq!(second.sh(firewall.settings)?, settings);
+    Ok(())
+}
+
+/// The rules imitate those of tailscaled, first with and then without `--snat-subnet-routes`.
+fn recognises_a_tailscale_gateway() -> Result {
+    let fabric = Fabric::new()?;
+    fabric.switch(1)?;
+    let vpn = Vpn::new(Client::Tailscale)?;
+    let host = machine(&fabric, &UFW, 3)?;
+    let _tunnel = vpn.connect(host.space()?, 1)?;
+    host.sh("iptables -I FORWARD -o tailscale0 -j ACCEPT; iptables -t nat -N ts-postrouting")?;
+    for (change, is_gateway) in [
+        ("-A ts-postrouting -j MASQUERADE", false),
+        ("-F ts-postrouting", true),
+    ] {
+        host.sh(&format!("iptables -t nat {change}"))?;
+        host.sh("/root/heddle init --underlay tailscale0")?;
+        let rules = host.sh(UFW.settings)?;
+        let is_open = rules.contains("allow to 100.64.0.0/10 port 7946");
+        ensure!(is_open == is_gateway, "{rules}");
+    }
     Ok(())
 }
 

@@ -44,12 +44,15 @@ pub fn gateway_ranges(
     config: &Config,
     interface: &str,
 ) -> netlink::Result<Vec<IpNetwork>> {
-    // Tailscale's rules forward into its interface on every host, so they don't reveal a gateway.
-    let is_meant = |vpn: &Vpn| vpn.name == interface && !vpn.is_tailscale();
+    let is_meant = |vpn: &Vpn| vpn.name == interface;
     let Some(vpn) = Vpn::all(route)?.into_iter().find(is_meant) else {
         return Ok(Vec::new());
     };
     let mut nft = nft::Handle::new()?;
+    // Tailscale forwards into its interface on every host, so its filter doesn't reveal a gateway.
+    if vpn.is_tailscale() && !is_tailscale_nat_off(&mut nft)? {
+        return Ok(Vec::new());
+    }
     let links = route.links()?;
     let mut ranges = Vec::new();
     for address in route.addresses(None)? {
@@ -78,6 +81,16 @@ pub fn gateway_ranges(
         }
     }
     Ok(ranges.into_iter().unique().collect())
+}
+
+/// Whether Tailscale runs with `--snat-subnet-routes=false`, as a site-to-site gateway does.
+fn is_tailscale_nat_off(nft: &mut nft::Handle) -> netlink::Result<bool> {
+    let table = nft::Table {
+        family: nft::Family::Ipv4,
+        name: "nat",
+    };
+    let chain = "ts-postrouting";
+    Ok(nft.chain(table, chain)?.is_some() && nft.rule_handles(table, chain)?.is_empty())
 }
 
 /// False for the overlay, and for bridges of containers or guests, which runtimes forward anywhere.
