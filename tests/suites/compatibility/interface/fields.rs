@@ -39,6 +39,8 @@ pub fn of_schema(path: &str, schema: &Value, root: &Value) -> Vec<String> {
     lines.extend(values.map(|value| format!("{path} = {value}")));
 
     let pointer = schema["$ref"].as_str().and_then(|to| to.strip_prefix('#'));
+    // A document that contains itself adds no new fields there.
+    let pointer = pointer.filter(|pointer| !pointer.is_empty());
     let variants = ["oneOf", "anyOf", "allOf"].into_iter().flat_map(list);
     let same = variants.chain(pointer.and_then(|pointer| root.pointer(pointer)));
     let mut parts: Vec<_> = same.map(|part| (path.to_owned(), part)).collect();
