@@ -81,7 +81,7 @@ require_e2e() {
     for program in e2e.test agnhost "$@"; do
         [ ! -x "$directory/$program" ] || continue
         echo "$directory/$program does not exist: put a static build there, or set HEDDLE_K8S_BIN to a directory that has it and" \
-            "the programs of a cluster (tests/README.md, section Kubernetes)" >&2
+            "the programs of a cluster (tests/suites/README.md, section Kubernetes)" >&2
         return 1
     done
 }
@@ -91,6 +91,6 @@ require_current_coredns() {
     local program=${HEDDLE_K8S_BIN:-target/tools/kubernetes}/coredns
     if [ -x "$program" ] && ! "$program" -version | grep -q '^CoreDNS-1\.[0-8]\.'; then return; fi
     echo "$program is missing or too old: set HEDDLE_K8S_BIN to a directory with a static build of CoreDNS 1.15 and the programs of a" \
-        "cluster (tests/README.md, section Kubernetes)" >&2
+        "cluster (tests/suites/README.md, section Kubernetes)" >&2
     return 1
 }

@@ -4,7 +4,7 @@
 //! A round plays steps from a shuffled deck, after which `doctor` must fail where the model is
 //! violated. After the healing, all must equal the model, and `doctor` must pass.
 //!
-//! `tests/README.md` describes the variables, and the files that a failure leaves.
+//! `tests/suites/README.md` describes the variables, and the files that a failure leaves.
 #![allow(clippy::print_stdout)]
 
 pub mod container;
