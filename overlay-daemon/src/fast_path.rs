@@ -52,7 +52,7 @@ mod throttle;
 
 use base::spawn_thread;
 use node_api::Problem;
-use node_api::config::{Config, FastPath};
+use node_api::config::{Config, Encryption, FastPath};
 use node_api::status::{FastPathState, Status};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -136,6 +136,13 @@ pub enum PluginChain {
     Mixed,
     /// All plugins are Heddle's.
     Own,
+}
+
+/// Whether the fast path avoids whatever it might disturb but cannot examine: ebtables-legacy, XDP
+/// and other projects' plugins. Encrypted nodes had no fast path before 0.6.0, so those that rely
+/// on these have never had to turn it off.
+pub fn is_cautious(config: &Config) -> bool {
+    config.encryption != Encryption::Off && config.fast_path == FastPath::Auto
 }
 
 /// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the

@@ -24,7 +24,7 @@ use nix::errno::Errno;
 use nix::libc::{IPPROTO_IP, IPPROTO_IPV6};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 
-use self::socket::get_option;
+use self::socket::{get_option, knows_option};
 use super::extension::{self, u16_at, u32_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
@@ -37,6 +37,8 @@ use super::steps::{
 /// `IPT_SO_GET_INFO` and `IPT_SO_GET_ENTRIES`.
 const GET_INFO: i32 = 64;
 const GET_ENTRIES: i32 = 65;
+/// `EBT_SO_GET_INFO`.
+const EBTABLES_GET_INFO: i32 = 128;
 /// `XT_TABLE_MAXNAMELEN`, and the sizes of `struct ipt_getinfo`, `struct ipt_get_entries` and
 /// `struct xt_entry_match`.
 const NAME_LENGTH: usize = 32;
@@ -51,6 +53,18 @@ const SIZE_OFFSET: usize = 80;
 const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
 /// The maximum number of attempts to read a table that another program replaces meanwhile.
 const READ_ATTEMPTS: usize = 5;
+
+/// Whether ebtables-legacy is loaded or built into the kernel. Its rules cannot be checked: the
+/// kernel does not list its tables, and asking for one would create it.
+///
+/// # Errors
+/// If no socket can be opened.
+pub fn has_legacy_ebtables() -> Result<bool> {
+    let flags = SockFlag::SOCK_CLOEXEC;
+    let socket = nix::sys::socket::socket(AddressFamily::Inet, SockType::Datagram, flags, None)
+        .map_err(|errno| Error::io("look for ebtables-legacy")(errno.into()))?;
+    Ok(knows_option(socket.as_fd(), IPPROTO_IP, EBTABLES_GET_INFO))
+}
 
 /// A table of iptables-legacy, which the kernel evaluates in addition to nftables, and which
 /// netlink does not show.

@@ -54,7 +54,7 @@ use netlink::raw::{NETLINK_NETFILTER, Socket};
 
 pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
-pub use self::legacy::LegacyTable;
+pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
 use self::passage::BaseChain;
 pub use self::passage::{Interface, Passage, Role};

@@ -72,6 +72,12 @@ impl Handle {
         link::query::get_by_index(&mut self.0, index)
     }
 
+    /// The other end of a veth pair; `None` if it does not exist. This works across namespaces
+    /// with only `CAP_NET_ADMIN`.
+    pub fn peer(&mut self, link: &Link) -> Result<Option<Link>> {
+        link::query::get_peer(&mut self.0, link)
+    }
+
     /// The link with this alternative name; `None` if it does not exist. Equals
     /// `ip link show ALTNAME`.
     ///

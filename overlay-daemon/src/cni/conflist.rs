@@ -24,6 +24,7 @@ use self::entries::{
 };
 use super::status_file::StatusFile;
 use super::{bridge, foreign_plugins};
+use crate::fast_path;
 
 const TEMPORARY_DIRECTORY: &str = ".heddle";
 
@@ -47,6 +48,7 @@ pub struct Conflist {
     /// UDP and TCP ports of the daemon, as `portmap` expects them.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
+    is_fast_path_cautious: bool,
     has_services: bool,
     is_on_kubernetes: bool,
     has_multicast: bool,
@@ -78,6 +80,7 @@ impl Conflist {
             network_socket: config.names.then(|| config.run_dir.join(SOCKET)),
             reserved_ports: reserved_ports(config),
             has_fast_path: config.fast_path != FastPath::Off,
+            is_fast_path_cautious: fast_path::is_cautious(config),
             has_services: config.services,
             is_on_kubernetes: config.membership == MembershipKind::Kubernetes,
             has_multicast: config.multicast,
@@ -277,13 +280,14 @@ impl Conflist {
         // `subnetViaGateway`.
         let subnet_via_gateway = self.policy_socket.is_none()
             && (self.has_services || self.routes_for_kube_proxy(pod_cidrs, old));
+        let clsact = self.prepares_for_fast_path(old);
         // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
         Bridge {
             bridge: &self.bridge,
             capabilities: Capabilities {
                 aliases: dns.is_some(),
                 // This tells the plugin of a pod's egress limit, which conflicts with `clsact`.
-                bandwidth: self.has_fast_path,
+                bandwidth: clsact,
                 pod_annotations: !source_exemptions.is_empty(),
                 port_mappings: false,
             },
@@ -298,7 +302,7 @@ impl Conflist {
             ipam: self.ipam(pod_cidrs),
             // The programs of the fast path need this qdisc, and adding it to the link of a running
             // pod would drop packets.
-            clsact: self.has_fast_path,
+            clsact,
             search_namespace: dns.is_some(),
             dns,
             source_check: self.source_check,
@@ -309,6 +313,14 @@ impl Conflist {
             subnet_via_gateway,
             prefer_ipv4: self.prefer_ipv4,
         }
+    }
+
+    /// Whether new pods get the qdisc `clsact`. It makes ADD fail if a later plugin adds an ingress
+    /// qdisc, as the reference `bandwidth` does for a fixed `egressRate`.
+    fn prepares_for_fast_path(&self, old: &Value) -> bool {
+        let appended = foreign_plugins::of(old, &self.chained_plugins);
+        let mut further = self.chained_plugins.iter().chain(&appended);
+        self.has_fast_path && (!self.is_fast_path_cautious || further.all(foreign_plugins::is_ours))
     }
 
     /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged

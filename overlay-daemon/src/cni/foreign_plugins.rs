@@ -31,11 +31,13 @@ pub(super) fn of(conflist: &Value, configured: &[Value]) -> Vec<Value> {
 /// The versions that the conflist offers. A runtime calls all plugins with the highest one, and
 /// many reject 1.1.0.
 pub(super) fn cni_versions(plugins: &[Value]) -> &'static [&'static str] {
-    let is_ours =
-        |plugin: &Value| plugin_type(plugin).is_some_and(|name| name.starts_with("heddle-"));
     if plugins.iter().all(is_ours) {
         &["0.3.1", "0.4.0", "1.0.0", "1.1.0"]
     } else {
         &["0.3.1", "0.4.0", "1.0.0"]
     }
+}
+
+pub(super) fn is_ours(plugin: &Value) -> bool {
+    plugin_type(plugin).is_some_and(|name| name.starts_with("heddle-"))
 }

@@ -4,9 +4,10 @@
 //! is read again when its generation has changed; the rest reports no changes, and is polled. The
 //! examinations work on that copy.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
+use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP, has_legacy_ebtables};
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
@@ -49,6 +50,10 @@ pub enum Obstacle {
     Ipsec,
     #[error("another eBPF program is attached to {0} by tcx")]
     Program(String),
+    #[error("ebtables-legacy is loaded; if no rule of it concerns pods, set \"fast_path\" to true")]
+    Ebtables,
+    #[error("an XDP program is attached to {0}")]
+    Xdp(String),
     #[error("IPVS counts their packets")]
     Ipvs,
     #[error("a rule with domainNames needs their DNS answers")]
@@ -76,6 +81,10 @@ pub struct ObstacleFinder {
     qdiscs: Qdiscs,
     vxlan_port: u16,
     has_encryption: bool,
+    /// Whether ebtables-legacy and XDP are obstacles by their mere presence.
+    is_cautious: bool,
+    /// The links of the pods that were found to have no XDP program since the last poll.
+    pods_without_xdp: BTreeSet<u32>,
     /// The UDP ports of the guard `overlay_ports`. Unlike our other rules, it depends on the
     /// content of a packet.
     guarded_ports: Vec<u16>,
@@ -128,6 +137,8 @@ impl ObstacleFinder {
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
             has_encryption: config.encryption != Encryption::Off,
+            is_cautious: super::is_cautious(config),
+            pods_without_xdp: BTreeSet::new(),
             guarded_ports: config
                 .guarded_ports()
                 .into_iter()
@@ -184,7 +195,14 @@ impl ObstacleFinder {
         }
         // The bridge is missing until the first pod is added. No link has the index 0.
         let bridge = self.route.link(&self.bridge.name)?;
-        self.bridge.index = bridge.map_or(0, |bridge| bridge.index);
+        self.bridge.index = bridge.as_ref().map_or(0, |bridge| bridge.index);
+        self.pods_without_xdp.clear();
+        if self.is_cautious && has_legacy_ebtables()? {
+            return Err(Obstacle::Ebtables);
+        }
+        if self.is_cautious && bridge.is_some_and(|bridge| bridge.has_xdp) {
+            return Err(Obstacle::Xdp(self.bridge.name.clone()));
+        }
         // The programs would take packets past the check that they have arrived encrypted.
         if xfrm::has_policies()? {
             return Err(Obstacle::Ipsec);
@@ -263,6 +281,9 @@ impl ObstacleFinder {
             if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
+            if from.is_port && self.is_cautious {
+                self.check_xdp(from)?;
+            }
         }
         let verdict = OffloadVerdict {
             revision: self.revision,
@@ -276,6 +297,21 @@ impl ObstacleFinder {
             self.check_rules(connection, &links)?;
         }
         Ok(verdict)
+    }
+
+    /// Fails if the pod behind this port has an XDP program. Generic XDP skips redirected packets
+    /// (`netif_receive_generic_xdp` in net/core/dev.c).
+    fn check_xdp(&mut self, port: &Interface) -> Result<(), Obstacle> {
+        if self.pods_without_xdp.contains(&port.index) {
+            return Ok(());
+        }
+        if let Some(link) = self.route.link_by_index(port.index)?
+            && self.route.peer(&link)?.is_some_and(|peer| peer.has_xdp)
+        {
+            return Err(Obstacle::Xdp(format!("the peer of {}", port.name)));
+        }
+        self.pods_without_xdp.insert(port.index);
+        Ok(())
     }
 
     /// Fails if the conntrack entry shows that something needs all packets of its connection.

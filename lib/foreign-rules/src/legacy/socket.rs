@@ -7,6 +7,7 @@
 )]
 
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::ptr;
 
 use nix::errno::Errno;
 use nix::libc;
@@ -30,4 +31,21 @@ pub(super) fn get_option(
         )
     };
     Errno::result(result).map(drop)
+}
+
+/// Whether the kernel has a handler for this option. The call has no buffer, so the handler fails
+/// before it does anything.
+pub(super) fn knows_option(socket: BorrowedFd<'_>, level: i32, option: i32) -> bool {
+    let mut length: libc::socklen_t = 0;
+    // SAFETY: the descriptor is open, and the kernel answers a null buffer with `EFAULT`.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            level,
+            option,
+            ptr::null_mut(),
+            &raw mut length,
+        )
+    };
+    Errno::result(result) != Err(Errno::ENOPROTOOPT)
 }

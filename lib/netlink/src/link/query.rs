@@ -15,6 +15,8 @@ use crate::socket::Socket;
 const NAME_MAX: usize = 15;
 /// Maximum length of an alternative name (`ALTIFNAMSIZ` without the terminating zero).
 const ALTERNATIVE_NAME_MAX: usize = 127;
+/// include/uapi/linux/if_link.h
+const IFLA_TARGET_NETNSID: u16 = 46;
 
 /// The link with this name or alternative name. The kernel matches both, but rejects a name that is
 /// too long for the attribute that carries it.
@@ -37,6 +39,23 @@ pub(crate) fn get_by_alternative_name(socket: &mut Socket, name: &str) -> Result
 
 pub(crate) fn get_by_index(socket: &mut Socket, index: u32) -> Result<Option<Link>> {
     get(socket, by_index(index), || format!("link {index}"))
+}
+
+pub(crate) fn get_peer(socket: &mut Socket, link: &Link) -> Result<Option<Link>> {
+    let Some(index) = link.peer_index else {
+        return Ok(None);
+    };
+    let mut message = by_index(index);
+    match link.peer_netns_id {
+        // A namespace that is being deleted has no id.
+        Some(..0) => return Ok(None),
+        Some(id) => {
+            let attribute = DefaultNla::new(IFLA_TARGET_NETNSID, id.to_ne_bytes().to_vec());
+            message.attributes.push(LinkAttribute::Other(attribute));
+        }
+        None => {}
+    }
+    get(socket, message, || format!("the peer of {}", link.name))
 }
 
 /// The link that `message` selects; `None` if it does not exist. `object` names the link in errors.

@@ -36,7 +36,10 @@ const IFLA_OPERSTATE: u16 = 16;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_PROMISCUITY: u16 = 30;
 const IFLA_LINK_NETNSID: u16 = 37;
+const IFLA_XDP: u16 = 43;
 const IFLA_PROP_LIST: u16 = 52;
+const IFLA_XDP_ATTACHED: u16 = 2;
+const XDP_ATTACHED_NONE: u8 = 0;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const IFLA_INFO_SLAVE_KIND: u16 = 4;
@@ -80,6 +83,8 @@ pub struct Link {
     /// Whether the kernel has noticed the carrier (`IF_OPER_UP`). Links that never report one, such
     /// as `lo`, do not have this state.
     pub operational: bool,
+    /// Whether an XDP program is attached, in any mode.
+    pub has_xdp: bool,
 }
 
 /// A message that describes a link: its fixed header and its attributes.
@@ -134,6 +139,10 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Link> {
                 if kind == IFLA_ALT_IFNAME {
                     link.alternative_names.push(text(value));
                 }
+                Ok(())
+            })?,
+            IFLA_XDP => try_each_attribute(ABOUT, value, &mut |kind, value| {
+                link.has_xdp |= kind == IFLA_XDP_ATTACHED && value != [XDP_ATTACHED_NONE];
                 Ok(())
             })?,
             IFLA_OPERSTATE => link.operational = value == [IF_OPER_UP],

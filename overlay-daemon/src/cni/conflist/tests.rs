@@ -1,5 +1,6 @@
 //! An upgrade must leave an unchanged conflist as it is.
 
+use node_api::config::Encryption;
 use node_host::host_addresses;
 
 use super::*;
@@ -34,6 +35,33 @@ fn conflists_of_a_release_keep_their_bytes() {
         let recorded = fs::read_to_string(conflist.path()).unwrap();
         let text = conflist.text(&pod_cidrs, 1450, &old);
         assert_eq!(text, recorded, "{recording}");
+    }
+}
+
+#[test]
+fn encrypted_nodes_leave_the_ingress_qdisc_to_other_plugins() {
+    let limit = json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000});
+    let own = json!({"type": "heddle-tuning"});
+    for (encryption, fast_path, plugin, expected) in [
+        (Encryption::Required, FastPath::Auto, &limit, false),
+        (Encryption::Preferred, FastPath::Auto, &limit, false),
+        (Encryption::Required, FastPath::Auto, &own, true),
+        (Encryption::Required, FastPath::On, &limit, true),
+        (Encryption::Off, FastPath::Auto, &limit, true),
+    ] {
+        let configured = vec![plugin.as_object().unwrap().clone()];
+        let appended = json!({"plugins": [plugin]});
+        for (chained_plugins, old) in [(configured, Value::Null), (Vec::new(), appended)] {
+            let config = Config {
+                encryption,
+                fast_path,
+                chained_plugins,
+                ..Config::default()
+            };
+            let rendered = Conflist::new(&config).render(&networks(&["10.32.1.0/24"]), 1420, &old);
+            let has_clsact = rendered["plugins"][0]["clsact"] == true;
+            assert_eq!(has_clsact, expected, "{encryption:?}, {fast_path:?}, {old}");
+        }
     }
 }
 
