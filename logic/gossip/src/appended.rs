@@ -1,10 +1,11 @@
-//! A serde adapter for the fields that released versions do not know. The state file (JSON) has
-//! such a field in its place. A datagram (postcard) has nothing there, and has the field after its
-//! message, where those versions ignore it: see [`crate::wire::Message::encode_with`].
+//! A serde adapter for fields that older releases don't know about. In the state file (JSON), such
+//! a field is serialized in place as usual. In a datagram (postcard), it is skipped and appended
+//! after the message instead, where older releases ignore it. See
+//! [`crate::wire::Message::encode_with`].
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Writes the value to the state file, and no bytes to a datagram.
+/// Writes the value when serializing the state file, and nothing when serializing a datagram.
 pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     if to.is_human_readable() {
         value.serialize(to)
@@ -13,7 +14,7 @@ pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result
     }
 }
 
-/// Reads the value from the state file. From a datagram it reads no bytes, and returns the default.
+/// Reads the value from the state file. For a datagram, consumes nothing and returns the default.
 pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de> + Default,

@@ -22,11 +22,10 @@ pub struct Grant {
     pub owner: String,
     /// Instance of the owner, see [`crate::PersistentState::instance`].
     pub instance: u64,
-    /// Latest session of the owner that claimed the slot.
+    /// The owner's latest session to claim the slot.
     pub session: u64,
-    /// Attempt number of the claim.
     pub attempt: u64,
-    /// Key of the owner; all zeros in a state file of an earlier version.
+    /// The owner's key; all zeros in state files written by older versions.
     #[serde(default)]
     pub key: PublicKey,
     /// Whether the elector has promised that the grant does not expire.
@@ -44,7 +43,7 @@ pub enum ClaimState {
     Searching {
         /// Slot that is currently requested from the electors.
         slot: Option<u32>,
-        /// Slots that were denied since the last one was held.
+        /// Number of slots denied since this node last held one.
         tried: u32,
     },
     /// A majority of the electors confirmed the slot: its addresses may be assigned to pods.
@@ -53,7 +52,7 @@ pub enum ClaimState {
     /// slot again.
     Fenced {
         slot: u32,
-        /// Start of the state, by the monotonic clock.
+        /// When the claim was fenced, on the monotonic clock.
         since: Duration,
         reason: FenceReason,
     },
@@ -73,7 +72,7 @@ pub enum FenceReason {
         "the daemon restarted and its last confirmation is too old or of unknown age; a majority of the electors (\"electors\") must confirm the claim"
     )]
     Restarted,
-    /// The node was removed by `heddle forget` although it was running.
+    /// `heddle forget` removed the node while it was running.
     #[error(
         "`heddle forget` has removed this node; a majority of the electors (\"electors\") must confirm the claim"
     )]
@@ -83,12 +82,12 @@ pub enum FenceReason {
         "`heddle electors set --force` has replaced the electors; a majority of them must confirm the claim"
     )]
     Recovered,
-    /// After a restart, the list of electors differs from that of the last confirmation.
+    /// The node restarted with different electors than the ones that last confirmed the claim.
     #[error(
         "\"electors\" has changed since the last start; a majority of the electors must confirm the claim"
     )]
     ElectorsChanged,
-    /// After a restart, the node has another name.
+    /// The node restarted under a different name.
     #[error(
         "\"node_name\" has changed since the last start; a majority of the electors (\"electors\") must confirm the claim"
     )]

@@ -1,6 +1,6 @@
-//! The list of electors in force, and its change by command.
+//! The current list of electors, and how a command changes it.
 //!
-//! 1. A majority of list n accepts list n+1, by Paxos. The handover begins.
+//! 1. A majority of list n accepts list n+1, using Paxos. The handover begins.
 //! 2. A majority of list n+1 has copied the grants. The handover is complete.
 //!
 //! An elector that knows list n+1 grants nothing under n. `docs/develop/gossip.md` shows why no
@@ -26,13 +26,14 @@ pub use holders::Holders;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectorList {
-    /// 0 for the list of the configuration; each change by command adds one. Its three parts of
-    /// [`NUMBER_PART_BITS`] are the number of forced changes, a random value for the last of them,
-    /// and the changes since. The first two parts are the *origin*.
+    /// 0 for the configured list; each change by command adds one. The number consists of three
+    /// fields of [`NUMBER_PART_BITS`] bits each: the count of forced changes, a random value drawn
+    /// for the last forced change, and the count of changes since then. The first two fields are
+    /// the *origin*.
     pub number: u64,
     /// The seats: the gossip addresses that the electors had when the list was made.
     pub addresses: Vec<SocketAddr>,
-    /// The seats of the list before, whose electors hand over their grants. Empty after a forced
+    /// The seats of the previous list, whose electors hand over their grants. Empty after a forced
     /// change.
     pub previous: Vec<SocketAddr>,
     /// The holders of the seats in `addresses` and `previous`.
@@ -41,8 +42,8 @@ pub struct ElectorList {
 }
 
 impl ElectorList {
-    /// The list after this one. It keeps the current seats and their holders as `previous`, for the
-    /// handover.
+    /// Builds the next list. The current seats and their holders are carried over as `previous`,
+    /// for the handover.
     #[must_use]
     pub fn followed_by(&self, addresses: Vec<SocketAddr>, mut holders: Holders) -> Self {
         let mut previous = self.addresses.clone();
@@ -50,9 +51,9 @@ impl ElectorList {
             let Some(holder) = self.holders.of(*seat) else {
                 continue;
             };
-            // If the new list gives this address to another node, the previous seat is renamed to
-            // its holder's transit address. That address follows from the key, so both holders have
-            // an entry in `by_seat`.
+            // If the new list gives this address to another node, rename the previous seat to its
+            // holder's transit address. That address is derived from the key, so each holder gets
+            // its own entry in `by_seat`.
             if !holders.admits(*seat, holder) {
                 seat.set_ip(holder.address(Lane::ANY));
             }
@@ -66,8 +67,8 @@ impl ElectorList {
         }
     }
 
-    /// A list that overrides this one, and all that its electors may have chosen since. `random`
-    /// orders concurrent forced lists.
+    /// Builds a list that overrides this one and any successors that its electors may have chosen.
+    /// `random` breaks ties between concurrent forced lists.
     #[must_use]
     pub fn overridden_by(&self, addresses: Vec<SocketAddr>, holders: Holders, random: u64) -> Self {
         let (forced_changes, _) = count_changes(self.number);
@@ -81,19 +82,19 @@ impl ElectorList {
         }
     }
 
-    /// Whether this is the list of the configuration, and has one elector.
+    /// Whether this is the configured list and it has exactly one elector.
     pub fn is_single_configured(&self) -> bool {
         self.number == 0 && self.addresses.len() == 1
     }
 
-    /// Whether the nodes have chosen the list, or may add to it. Only a single configured elector
-    /// itself knows whether it would add others, so the other nodes assume that it would.
+    /// Whether the nodes chose this list or may extend it. With a single configured elector, only
+    /// that elector knows whether it would add others, so the other nodes assume that it would.
     pub fn may_be_automatic(&self) -> bool {
         self.holders.is_automatic || self.is_single_configured()
     }
 
-    /// Whether the list was forced. Its electors rebuild the grants, because no others hand them
-    /// over.
+    /// Whether the list was forced. There is no handover in that case, so its electors have to
+    /// rebuild the grants.
     pub fn is_forced(&self) -> bool {
         self.number > 0 && self.previous.is_empty()
     }
@@ -103,7 +104,7 @@ impl ElectorList {
         self.number >> NUMBER_PART_BITS == other.number >> NUMBER_PART_BITS
     }
 
-    /// Whether these seats stand for the same nodes as those of the list.
+    /// Whether `seats` refer to the same nodes as this list's seats.
     pub fn has_electors(&self, seats: &[SocketAddr], holders: &Holders) -> bool {
         // Seats are compared by their holders if both are known, and otherwise by their addresses.
         let is_same =
@@ -118,7 +119,7 @@ impl ElectorList {
                 .all(|own| seats.iter().any(|other| is_same(*own, *other)))
     }
 
-    /// Replaces the seats. Those that remain keep their holders.
+    /// Replaces the seats. Seats that remain keep their holders.
     pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         self.addresses = addresses.to_vec();
         self.holders
@@ -137,7 +138,7 @@ impl ElectorList {
     }
 }
 
-/// Whether these addresses can be a list: not too many, and none twice.
+/// Whether `addresses` holds between 1 and `MAX_ELECTORS` entries, with no duplicates.
 pub fn is_valid_list(addresses: &[SocketAddr]) -> bool {
     let different = addresses.iter().collect::<BTreeSet<_>>().len();
     (1..=MAX_ELECTORS).contains(&different) && different == addresses.len()
@@ -146,9 +147,9 @@ pub fn is_valid_list(addresses: &[SocketAddr]) -> bool {
 /// Orders the attempts to choose the next list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Higher than that of every attempt that the proposer knows.
+    /// Higher than any round that the proposer has seen.
     pub round: u64,
-    /// Random, so that no two attempts have the same ballot, also after a restart.
+    /// Random, so that no two attempts share a ballot, even across restarts.
     pub nonce: u64,
 }
 
@@ -156,7 +157,6 @@ pub struct Ballot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub ballot: Ballot,
-    /// The proposed electors.
     pub addresses: Vec<SocketAddr>,
     #[serde(default, with = "crate::appended")]
     pub holders: Holders,
@@ -169,18 +169,18 @@ pub enum Request {
     Prepare(Ballot),
     /// Accept this proposal (phase 2).
     Accept(Proposal),
-    /// Send the grants from this slot on.
+    /// Send the grants, starting at this slot.
     Grants(u32),
     /// Reply if the handover is complete.
     Progress,
-    /// Reply in any case: the receiver is proposed as an elector.
+    /// Reply unconditionally. Checks that a proposed elector is running.
     Presence,
 }
 
 /// An elector's reply. The order of the variants is part of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The elector has promised this ballot, and had accepted that proposal before.
+    /// The elector promised this ballot. Includes the proposal it last accepted, if any.
     Promised(Ballot, Option<Proposal>),
     /// The elector has accepted the proposal with this ballot.
     Accepted(Ballot),
@@ -190,7 +190,7 @@ pub enum Reply {
     Grants(Page),
     /// The elector grants slots under the list.
     Serving,
-    /// The proposed elector runs, and its state is on disk.
+    /// The proposed elector is running and its state is on disk.
     Present,
 }
 
@@ -212,11 +212,12 @@ pub struct Page {
 pub struct Election {
     /// The newest known list.
     pub list: ElectorList,
-    /// The text of the configuration that this list has replaced. Another text is an edit.
+    /// The configured electors, as written, that this list replaced. If the configuration's text
+    /// differs, it has been edited since.
     pub written: Vec<String>,
-    /// Number of the last list for which this node has had all grants.
+    /// The number of the last list for which this node had all the grants.
     pub serves: u64,
-    /// Whether a majority of the list is not yet known to have the grants.
+    /// True until a majority of the list is known to have the grants.
     pub is_handing_over: bool,
     /// The highest ballot for the next list that this node has seen as an elector.
     pub promised: Ballot,
@@ -231,15 +232,15 @@ impl Election {
         self.list.number == 0 || self.written != written
     }
 
-    /// Applies the configured electors at a start: `written` is their text, and `addresses` are
-    /// their seats. An edit after a command is a step of a change by hand. It is ignored if it adds
-    /// or removes more than one elector, because the majorities before and after it could be
-    /// disjoint.
+    /// Applies the configured electors at startup. `written` is their text in the configuration,
+    /// and `addresses` are their seats. An edit made after a command counts as one step of a manual
+    /// change. It is ignored if it adds or removes more than one elector, because the old and new
+    /// majorities could then be disjoint.
     pub fn configure(&mut self, written: &[String], addresses: &[SocketAddr]) {
         if !self.depends_on(written) {
             return;
         }
-        // List 0 is that of the configuration, and follows any edit.
+        // List 0 comes from the configuration, so it follows any edit.
         if self.list.number == 0 {
             self.list.set_addresses(addresses);
         } else {
@@ -259,11 +260,11 @@ impl Election {
         self.written = written.to_vec();
     }
 
-    /// Continues with a list if it is newer and valid; returns whether it was. The votes for the
-    /// next list start afresh. `written` is the current text of the configuration.
+    /// Switches to `list` if it is newer and valid, and returns whether it did. This resets the
+    /// votes for the next list. `written` is the configuration's current text.
     pub fn adopt(&mut self, list: &ElectorList, written: &[String]) -> bool {
-        // The list comes from a peer, so its size is checked too. It has the holders of two lists:
-        // its own and the previous one.
+        // The list comes from a peer, so check its size too. `by_seat` covers two lists: the new
+        // one and its predecessor.
         let is_newer = list.number > self.list.number
             && is_valid_list(&list.addresses)
             && list.previous.len() <= MAX_ELECTORS

@@ -8,9 +8,9 @@
 //!                                             quarantine is over and the grant is not kept
 //! ```
 //!
-//! After a handover, a slot can be *contested*: the copies name several owners, of which at most
-//! one has a majority. None of them is answered, and all other nodes are denied, until the others
-//! have given the slot up or the quarantine is over.
+//! After a handover, a slot can be *contested*: the copies name several owners, at most one of
+//! which has a majority. The elector ignores the contenders' claims and denies everyone else's
+//! until all but one contender have given up the slot or the quarantine is over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub enum Decision {
     Granted,
     /// The slot belongs to another node: answer.
     Denied,
-    /// The claim is older than the last known one of this owner, or its slot is contested: ignore.
+    /// The claim is older than this owner's last known claim, or its slot is contested: ignore.
     Stale,
 }
 
@@ -36,14 +36,14 @@ pub enum Decision {
 #[derive(Debug)]
 struct UncontestedGrant {
     grant: Grant,
-    /// The time of the owner's last claim, by this process's monotonic clock. The quarantine starts
-    /// then.
+    /// When the owner last claimed the slot, on this process's monotonic clock. The quarantine runs
+    /// from this time.
     last_claim: Duration,
 }
 
 #[derive(Debug)]
 pub struct Elector {
-    /// By slot.
+    /// Keyed by slot.
     grants: BTreeMap<u32, UncontestedGrant>,
     /// The grants of contested slots, and the start of their quarantine.
     contested: Vec<Grant>,
@@ -52,10 +52,10 @@ pub struct Elector {
 }
 
 impl Elector {
-    /// Starts with stored or copied grants, and keeps the newest one of each owner. Their
-    /// quarantine starts again, because the time of the last claim is unknown.
+    /// Creates an elector from stored or copied grants, keeping only each owner's newest grant. The
+    /// quarantine restarts, because the time of the last claim is unknown.
     pub fn new(grants: Vec<Grant>, quarantine: Duration, now: Duration) -> Self {
-        // All grants begin as contested, and `settle` moves out those that are alone in their slot.
+        // Start with every grant contested; `settle` moves out the ones that have no rival.
         let mut elector = Self {
             grants: BTreeMap::new(),
             contested: newest_of_each_owner(grants),
@@ -77,7 +77,7 @@ impl Elector {
         self.grants.get(&slot).map(|held| &held.grant)
     }
 
-    /// The grants whose owners have sent no claim during the quarantine.
+    /// The grants whose owners haven't sent a claim for longer than the quarantine.
     pub fn silent(&self, now: Duration) -> impl Iterator<Item = &Grant> {
         let grants = self.grants.values();
         grants
@@ -120,8 +120,8 @@ impl Elector {
             self.contested.retain(|grant| grant.is_kept);
         }
         let previous = self.grants().find(|grant| is_of_claimant(grant));
-        // The session is compared first: a later session with an earlier attempt runs on a restored
-        // backup.
+        // Compare sessions first: a later session with an earlier attempt means that the owner was
+        // restored from a backup.
         if previous
             .is_some_and(|grant| (grant.session, grant.attempt) > (claim.session, claim.attempt))
         {
@@ -131,7 +131,7 @@ impl Elector {
         let is_kept = claim.terms.keep
             && previous.is_some_and(|grant| grant.is_kept && grant.slot == claim.slot);
 
-        // With another attempt, the claimant has given up a contested slot.
+        // A different attempt number means that the claimant has given up its contested slot.
         self.contested
             .retain(|grant| !is_of_claimant(grant) || grant.attempt == claim.attempt);
         self.settle();
@@ -150,7 +150,7 @@ impl Elector {
         let mut reason = "the slot was free";
         if let Some(UncontestedGrant { grant, last_claim }) = self.grants.get_mut(&claim.slot) {
             if is_of_claimant(grant) {
-                // Any other claim of the owner replaces the grant below, so that the new attempt,
+                // Any other claim by the owner replaces the grant below, so that the new attempt,
                 // session or key is stored.
                 let is_repetition = grant.attempt == claim.attempt
                     && grant.session == claim.session
@@ -241,8 +241,8 @@ impl Elector {
         self.grants().count() != before
     }
 
-    /// Moves each grant that is the only one of its slot from `contested` to `grants`. Its
-    /// quarantine continues from `contested_since`, because no claim has confirmed it since.
+    /// Moves each grant that has no rival for its slot from `contested` to `grants`. Its quarantine
+    /// still runs from `contested_since`, because no claim has confirmed it since.
     fn settle(&mut self) {
         let mut grants = std::mem::take(&mut self.contested);
         grants.sort_by_key(|grant| grant.slot);
@@ -260,9 +260,9 @@ impl Elector {
     }
 }
 
-/// Keeps the newest grant of each owner, which inherits the promise in an older grant of the same
-/// slot. The session is compared first: a later session with an earlier attempt runs on a restored
-/// backup.
+/// Keeps each owner's newest grant, which inherits the promise from any older grant for the same
+/// slot. Sessions are compared first: a later session with an earlier attempt means that the owner
+/// was restored from a backup.
 fn newest_of_each_owner(mut grants: Vec<Grant>) -> Vec<Grant> {
     grants.sort_by_key(|grant| {
         let newest_first = Reverse((grant.session, grant.attempt));

@@ -44,7 +44,7 @@ const NOW: Time = Time {
     wall: Duration::from_secs(1_790_000_000),
 };
 
-/// A datagram from an arbitrary host, and a decrypted message from a member.
+/// Treats `bytes` first as a datagram from an arbitrary host, then as a member's decrypted message.
 pub fn datagram(bytes: &[u8]) {
     let (mut gossip, _) = Gossip::new(settings(), None, NOW);
     let from = address(1);
@@ -75,9 +75,9 @@ pub fn datagram(bytes: &[u8]) {
     assert!(machine.nodes().count() <= 1 + bytes.len() / 16);
 }
 
-/// The state file: what can be read is written back unchanged.
+/// Checks that any state file that parses survives a round trip unchanged.
 pub fn state(bytes: &[u8]) {
-    // Most inputs are no state file, and rejecting them is correct.
+    // Most inputs aren't valid state files, and rejecting them is correct.
     let Ok(stored) = serde_json::from_slice::<PersistentState>(bytes) else {
         return;
     };

@@ -32,8 +32,8 @@ pub struct Settings {
     /// Whether the address at which peers see this node becomes its public address.
     pub discovers_address: bool,
     pub vtep_mac: [u8; 6],
-    /// The node CIDRs of the stored claim, if there is one, so that the first record of a restarted
-    /// node has them.
+    /// The stored claim's node CIDRs, if any, so that a restarted node's first record includes
+    /// them.
     pub pod_cidrs: Vec<IpNetwork>,
     /// The public keys of this node's WireGuard devices, if it encrypts.
     pub tunnel_keys: Option<TunnelKeys>,
@@ -41,15 +41,15 @@ pub struct Settings {
     /// node without peers contacts them first. A list that a command has set takes precedence, see
     /// [`Election::configure`].
     pub electors: Vec<SocketAddr>,
-    /// The electors as the configuration writes them. This text tells an edit from a name that
-    /// resolves to another address.
+    /// The electors as written in the configuration. Used to distinguish an edit from a hostname
+    /// that resolves to a new address.
     pub written_electors: Vec<String>,
     /// Whether this node, as the only configured elector, adds two more as soon as it can.
     pub has_automatic_electors: bool,
-    /// How long an elector of an automatic list may be down before its seat passes on.
+    /// How long an elector in an automatic list may be down before its seat goes to another node.
     pub grace: Duration,
-    /// Identifies the cluster: nodes with another value reject each other's datagrams, even if they
-    /// have the same keys.
+    /// Identifies the cluster. Nodes with different values reject each other's datagrams, even if
+    /// they share keys.
     pub cluster: String,
     /// Configured encryption keys of the cluster: the first encrypts, all decrypt. See
     /// [`crate::Keyring::new`].
@@ -59,11 +59,11 @@ pub struct Settings {
     /// How long an elector reserves a slot after the owner's last claim, unless it has promised to
     /// keep it.
     pub quarantine: Duration,
-    /// Whether this node asks the electors to keep its slot without expiry, and promises that as an
-    /// elector.
+    /// Whether this node asks the electors to keep its slot without expiry, and makes the same
+    /// promise to others when it is an elector.
     pub keeps_slots: bool,
-    /// [`crate::record::FIRST_VERSION`]. With that of an earlier release, peers treat this node as
-    /// one of that release.
+    /// Normally [`crate::record::FIRST_VERSION`]. Passing an earlier release's value makes peers
+    /// treat this node as running that release.
     pub first_version: u32,
     /// Seed for random choices (peers, delays). Must be unpredictable and new at each start.
     pub seed: [u8; 32],
@@ -77,20 +77,20 @@ impl Settings {
 /// and with fsync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistentState {
-    /// Name of the node. `None` in a file of an earlier version.
+    /// The node's name. `None` in files written by older versions.
     #[serde(default)]
     pub name: Option<String>,
-    /// The node's local gossip address. `None` in a file of an earlier version.
+    /// The node's local gossip address. `None` in files written by older versions.
     #[serde(default)]
     pub address: Option<SocketAddr>,
     /// Random number chosen at the first start. Distinguishes this installation from an earlier one
     /// with the same name.
     pub instance: u64,
-    /// Private key, chosen at the first start. `None` in a file of an earlier version.
+    /// The private key, generated at the first start. `None` in files written by older versions.
     #[serde(default)]
     pub private_key: Option<PrivateKey>,
-    /// Number of the last session: its start in µs since the epoch, always higher than that of the
-    /// session before.
+    /// The last session's number: its start time in µs since the epoch, but always higher than the
+    /// previous session's.
     pub session: u64,
     /// Slot that this node owns.
     pub claim: Option<Claim>,
@@ -103,49 +103,48 @@ pub struct PersistentState {
     pub electors: Vec<SocketAddr>,
     /// Slots that this node has granted as an elector.
     pub grants: Vec<Grant>,
-    /// Records of other nodes: contacts after a restart.
+    /// Other nodes' records, so that this node can contact them after a restart.
     pub known: Vec<Record>,
-    /// The list of electors in force, and this node's part in its change.
+    /// The current list of electors, and this node's progress in changing it.
     #[serde(default)]
     pub election: Election,
     /// The last rotation of the encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// The last public address: that of a name, or the one that peers have reported (see
+    /// The last known public address, either resolved from a hostname or reported by peers (see
     /// [`Settings::discovers_address`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discovered_address: Option<IpAddr>,
-    /// The local addresses of the peers in this node's site, by their public ones.
+    /// Maps the public addresses of peers in this node's site to their local addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub site: BTreeMap<SocketAddr, SocketAddr>,
     /// Whether a majority of the electors has promised to keep the claim.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_claim_kept: bool,
-    /// How this installation has come to the cluster.
     #[serde(default, skip_serializing_if = "Arrival::is_configured")]
     pub arrival: Arrival,
-    /// The slot in which this host has pods from before it lost its state.
+    /// The slot that this host's surviving pods used before the host lost its state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_slot: Option<u32>,
     /// The nodes that have left or were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removals: Vec<Removal>,
-    /// See [`Member::down_since`]; by node name.
+    /// Keyed by node name. See [`Member::down_since`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub down_since: BTreeMap<String, u64>,
 }
 
-/// How an installation has come to its cluster.
+/// How an installation entered its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Arrival {
-    /// By its configuration. If that names it as an elector, it is one.
+    /// Through its configuration. If the configuration lists it as an elector, it is one.
     #[default]
     Configured,
-    /// By a token. A configured seat at its address is that of an earlier installation.
+    /// With a token. Any configured seat at its address belongs to an earlier installation.
     Joined,
-    /// In place of an installation on the same host whose state is lost. A configured seat at its
-    /// address is that of the lost one.
+    /// By replacing an installation on the same host that lost its state. Any configured seat at
+    /// its address belongs to that lost installation.
     Lost,
 }
 
@@ -155,31 +154,32 @@ impl Arrival {
     }
 }
 
-/// A host that joins with a token and has no state. It may be the new installation of a member.
+/// A host without state that is joining with a token. It may be a reinstalled member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newcomer {
     pub name: String,
     /// The host's address, unless a router translates it.
     pub address: Option<IpAddr>,
-    /// Whether the name shows which member the host replaces.
+    /// Determines whether the name identifies the member that the host replaces.
     pub naming: Naming,
 }
 
 /// Where the name of a [`Newcomer`] comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Naming {
-    /// The operator has written it.
+    /// The operator chose the name.
     Chosen,
-    /// It is the host name, which all machines of an image share. So the addresses decide.
+    /// The name is the hostname. Machines built from one image share it, so the addresses have to
+    /// identify the host.
     HostName {
         /// The address from which the host's packets arrive.
         source: IpAddr,
-        /// The same before any translation.
+        /// The host's address before any NAT.
         local: IpAddr,
     },
 }
 
-/// The member with the name of a [`Newcomer`].
+/// The status of the existing member that has a [`Newcomer`]'s name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Predecessor {
     None,
@@ -187,7 +187,7 @@ pub enum Predecessor {
     Running,
     /// The member does not answer.
     Gone,
-    /// The member is another machine with the same host name.
+    /// The member is a different machine with the same hostname.
     Namesake,
 }
 
@@ -222,13 +222,13 @@ pub enum Input {
     ForceElectors(Vec<SocketAddr>),
     /// This node is about to leave: propose an automatic list without it.
     Resign,
-    /// The name of this node's public address resolves to another address.
+    /// The hostname configured as this node's public address resolves to a new address.
     SetPublicAddress(IpAddr),
     /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See
     /// [`crate::Gossip::check_rotation`].
     RotateKey(Key, AbsentNodes),
-    /// The names of the peers about which the overlay's probes have no doubt. While these are the
-    /// running ones, gossip is rare.
+    /// The names of the peers that the overlay's probes confirm to be up. Gossip slows down while
+    /// this set matches the running peers.
     SetConfirmed(BTreeSet<String>),
     /// The underlay addresses of this node changed.
     SetEndpoints(Vec<IpAddr>),
@@ -236,8 +236,8 @@ pub enum Input {
     SetPodCidrs(Vec<IpNetwork>),
     /// The public keys of this node's WireGuard devices changed.
     SetTunnelKeys(Option<TunnelKeys>),
-    /// Remove the named node for good, also if it runs. Its slot is granted again only if no other
-    /// one is left.
+    /// Permanently remove the named node, even if it is running. Its slot is only granted again
+    /// when no other slot is left.
     Forget(String),
     /// Test whether the members that a newcomer would replace still answer. See
     /// [`crate::Gossip::predecessor`].
@@ -251,7 +251,7 @@ pub enum Input {
     Retire,
 }
 
-/// What a rotation of the key does about nodes that are down.
+/// How a key rotation treats nodes that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AbsentNodes {
     /// The rotation does not proceed without them.
@@ -277,7 +277,7 @@ pub enum Refusal {
         listed(.0)
     )]
     AbsentNodes(Vec<String>),
-    /// The new list is empty, too long, or has an address twice.
+    /// The new list is empty, too long, or contains a duplicate.
     #[error("a list has 1 to {MAX_ELECTORS} different electors: name 1, 3 or 5 nodes")]
     Count,
     /// The previous change is not complete.
@@ -294,12 +294,12 @@ pub enum Refusal {
     /// An added elector, or a majority of the new list, is missing.
     #[error("no gossip from {}: start the daemon there, or name nodes that run", listed(.0))]
     AbsentElectors(Vec<SocketAddr>),
-    /// This node cannot be an elector.
+    /// The named node is hidden, so it can't be an elector.
     #[error(
         "{0} is behind NAT, where the other nodes cannot dial it: name nodes with a public address"
     )]
     Hidden(String),
-    /// This node cannot leave.
+    /// This node is an elector, so it can't leave.
     #[error(
         "this node is an elector, which the others need: run `heddle electors set` with other nodes first"
     )]
@@ -316,10 +316,11 @@ fn listed(items: &[impl ToString]) -> String {
 #[derive(Clone, Debug)]
 pub enum Output {
     Send {
-        /// Destination. In a [transit address](crate::transit), the driver has to choose the lane.
+        /// The destination. For a [transit address](crate::transit), the driver must choose the
+        /// lane.
         to: SocketAddr,
-        /// The address for which the datagram is sealed. A receiver behind NAT does not know the
-        /// destination.
+        /// The address that the datagram is sealed for. It can differ from `to`, because a receiver
+        /// behind NAT doesn't know which address the datagram was sent to.
         receiver: IpAddr,
         bytes: Vec<u8>,
         /// Whether the message depends on an earlier [`Output::Store`] and must not be sent before
@@ -334,18 +335,18 @@ pub enum Output {
     Changed,
 }
 
-/// The relation to another node with this node's name, with its gossip address.
+/// A conflict with another node that uses this node's name. Holds that node's gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameConflict {
     /// This node is the member, and is not affected.
     KeptAgainst(SocketAddr),
-    /// This node cannot join while the other one runs.
+    /// This node can't join while the other node is running.
     LostTo(SocketAddr),
-    /// This node has a copy of the other one's state, and has stopped to take part.
+    /// This node has a copy of the other node's state and has stopped participating.
     CloneOf(SocketAddr),
 }
 
-/// The electors in force, and their availability.
+/// The current electors and their availability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electors {
     /// The newest list that this node knows.
@@ -355,9 +356,9 @@ pub struct Electors {
     pub nodes: Vec<(SocketAddr, Option<String>)>,
     /// Whether the nodes choose the electors by themselves.
     pub are_automatic: bool,
-    /// The current addresses of the electors that are down, or are no members.
+    /// The current addresses of electors that are down or aren't members.
     pub missing: Vec<SocketAddr>,
-    /// Whether no majority has answered the last claims of this node's slot.
+    /// Whether this node's last few claims went unanswered by a majority.
     pub is_confirmation_overdue: bool,
     /// Whether the electors have promised to keep this node's slot, so that it needs no further
     /// confirmation.
@@ -365,9 +366,10 @@ pub struct Electors {
     pub includes_this_node: bool,
     /// Whether this node is asking the electors to accept another list.
     pub is_proposing: bool,
-    /// Whether no majority of the electors is known to have the grants of the previous list yet.
+    /// True until a majority of the electors is known to have the previous list's grants.
     pub is_handing_over: bool,
-    /// Whether the configuration was edited after a command, by more than one elector.
+    /// Whether a configuration edit made after a command is being ignored because it changes more
+    /// than one elector.
     pub is_edit_ignored: bool,
 }
 
@@ -378,7 +380,7 @@ impl Electors {
             .any(|(_, node)| node.as_deref() == Some(name))
     }
 
-    /// Whether more than half of the electors run.
+    /// Whether more than half of the electors are running.
     pub fn have_majority(&self) -> bool {
         2 * self.missing.len() < self.list.addresses.len()
     }
@@ -389,9 +391,10 @@ impl Electors {
 pub struct Member {
     pub node: Node,
     pub state: Liveness,
-    /// Start of that state, by the monotonic clock.
+    /// When the node entered `state`, on the monotonic clock.
     pub since: Duration,
-    /// When this node found it down, in seconds since the epoch. It outlasts restarts.
+    /// When this node detected that the member was down, in seconds since the epoch. Survives
+    /// restarts.
     pub down_since: Option<u64>,
     /// Slot that the node publishes as owned.
     pub slot: Option<u32>,
@@ -402,7 +405,8 @@ pub struct Member {
     pub is_in_site: bool,
     /// See [`Record::supports_roaming`].
     pub supports_roaming: bool,
-    /// Session number: at least the start of its process in µs since the epoch, by its own clock.
+    /// The session number: no less than the member's process start time, in µs since the epoch by
+    /// its own clock.
     pub session: u64,
     /// The node's key; `None` if the node is only known from a state file of protocol version 1.
     pub key: Option<PublicKey>,

@@ -1,15 +1,15 @@
-//! The encryption keys in force: those of the configuration, until a rotation replaces them.
+//! The active encryption keys: the configured keys, until a rotation replaces them.
 //!
-//! A rotation has three [`RotationPhase`]s, and each begins when all nodes have stored the one
-//! before. A node only ever moves to a higher [`Step`], so of two concurrent rotations the higher
-//! one wins, and no node drops a key with which another one still encrypts.
+//! A rotation has three [`RotationPhase`]s, each of which begins once all nodes have stored the
+//! previous one. A node only ever moves to a higher [`Step`], so the higher of two concurrent
+//! rotations wins, and no node drops a key that another node still encrypts with.
 
 use serde::{Deserialize, Serialize};
 
 use crate::seal::Key;
 
-/// Each rotation that is overtaken leaves a key. Beyond this number, the oldest one that does not
-/// encrypt is dropped.
+/// Every superseded rotation leaves a key behind. Above this limit, the oldest key that isn't used
+/// for encryption is dropped.
 const MAX_KEYS: usize = 16;
 /// A node that has missed more deferred rotations than this needs a token.
 const MAX_FORMER_KEYS: usize = 4;
@@ -29,17 +29,17 @@ pub enum RotationPhase {
 /// phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Step {
-    /// Higher than that of the last rotation that the initiator knew.
+    /// Higher than the generation of the last rotation that the initiator knew about.
     pub generation: u64,
     /// [`Key::fingerprint`] of the new key.
     pub fingerprint: u64,
     pub phase: RotationPhase,
 }
 
-/// What becomes of the keys that a complete rotation drops.
+/// What happens to the keys that are dropped when a rotation completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DroppedKeys {
-    /// Nothing remains of the dropped keys, or of those of earlier rotations.
+    /// Discard the dropped keys, along with any remembered from earlier rotations.
     Discard,
     /// See [`Rotation::former`].
     Remember,
@@ -54,10 +54,10 @@ pub struct Rotation {
     pub key: Key,
     /// The keys after that step.
     pub keys: Vec<Key>,
-    /// Fingerprints of the configured keys, which stand for `keys` from then on.
+    /// Fingerprints of the configured keys. From this rotation on, they act as aliases for `keys`.
     pub replaced: Vec<u64>,
-    /// The keys that deferred rotations have replaced, the newest first. They only serve to give
-    /// absent members the current key.
+    /// Keys replaced by deferred rotations, newest first. Used only to send the current key to
+    /// members that were absent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<Key>,
 }
@@ -72,11 +72,11 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// The keys in force after a start. A configured key that the stored rotation has replaced
-    /// stands for the keys of that rotation. If the configuration has no such key, the rotation is
-    /// forgotten.
+    /// Determines the active keys at startup. A configured key that the stored rotation replaced is
+    /// substituted with that rotation's keys. If the configuration contains no such key, the
+    /// rotation is discarded.
     pub fn new(configured: &[Key], rotation: Option<Rotation>) -> Self {
-        // A rotation without keys, which only a damaged file has, replaces nothing.
+        // A rotation without keys can only come from a damaged file, and replaces nothing.
         let replaces = |rotation: &Rotation, key: &Key| {
             rotation.replaced.contains(&key.fingerprint()) && !rotation.keys.is_empty()
         };
@@ -101,7 +101,7 @@ impl Keyring {
         }
     }
 
-    /// The keys in force: the first one encrypts, all decrypt.
+    /// The active keys. The first is used to encrypt; all are used to decrypt.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
@@ -123,8 +123,8 @@ impl Keyring {
         self.rotation.as_ref().map(|rotation| rotation.step)
     }
 
-    /// Moves to a step with this new key, if the step is higher than the current one and names the
-    /// key; returns whether it did.
+    /// Advances to `step` if it is higher than the current step and its fingerprint matches `key`.
+    /// Returns whether it advanced.
     pub fn advance(&mut self, step: Step, key: Key, dropped: DroppedKeys) -> bool {
         if Some(step) <= self.step() || key.fingerprint() != step.fingerprint {
             return false;

@@ -10,67 +10,70 @@
 //! # Terms
 //! Nodes:
 //!
-//! - *instance*: the random number of one installation of a node
-//! - *session*: the number of one process of a node, higher for each later one
-//! - *record*: what a node publishes about itself, signed with its key. A *restored* record is from
-//!   the state file, and no peer has sent it since the start.
+//! - *instance*: a random number that identifies one installation of a node
+//! - *session*: a number that identifies one run of the daemon; it increases with every restart
+//! - *record*: what a node publishes about itself, signed with its key. A *restored* record was
+//!   loaded from the state file and hasn't been received from a peer since startup.
 //! - *tombstone*: a record that marks its node as forgotten
-//! - *removal*: the permanent exclusion of a node's key, which may *take away* its slot
-//! - *digest*: hashes of all records, by which two nodes find their differences
-//! - *round*: the periodic work, about once a second; an idle node *rests* between its rounds
-//! - *probation*: the first seconds of a node that has started at another address, and so may be a
-//!   clone
+//! - *removal*: a permanent ban on a node's key, which may also *take away* the node's slot
+//! - *digest*: a set of hashes over all records, which two nodes compare to find differences
+//! - *round*: the periodic work, done about once a second; an idle node *rests* between rounds
+//! - *probation*: the first few seconds after a node starts at a new address, during which it may
+//!   turn out to be a clone
 //!
 //! Node CIDRs:
 //!
 //! - *slot*: the index of a node CIDR within the cluster CIDR. A node *claims* it in a numbered
 //!   *attempt*, each *elector* *grants* it to one node at a time, and the grants of a majority make
 //!   that node its *owner*.
-//! - *quarantine*: the time for which an elector reserves a slot after the owner's last claim
-//! - *kept* grant: one that the elector has *promised* not to let expire, which no release before
-//!   0.3.0 can do
-//! - *fenced* claim: one without a recent confirmation, of which new pods get no addresses
+//! - *quarantine*: how long an elector reserves a slot after the owner's last claim
+//! - *kept* grant: a grant that the elector has *promised* never to expire. Releases before 0.3.0
+//!   can't make this promise.
+//! - *fenced* claim: a claim that hasn't been confirmed recently. New pods get no addresses from
+//!   its slot.
 //!
 //! Electors:
 //!
-//! - *list*: the electors, with a number; list 0 is that of the configuration. The nodes choose an
-//!   *automatic* list themselves. A *forced* list replaces the previous one without its consent.
-//! - *seat*: an address in a list. Its *holder* is the node that votes for it, known by its key;
-//!   the seat is *unbound* until that key is known, and *vacant* if the holder is known not to
-//!   return.
-//! - *handover*: the copying of the grants to the electors of a new list, who then *serve* it
+//! - *list*: a numbered set of electors; list 0 comes from the configuration. An *automatic* list
+//!   is chosen by the nodes themselves. A *forced* list replaces the previous list without its
+//!   electors' consent.
+//! - *seat*: an address in a list. Its *holder* is the node that casts the seat's vote, identified
+//!   by key. The seat is *unbound* until that key is known, and *vacant* if the holder is known to
+//!   be gone for good.
+//! - *handover*: copying the grants to the electors of a new list, which then *serve* that list
 //!
 //! Addresses:
 //!
-//! - *transit address*: follows from a node's key, and exists only inside WireGuard tunnels
-//! - *hidden* node: one behind NAT that other sites cannot dial; it publishes its transit address
-//! - *sealed* for an address: encrypted so that only a receiver that knows itself by this address
-//!   can open it. The transit address, `id.address(Lane::ANY)`, fits wherever the node is.
-//! - *sighting*: an address by which a peer knows this node, but which this node does not have
+//! - *transit address*: an address derived from a node's key, used only inside WireGuard tunnels
+//! - *hidden* node: a node behind NAT that other sites can't dial; it publishes its transit address
+//! - *sealed* for an address: encrypted so that the receiver can only open the datagram if it
+//!   considers that address its own. The transit address, `id.address(Lane::ANY)`, works wherever
+//!   the node is.
+//! - *sighting*: an address at which a peer sees this node, but which isn't one of this node's own
 //!
 //! # Layout
 //! In reading order; each module uses only those listed after it.
 //!
-//! - [`transport`]: [`Gossip`], the entry: the state machine behind encryption, with counters
+//! - [`transport`]: [`Gossip`], the entry point, which adds encryption and counters to the machine
 //! - [`older_peers`]: the nodes that use version 1 of the protocol
 //! - [`machine`]: combines members, records, grants and claims
 //! - `parts`: the state of the machine, with one type for each concern
 //! - [`owner`]: this node's claim of a slot; starts with its state diagram
 //! - [`elector`]: grants of slots to owners
-//! - [`swim`]: failure detection, by the crate `foca`
+//! - [`swim`]: failure detection, using the `foca` crate
 //! - [`record_store`]: the records of all nodes, spread by updates and digests
 //! - [`storage`]: which part of the state is on disk, and what may be sent before it is
 //! - [`interface`]: settings, inputs, outputs and persistent state
-//! - [`keyring`]: the encryption keys in force, and the steps that replace them
+//! - [`keyring`]: the active encryption keys and their rotation
 //! - [`seal`]: encryption, signature and replay protection of datagrams
 //! - [`wire`]: the messages
 //! - [`election`]: the numbered list of electors, the choice of the next one, and the handover of
 //!   grants
-//! - [`removals`]: the keys of the nodes that are no members any more
+//! - [`removals`]: the keys of former members
 //! - [`record`], [`node`], [`claim`]: the published data
-//! - [`transit`]: the addresses that follow from a key
-//! - [`signature`]: the key pair of a node
-//! - [`limits`]: sizes and ranges of values
+//! - [`transit`]: addresses derived from a node's key
+//! - [`signature`]: a node's key pair
+//! - [`limits`]: size limits and value ranges
 
 mod appended;
 pub mod claim;

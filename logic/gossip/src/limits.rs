@@ -1,24 +1,25 @@
-//! Protocol version, sizes of datagrams and the range of session numbers.
+//! The protocol version, datagram sizes and the valid range of session numbers.
 
 use std::time::Duration;
 
 pub use feature_types::members::MAX_ELECTORS;
 
-/// Version of the protocol: the encryption and the messages. The first byte of every datagram.
+/// Protocol version, covering both encryption and messages. Sent as the first byte of every
+/// datagram.
 pub const VERSION: u8 = 4;
 
 /// The version without signatures. Its messages are not accepted.
 pub const UNSIGNED_VERSION: u8 = 1;
 
-/// A session number is the start of a process in µs since the epoch. One that is further ahead of
-/// the receiver's clock than this is rejected, so that there is always a higher valid number. The
-/// limit is 200 years, because a host without a clock starts in 1970.
+/// A session number is the process's start time in µs since the epoch. Numbers further ahead of the
+/// receiver's clock than this are rejected, so that a higher valid number always exists. The limit
+/// is 200 years because a host without a clock boots in 1970.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(200 * 365 * 24 * 3600);
 
-/// Bytes of the random nonce of XChaCha20-Poly1305.
+/// Size of the random XChaCha20-Poly1305 nonce.
 pub const NONCE_BYTES: usize = 24;
 
-/// Bytes of the authentication tag of XChaCha20-Poly1305.
+/// Size of the XChaCha20-Poly1305 authentication tag.
 pub const TAG_BYTES: usize = 16;
 
 pub const SIGNATURE_BYTES: usize = 64;

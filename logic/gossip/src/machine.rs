@@ -2,13 +2,13 @@
 //! node's claim.
 //!
 //! An input arrives at [`Machine::handle`] and a decrypted datagram at [`Machine::receive`]. Both
-//! change the state, perform the work that is due (`advance`), and return the outputs that were
-//! queued on the way (`finish`). A message to this node itself is not sent, but processed within
-//! the same call.
+//! update the state, do any work that is due (`advance`), and return the outputs queued along the
+//! way (`finish`). Messages that this node addresses to itself are processed within the same call
+//! instead of being sent.
 //!
-//! The state is in types outside this module, whose fields the machine cannot reach: those of
-//! `parts`, and [`Swim`], [`Owner`], [`Elector`], [`Removals`] and [`Keyring`]. Each submodule has
-//! the steps of one concern, which pass the decisions of one such type on to the others.
+//! The state lives in types defined outside this module, so the machine can't touch their fields:
+//! the types in `parts`, plus [`Swim`], [`Owner`], [`Elector`], [`Removals`] and [`Keyring`]. Each
+//! submodule handles one concern, passing one type's decisions on to the others.
 
 mod addresses;
 mod automatic_electors;
@@ -72,7 +72,7 @@ pub struct Machine {
     roster: Roster,
     swim: Swim,
     removals: Removals,
-    /// The list of electors in force.
+    /// The current list of electors.
     election: Election,
     /// The slots that this node has granted.
     elector: Elector,
@@ -93,7 +93,7 @@ pub struct Machine {
 
     /// The state of `owner` as of the last input.
     claim: ClaimState,
-    /// Whether this node has fallen silent: it exits, was removed, or is a clone.
+    /// Whether this node has stopped sending because it is exiting, was removed or is a clone.
     has_left: bool,
     malformed: u64,
     wrong_sender: u64,
@@ -105,7 +105,7 @@ impl Machine {
         self.record().session
     }
 
-    /// Signs this node's datagrams.
+    /// The key that signs this node's datagrams.
     pub fn private_key(&self) -> &PrivateKey {
         &self.private_key
     }
@@ -186,8 +186,8 @@ impl Machine {
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
-        // The sender may use its name. It may have replaced an earlier installation, and its
-        // datagram shows that it runs.
+        // The sender is entitled to its name. It may have replaced an earlier installation, and the
+        // datagram proves that it is running.
         self.follow_reinstallation(&sender, now);
         let time_of_answered_ping = None;
         self.end_check(&sender, time_of_answered_ping, now);
@@ -254,7 +254,7 @@ impl Machine {
         !self.may_be_clone() && self.owner.may_assign_addresses(now.monotonic)
     }
 
-    /// Number of messages that were sent in the name of another node.
+    /// Number of messages sent under another node's name.
     pub fn wrong_sender(&self) -> u64 {
         self.wrong_sender
     }
@@ -263,8 +263,8 @@ impl Machine {
         self.malformed
     }
 
-    /// Applies new addresses of the configured electors, and contacts them at once. The list in
-    /// force follows them only while it is list 0, the one of the configuration.
+    /// Applies new addresses for the configured electors and contacts them immediately. The current
+    /// list only changes if it is still list 0, which comes from the configuration.
     fn set_configured_electors(&mut self, electors: Vec<SocketAddr>, now: Time) {
         if self.election.list.number == 0 {
             self.owner.set_electors(electors.clone());
@@ -275,8 +275,8 @@ impl Machine {
         self.discovery.make_due(now);
     }
 
-    /// Processes a message, and repairs what its summary shows that one of the two nodes has
-    /// missed: a list of electors, or removals.
+    /// Processes a message. If its summary shows that either node has missed a list of electors or
+    /// some removals, brings that node up to date.
     fn process_with_summary(
         &mut self,
         sender: &Sender,
@@ -292,9 +292,9 @@ impl Machine {
                     self.exchange_removals(sender);
                 }
             }
-            // A node that had the new key before it knew of a removal would pass the key to the
-            // removed node. The step is therefore ignored until the removals agree; its sender
-            // repeats it.
+            // A node that got the new key before learning of a removal would pass the key on to the
+            // removed node. Ignore the step until both sides agree on the removals; the sender will
+            // retry.
             Message::Key(KeyMessage { step, .. })
                 if step.phase != RotationPhase::Complete
                     && self.has_other_removals(sender, summary) =>
@@ -305,7 +305,6 @@ impl Machine {
         }
     }
 
-    /// Passes a message to its handler.
     fn process(&mut self, sender: &Sender, message: Message, now: Time) {
         match message {
             Message::Swim(body) => match self.swim.receive(&body, now) {
@@ -329,7 +328,7 @@ impl Machine {
             Message::Cloned { original } => self.handle_clone_notice(original, now),
             Message::Ping(challenge) => self.handle_ping(sender, challenge, now),
             Message::Pong(challenge) => self.handle_pong(sender, challenge, now),
-            // Claims and answers without a number belong to list 0, the one of the configuration.
+            // Claims and answers without a list number belong to list 0, the configured list.
             Message::Claim(claim) => self.handle_claim(sender, 0, claim, now),
             Message::Answer { of, granted } => self.handle_answer(sender, 0, &of, granted, now),
             Message::List(message) => self.handle_list_message(sender, message, now),
@@ -359,8 +358,8 @@ impl Machine {
         }
     }
 
-    /// Passes an elector's answer to this node's claim on to the owner, if it was given under the
-    /// list in force and by the holder of the seat.
+    /// Passes an elector's answer on to the owner, provided that it was given under the current
+    /// list and by the seat's holder.
     fn handle_answer(
         &mut self,
         sender: &Sender,
@@ -383,7 +382,7 @@ impl Machine {
         }
     }
 
-    /// Performs everything that is due.
+    /// Runs all work that is due.
     fn advance(&mut self, now: Time) {
         if self.has_left {
             return;
@@ -435,7 +434,7 @@ impl Machine {
         self.outbox.take_outputs()
     }
 
-    /// Whether anything has changed, or is in progress and needs the rounds.
+    /// Whether anything changed, or work is in progress that needs regular rounds.
     fn is_busy(&self) -> bool {
         self.outbox.has_change()
             || self.swim.is_busy()
@@ -443,14 +442,14 @@ impl Machine {
             || !self.checks.is_empty()
     }
 
-    /// Whether changed records wait, and there is a member to send them to.
+    /// Whether record updates are pending and there is a member to send them to.
     fn has_updates(&self) -> bool {
         self.roster.gossiped().has_updates() && !self.swim.is_alone()
     }
 
-    /// Sends the claims and the requests to electors that are due. This node may be an elector
-    /// itself, and its answer may lead to the next request, so the loop runs until no message to
-    /// this node is left.
+    /// Sends any claims and elector requests that are due. This node may itself be an elector, and
+    /// its answer may trigger another request, so this loops until no self-addressed message is
+    /// left.
     fn advance_claim_and_election(&mut self, now: Time) {
         loop {
             self.advance_change(now);
@@ -477,7 +476,7 @@ impl Machine {
         let slot = self.owner.claim().map(|claim| claim.slot);
         self.roster.change_own(|own| {
             if own.slot != slot {
-                // The record has the CIDRs of the previous slot. The driver passes in the new ones.
+                // These CIDRs belong to the previous slot. The driver will pass in the new ones.
                 own.node.pod_cidrs.clear();
             }
             own.generation = generation;
@@ -485,8 +484,8 @@ impl Machine {
         });
     }
 
-    /// Queues a message for the node with this gossip address, at the address that reaches the
-    /// node.
+    /// Queues a message for the node with gossip address `to`, sending it to whichever address
+    /// currently reaches that node.
     fn send(&mut self, to: SocketAddr, message: &Message) {
         if self.is_self(to) {
             self.outbox.send_to_self(message.clone());
@@ -499,8 +498,8 @@ impl Machine {
         }
     }
 
-    /// Queues a datagram for exactly the address `to`. It will be sealed for `receiver`, an address
-    /// by which the receiving node knows itself.
+    /// Queues a datagram for `to` without any address lookup. It will be sealed for `receiver`,
+    /// which must be an address that the receiving node considers its own.
     fn transmit(&mut self, to: SocketAddr, receiver: IpAddr, message: &Message) {
         let summary = Summary {
             number: self.election.list.number,
@@ -515,8 +514,8 @@ impl Machine {
         }
     }
 
-    /// Sends the owner's messages to the current addresses of the electors. Before that, stores the
-    /// owner's state if it has changed, because the messages depend on it.
+    /// Sends the owner's messages to the electors' current addresses. If the owner's state changed,
+    /// it is stored first, because the messages depend on it.
     fn send_to_electors(&mut self, messages: ElectorMessages, now: Time) {
         let needs_store = self.owner.take_needs_store();
         if needs_store {

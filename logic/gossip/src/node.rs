@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 /// How hosts of other sites reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// At its own addresses.
+    /// Directly, at its own addresses.
     Local,
-    /// At this address, which a router translates.
+    /// At this public address, which a router translates.
     Public(IpAddr),
-    /// Not at all: they can only answer.
+    /// Other sites can't initiate contact; they can only reply.
     Hidden,
 }
 

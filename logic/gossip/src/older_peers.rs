@@ -1,5 +1,5 @@
 //! Peers that use version 1 of the protocol, which has no signatures. Their messages are ignored,
-//! but an authentic datagram shows that they run.
+//! but an authentic datagram shows that they are running.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use crate::interface::Member;
 use crate::node::Liveness;
 
-/// How long a datagram counts. Such a peer considers this node down, and contacts only one such
-/// node every five seconds.
+/// How long a peer stays listed after its last datagram. A version 1 peer considers this node down,
+/// and contacts only one down node every five seconds.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The senders of recent datagrams of version 1.
+/// Tracks which peers recently sent version 1 datagrams.
 #[derive(Debug, Default)]
 pub struct OlderPeers {
     senders: BTreeMap<String, LastDatagram>,
@@ -34,8 +34,9 @@ impl OlderPeers {
         self.senders.insert(name.to_owned(), last);
     }
 
-    /// The sorted names of the nodes that use version 1: the senders that have not been upgraded
-    /// since, and, while there is any sender, the members that were last known with that version.
+    /// Returns the sorted names of the nodes that use version 1. These are the recent senders that
+    /// haven't been upgraded since and, as long as there is any recent sender, the members last
+    /// seen with version 1.
     pub fn names<'a>(
         &'a self,
         members: impl Iterator<Item = &'a Member>,
@@ -52,8 +53,8 @@ impl OlderPeers {
         }
         for member in members {
             let name = member.node.name.as_str();
-            // A member with a key has used a later version. It still does if it answers, or if that
-            // session is the newer one.
+            // A member with a key has used a later version at some point. It still does if it is
+            // alive, or if its session is newer than the one in the version 1 datagram.
             let is_upgraded =
                 |session: &u64| member.state == Liveness::Alive || member.session > *session;
             if member.key.is_none() {

@@ -37,25 +37,25 @@ use crate::wire::{ClaimRequest, Message, Terms};
 use answers::Answers;
 use slot_order::SlotOrder;
 
-/// The pauses between two requests for a promise. The interval of confirmations limits them.
+/// Backoff between requests for a promise, capped by the confirmation interval.
 const PROMISE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::MAX);
-/// A change of the electors also ends an attempt, so one is not enough for the slot in which this
-/// host has pods.
+/// How many times to request the slot that this host's existing pods use. One attempt isn't enough,
+/// because a change of electors also ends an attempt.
 const RESUME_ATTEMPTS: u32 = 3;
-/// The pauses after which an unanswered request for a slot is repeated.
+/// Backoff for repeating an unanswered slot request.
 const REQUEST_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// The longest time between two claims of a fenced slot.
 const MAX_FENCED_PAUSE: Duration = Duration::from_secs(5);
 /// The random pause between the start and the first request, in ms.
 const START_PAUSE_MILLIS: Range<u64> = 200..400;
-/// The random time for which a request still waits for a majority after the first denial, in ms.
+/// How long a request keeps waiting for a majority after the first denial, in ms (randomized).
 const DENIAL_PATIENCE_MILLIS: Range<u64> = 1000..3000;
 /// The random pause before the next request, in ms, if no elector has granted the last slot.
 const SHORT_PAUSE_MILLIS: Range<u64> = 1..20;
 /// The random pause before the next request, in ms, if another node may compete with this one.
 const LONG_PAUSE_MILLIS: Range<u64> = 50..1000;
 
-/// Identity of the owner and parameters of the cluster.
+/// The owner's identity and the cluster's parameters.
 #[derive(Clone, Debug)]
 pub struct OwnerSettings {
     pub name: String,
@@ -73,7 +73,7 @@ pub struct OwnerSettings {
     pub former_slot: Option<u32>,
 }
 
-/// A claim of the previous process.
+/// A claim restored from the previous process.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredClaim {
     pub claim: Claim,
@@ -103,7 +103,7 @@ enum OwnerPhase {
 pub enum SlotUse {
     /// The slot's owner is not alive, so the grant may have expired.
     Silent,
-    /// The slot was taken away by the removal with this number. Its former owner may not know that.
+    /// The slot was taken away by the removal with this number. Its former owner may not know yet.
     TakenAway(u64),
     /// The slot's owner is alive. Such a slot is never requested.
     Alive,
@@ -123,7 +123,7 @@ pub struct Owner {
     last_attempt: u64,
     phase: OwnerPhase,
     answers: Answers,
-    /// End of the time for which the stored confirmation is valid.
+    /// When the stored confirmation expires.
     stored_until: Option<Duration>,
     /// Time of the stored confirmation, in µs relative to the start of this process (negative:
     /// before it).
@@ -135,8 +135,8 @@ pub struct Owner {
     promise_pauses: Backoff,
     fence_reason: FenceReason,
     fenced_since: Option<Duration>,
-    /// Position of the next slot to request: in the [`SlotOrder`], and beyond its end among the
-    /// slots that are not free.
+    /// Position of the next slot to request in the [`SlotOrder`]. Positions past its end index the
+    /// slots that aren't free.
     position: u32,
     /// Number of attempts that were given up since a slot was last held.
     tried: u32,
@@ -191,7 +191,7 @@ impl Owner {
         owner
     }
 
-    /// Holds the claim of the previous process again. Unless it is kept, it starts fenced if its
+    /// Restores the previous process's claim. Unless the claim is kept, it starts out fenced if its
     /// confirmation is too old or of unknown age.
     fn restore(&mut self, stored: StoredClaim, now: Duration) {
         self.phase = OwnerPhase::Held(stored.claim);
@@ -329,9 +329,9 @@ impl Owner {
         }
     }
 
-    /// Processes the answer of the elector with the node name `elector`. `of` is the claim as the
-    /// elector has returned it, with the elector's address, and with its promise in `terms.keep`.
-    /// Ignores answers to anything but the current attempt.
+    /// Processes an answer from the elector named `elector`. `of` is the claim as echoed by the
+    /// elector, including the elector's address and, in `terms.keep`, its promise. Answers to
+    /// anything but the current attempt are ignored.
     pub fn handle_answer(
         &mut self,
         elector: &str,
@@ -364,9 +364,10 @@ impl Owner {
         self.settings.electors = electors;
     }
 
-    /// Continues with the next list. A confirmation stays valid, because the new electors copy the
-    /// grants; other answers are void. Returns the releases if a request is given up. The caller
-    /// then repeats the claim of a held slot, once the new electors have the grants.
+    /// Switches to the next list of electors. An existing confirmation stays valid, because the new
+    /// electors copy the grants; all other answers are discarded. If this abandons a pending
+    /// request, returns the release messages. For a held slot, the caller repeats the claim once
+    /// the new electors have the grants.
     pub fn change_electors(&mut self, electors: Vec<SocketAddr>, now: Duration) -> ElectorMessages {
         if self.claim().is_some() {
             self.stored_at = self.confirmed_at();
@@ -376,7 +377,7 @@ impl Owner {
         self.electors_since = now;
         self.answers.clear();
         match self.phase {
-            // A copy of this attempt could conflict with the grant of the slot's owner.
+            // A copied grant for this attempt could conflict with the slot owner's grant.
             OwnerPhase::Requesting { claim, .. } => {
                 self.give_up(claim, "the electors changed", now)
             }
@@ -397,20 +398,20 @@ impl Owner {
         }
     }
 
-    /// Ends the pause after all slots were owned, because one may have become free.
+    /// Cuts short the wait that follows finding all slots owned, because one may have become free.
     pub fn search_again(&mut self, now: Duration) {
         if let OwnerPhase::Idle {
             until,
             exhausted: true,
         } = &mut self.phase
         {
-            // The remaining second lets the electors learn of the free slot too.
+            // Wait up to a second, so that the electors also learn about the free slot.
             *until = (*until).min(now + Duration::from_secs(1));
         }
     }
 
-    /// Continues with another session, after the cluster has forgotten this node. The electors may
-    /// have granted the slot to another node, so a majority must confirm the claim.
+    /// Starts a new session after the cluster has forgotten this node. The electors may have
+    /// granted the slot to another node, so a majority must confirm the claim.
     pub fn start_session(&mut self, session: u64, now: Duration) {
         self.settings.session = session;
         self.distrust(FenceReason::Forgotten, now);
@@ -443,7 +444,7 @@ impl Owner {
         let electors = self.settings.electors.len();
         let denials = self.answers.denials();
         let is_majority_impossible = denials > electors.saturating_sub(self.majority());
-        // Answers to a claim that was sent too long ago would give a slot that is fenced at once.
+        // Ignore answers to a claim sent so long ago that the slot would be fenced immediately.
         let is_confirmed = self
             .majority_at()
             .is_some_and(|at| now <= at + self.settings.quarantine / 2);
@@ -491,10 +492,10 @@ impl Owner {
         self.next_request = now + self.add_jitter(self.confirmation_pause());
     }
 
-    /// Updates whether the claim is kept. That begins with the promises of a majority, and ends
-    /// with one grant without a promise: that elector may have returned to a release that knows
-    /// none. The claims before `held_since` have requested no promise, so their answers do not
-    /// count.
+    /// Updates `is_kept`. A claim becomes kept once a majority has promised, and stops being kept
+    /// as soon as one elector grants it without a promise, since that elector may have been
+    /// downgraded to a release without promises. Claims sent before `held_since` didn't request a
+    /// promise, so their answers don't count.
     fn update_promise(&mut self) {
         let is_promised = self.is_kept || self.answers.promises() >= self.majority();
         let is_kept = is_promised && !self.answers.lacks_promise(self.held_since);
@@ -502,7 +503,7 @@ impl Owner {
         self.is_kept = is_kept;
     }
 
-    /// Whether this node holds a slot that it wants to be kept, and no majority has promised that.
+    /// Whether this node holds a slot and wants it kept, but lacks a majority's promise.
     fn lacks_promise(&self) -> bool {
         self.settings.keeps_slot && self.claim().is_some() && !self.is_kept
     }
@@ -519,8 +520,7 @@ impl Owner {
         }
     }
 
-    /// Begins a new attempt with the next slot. If none is left, pauses and then starts from the
-    /// first one.
+    /// Starts a new attempt with the next slot. If none is left, pauses and then starts over.
     fn request_next_slot(&mut self, owned: &OwnedSlots, now: Duration) -> ElectorMessages {
         let next = self.take_next_slot(owned);
         let Some(slot) = next else {
@@ -556,7 +556,8 @@ impl Owner {
         self.requests(claim, now)
     }
 
-    /// Ends a request that has no majority, and returns its release for each elector.
+    /// Abandons a request that didn't get a majority, and returns a release message for each
+    /// elector.
     fn give_up(&mut self, claim: Claim, reason: &str, now: Duration) -> ElectorMessages {
         let Claim { slot, attempt } = claim;
         tracing::debug!(slot, attempt, reason, "released this node's claim");
@@ -604,7 +605,7 @@ impl Owner {
         };
     }
 
-    /// The claim as a message to each elector.
+    /// Builds a claim message for each elector.
     fn requests(&self, claim: Claim, now: Duration) -> ElectorMessages {
         let request = |elector: &SocketAddr| ClaimRequest {
             owner: self.settings.name.clone(),
@@ -615,7 +616,8 @@ impl Owner {
             sent: now.as_micros() as u64,
             elector: *elector,
             terms: Terms {
-                // A minority must not keep the slot of a request that fails.
+                // Only ask once the slot is held. Otherwise a minority could keep the slot forever
+                // after a failed request.
                 keep: self.settings.keeps_slot && self.claim().is_some(),
                 resume: self.settings.former_slot == Some(claim.slot),
             },
@@ -627,8 +629,8 @@ impl Owner {
             .collect()
     }
 
-    /// Advances to the next slot to request: the former one of this host, the free ones in this
-    /// node's order, then the others by their [`SlotUse`]. `None` if all were tried.
+    /// Advances to the next slot to request: first this host's former slot, then the free slots in
+    /// this node's order, then the rest by [`SlotUse`]. Returns `None` once all have been tried.
     fn take_next_slot(&mut self, owned: &OwnedSlots) -> Option<u32> {
         let slots = self.settings.slots;
         let is_candidate = |slot: &u32| *slot < slots && owned.get(slot) != Some(&SlotUse::Alive);
@@ -645,7 +647,7 @@ impl Owner {
                 return Some(slot);
             }
         }
-        // The positions from `slots` on stand for the slots that are not free.
+        // Positions from `slots` upwards index the slots that aren't free.
         let mut others: Vec<u32> = owned.keys().copied().filter(is_candidate).collect();
         others.sort_by_key(|slot| owned.get(slot));
         let slot = others.get((self.position - slots) as usize)?;
@@ -657,20 +659,20 @@ impl Owner {
         self.settings.electors.len() / 2 + 1
     }
 
-    /// Since when a majority of the electors reserves the slot.
+    /// The latest time at which a majority of the electors is known to have reserved the slot.
     fn majority_at(&self) -> Option<Duration> {
         self.answers.confirmed_by(self.majority())
     }
 
-    /// When the claim is fenced unless it is kept: half the quarantine after the last confirmation,
-    /// or when the stored one ends.
+    /// When the claim will be fenced, unless it is kept: half the quarantine after the last
+    /// confirmation or when the stored confirmation expires, whichever is later.
     fn usable_until(&self) -> Option<Duration> {
         self.majority_at()
             .map(|at| at + self.settings.quarantine / 2)
             .max(self.stored_until)
     }
 
-    /// Notes since when the held claim is fenced, or that it is not.
+    /// Sets `fenced_since` when the held claim becomes fenced, and clears it when the fence lifts.
     fn update_fence(&mut self, now: Duration) {
         if self.may_assign_addresses(now) {
             self.fenced_since = None;
@@ -693,8 +695,8 @@ impl Owner {
         pause
     }
 
-    /// The usual time between two claims of the held slot: a sixtieth of the quarantine, from a
-    /// second to a minute.
+    /// The usual time between two claims of the held slot: 1/60 of the quarantine, clamped to
+    /// between a second and a minute.
     fn confirmation_interval(&self) -> Duration {
         (self.settings.quarantine / 60).clamp(Duration::from_secs(1), Duration::from_secs(60))
     }

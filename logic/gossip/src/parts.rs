@@ -1,7 +1,7 @@
 //! The state of the [machine](crate::machine), with one type for each concern.
 //!
-//! A part changes its own fields and what its caller passes in, and nothing else: it cannot reach
-//! the machine. It returns its decisions, which the machine carries out.
+//! A part only changes its own fields and whatever its caller passes in; it has no access to the
+//! machine. It returns decisions, which the machine carries out.
 
 pub mod change;
 pub mod checks;

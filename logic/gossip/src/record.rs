@@ -1,4 +1,4 @@
-//! The record that a node publishes, and the hashes that compare records.
+//! The record that a node publishes, and the hashes used to compare records.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,8 +11,8 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. Released versions reject a record with further
-/// fields, because these would not be signed, so this number shows what a node can do.
+/// The first [`Record::version`] of a session. It doubles as a capability indicator: we can't add a
+/// field for that, because older releases would find the signature invalid and reject the record.
 /// 0.1.0 build 2 starts at 0.
 pub const FIRST_VERSION: u32 = 1 << 28;
 /// The first [`Record::version`] of a session in release 0.2.0.
@@ -25,7 +25,7 @@ const FIRST_VERSION_WITH_COMMANDS: u32 = 1 << 27;
 pub struct Record {
     /// Data for the overlay.
     pub node: Node,
-    /// Address and port for gossip. The address also expresses [`Record::reach`].
+    /// Address and port for gossip. The address also determines [`Record::reach`].
     pub address: SocketAddr,
     /// See [`crate::PersistentState::instance`].
     pub instance: u64,
@@ -35,15 +35,14 @@ pub struct Record {
     pub version: u32,
     /// Generation of the SWIM identity.
     pub generation: u64,
-    /// Owned slot.
     pub slot: Option<u32>,
     /// Whether this is a tombstone: the node and all its sessions up to this one are removed
     /// permanently. Not signed, because `heddle forget` sets it on another node.
     pub forgotten: bool,
-    /// Public key of the node; all zeros in a state file of an earlier version.
+    /// The node's public key; all zeros in state files written by older versions.
     #[serde(default)]
     pub key: PublicKey,
-    /// Signature of all other fields, except `forgotten`, with this key.
+    /// Signature over all other fields except `forgotten`, made with `key`.
     #[serde(default)]
     pub signature: Signature,
 }
@@ -65,12 +64,12 @@ impl Record {
         self.version >= FIRST_VERSION_WITH_COMMANDS
     }
 
-    /// Whether the node knows electors by their keys, and supports public addresses and relays.
+    /// Whether the node identifies electors by key and supports public addresses and relays.
     pub fn supports_roaming(&self) -> bool {
         self.version >= FIRST_VERSION_WITH_ROAMING
     }
 
-    /// Whether the node has release 0.3.0 or a later one, which knows kept grants and removals.
+    /// Whether the node runs release 0.3.0 or later, and so supports kept grants and removals.
     pub fn is_since_0_3(&self) -> bool {
         self.version >= FIRST_VERSION
     }
@@ -79,8 +78,8 @@ impl Record {
         NodeId::of(self.key)
     }
 
-    /// How other sites reach the node. That follows from its gossip address, which is one of its
-    /// endpoints, a transit address, or the public address of a router.
+    /// How other sites reach the node. This is inferred from its gossip address, which is either
+    /// one of its endpoints, a transit address, or a router's public address.
     pub fn reach(&self) -> Reach {
         match self.address.ip() {
             // A release without roaming has neither public nor transit addresses.
@@ -121,8 +120,8 @@ impl Record {
         self.key.verify(Purpose::Record, &content, &self.signature)
     }
 
-    /// The bytes that the signature covers: the encoded record without its signature and without
-    /// the mark of a tombstone.
+    /// The bytes that the signature covers: the encoded record with `signature` and `forgotten`
+    /// reset.
     fn signed_content(&self) -> Vec<u8> {
         let unsigned = Self {
             forgotten: false,
@@ -153,10 +152,10 @@ impl Record {
     }
 }
 
-/// A process of a node, as SWIM identifies it.
+/// SWIM's identity for one run of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity {
-    /// Increases with each start of the process, and when peers have declared it down.
+    /// Increases whenever the process starts or peers declare it down.
     pub generation: u64,
     /// [`name_hash`] of the node's name.
     pub id: u64,

@@ -1,9 +1,9 @@
 //! The records of all nodes. Changes spread as updates that are forwarded a limited number of
 //! times; periodic digests find and repair the remaining differences (anti-entropy).
 //!
-//! Each record belongs to one of [`BUCKETS`] buckets by its name, and a *digest* has one hash for
-//! each bucket. Its receiver answers with its records of the buckets that differ, and requests the
-//! sender's records of these buckets.
+//! Each record is assigned to one of [`BUCKETS`] buckets by name, and a *digest* has one hash per
+//! bucket. A node that receives a digest replies with its records for the buckets that differ, and
+//! requests the sender's records for the same buckets.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +14,26 @@ use crate::record::{BUCKETS, Record};
 use crate::signature::PrivateKey;
 use crate::wire::{Buckets, Message};
 
-/// Maximum number of datagrams that answer one digest.
+/// Maximum number of datagrams sent in reply to one digest.
 const MAX_ANSWER_DATAGRAMS: usize = 12;
-/// The bytes for records in a [`Message::Updates`]; the rest of the payload is reserved for the
-/// message around them.
+/// Bytes available for records in a [`Message::Updates`]. The rest of the payload is reserved for
+/// the enclosing message.
 const UPDATES_ROOM: usize = MAX_PAYLOAD - 8;
-/// The bytes for records in a [`Message::Records`].
+/// Bytes available for records in a [`Message::Records`].
 const ANSWER_ROOM: usize = MAX_PAYLOAD - 16;
-/// Transmissions of an update in addition to the logarithm of the number of nodes.
+/// An update is transmitted log2(number of nodes) times, plus this many.
 const EXTRA_TRANSMISSIONS: u32 = 3;
 
-/// Whether an answer with the records of some buckets asks for the receiver's records of these
-/// buckets.
+/// Whether an answer also requests the receiver's records for the buckets that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerKind {
-    /// The answer to a digest, which asks for them.
+    /// Answers a digest and requests the receiver's records.
     WithRequest,
-    /// The answer to such a request, which ends the exchange.
+    /// Answers that request and ends the exchange.
     Final,
 }
 
-/// The records of an answer, distributed over its datagrams.
+/// An answer's records, split into datagrams.
 #[derive(Debug, Default)]
 struct PackedRecords<'a> {
     /// The datagrams that have no room for the next record.
@@ -108,8 +107,8 @@ impl RecordStore {
         if new == self.own {
             return false;
         }
-        // A session is one process of the node. With a new one, the caller has set its first
-        // version, and the record is newer anyway.
+        // For a new session, the caller has already set the initial version, and the higher session
+        // makes the record newer anyway.
         if new.session == self.own.session {
             new.version = new.version.saturating_add(1);
         }
@@ -129,8 +128,9 @@ impl RecordStore {
             && known.is_none_or(|known| known.stamp() < record.stamp())
     }
 
-    /// Stores another node's record in place of the known one, and updates the hash of its bucket.
-    /// The caller has checked its signature, and that it should replace the known one.
+    /// Stores another node's record, replacing the known one, and updates its bucket's hash. The
+    /// caller must have verified the signature and decided that the record supersedes the known
+    /// one.
     pub fn insert(&mut self, record: Record) {
         let old = self.others.get(&record.node.name);
         self.buckets[record.bucket()] ^= record.hash() ^ old.map_or(0, Record::hash);
@@ -176,7 +176,7 @@ impl RecordStore {
         (!records.is_empty()).then_some(Message::Updates(records))
     }
 
-    /// The hashes of all buckets with this node's record.
+    /// Builds a digest from all bucket hashes and this node's own record.
     pub fn digest(&self) -> Message {
         Message::Digest {
             own: Box::new(self.own.clone()),
@@ -195,9 +195,9 @@ impl RecordStore {
         mask
     }
 
-    /// The records of the buckets in `mask`, in a bounded number of datagrams. Starts at a random
-    /// bucket, so that repeated answers eventually cover all buckets. In `mask`, bit n stands for
-    /// bucket n. Each record is paired with whether `is_down` is true for its name.
+    /// Packs the records of the buckets in `mask` (bit n selects bucket n) into a bounded number of
+    /// datagrams. Starts at a random bucket, so that repeated answers eventually cover all buckets.
+    /// Each record is paired with the result of `is_down` for its node.
     pub fn answer(
         &self,
         mask: u64,
@@ -238,8 +238,8 @@ impl RecordStore {
         messages
     }
 
-    /// Fills datagrams with the records of the buckets in `mask`, going round once from
-    /// `first_bucket`.
+    /// Fills datagrams with the records of the buckets in `mask`, starting at `first_bucket` and
+    /// wrapping around.
     fn pack(&self, mask: u64, first_bucket: usize) -> PackedRecords<'_> {
         let mut by_bucket: Vec<Vec<&Record>> = vec![Vec::new(); BUCKETS];
         for record in std::iter::once(&self.own).chain(self.others.values()) {
@@ -269,8 +269,8 @@ impl RecordStore {
     }
 }
 
-/// The bytes of a record in a message. Encoding into a `Vec` cannot fail; if it did, the record
-/// would count as too large.
+/// A record's size in a message. Encoding into a `Vec` cannot fail; if it did, the record would
+/// count as too large.
 fn encoded_size(record: &Record) -> usize {
     postcard::to_allocvec(record).map_or(MAX_PAYLOAD, |bytes| bytes.len())
 }

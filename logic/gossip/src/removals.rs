@@ -1,8 +1,8 @@
-//! The keys of the nodes that have left the cluster or were removed from it. The set only grows, so
-//! all copies converge by their union.
+//! The keys of nodes that left the cluster or were removed from it. The set only grows, so all
+//! copies converge by taking their union.
 //!
-//! A tombstone cannot serve this purpose: it ends one name up to one session, and the next node
-//! with that name replaces it.
+//! Tombstones can't serve this purpose: a tombstone covers one name up to one session, and the next
+//! node with that name replaces it.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use crate::transit::NodeId;
 
 /// Beyond this number, the oldest removal is dropped.
 const MAX_REMOVALS: usize = 1024;
-/// The removals that fit into a datagram.
+/// How many removals fit in a datagram.
 pub const REMOVALS_PER_MESSAGE: usize = 16;
 
-/// The end of a node's membership. The order is that of the events.
+/// The end of a node's membership. Removals sort in the order in which they happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Removal {
-    /// Higher than that of every removal that its author knew.
+    /// Higher than the number of any removal that its author knew about.
     pub number: u64,
     pub key: PublicKey,
     /// [`name_hash`] of the node's name.
     pub name: u64,
-    /// The slot that was taken away from it, and that it may still use. `None` if the node has
-    /// left.
+    /// The slot that was taken away from the node, which may still be using it. `None` if the node
+    /// left voluntarily.
     pub slot: Option<u32>,
 }
 
@@ -55,7 +55,7 @@ impl Removals {
         removals
     }
 
-    /// Equal on nodes with the same removals; 0 without any.
+    /// A hash that is equal on nodes with the same removals, and 0 if there are none.
     pub fn hash(&self) -> u64 {
         self.hash
     }
@@ -76,7 +76,7 @@ impl Removals {
         self.by_key.contains_key(&key)
     }
 
-    /// A removal that follows all known ones.
+    /// Creates a removal that sorts after all known removals.
     pub fn next(&self, key: PublicKey, name: &str, slot: Option<u32>) -> Removal {
         let last = self.iter().map(|removal| removal.number).max();
         Removal {
@@ -87,12 +87,12 @@ impl Removals {
         }
     }
 
-    /// Adds removals; returns whether the set has changed. Of two for one key, the earlier one
-    /// counts.
+    /// Adds removals and returns whether the set changed. If a key has two removals, the earlier
+    /// one wins.
     pub fn merge(&mut self, removals: &[Removal]) -> bool {
         let before = self.hash;
         for removal in removals {
-            // All nodes of protocol version 1 have the default key, so it identifies none.
+            // All protocol version 1 nodes have the default key, so it doesn't identify a node.
             if removal.key == PublicKey::default() {
                 continue;
             }

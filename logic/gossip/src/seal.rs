@@ -6,13 +6,12 @@
 //! Sizes are in bytes. The header has the sender's name, session, counter and public key, encoded
 //! with postcard.
 //!
-//! The additional data, which are authenticated but not sent, are the version, a hash of the
-//! cluster's identity, and the address of the receiver. A datagram is therefore useless in another
-//! cluster with the same key, or if it is sent to another node. The sender signs additional data,
-//! header and payload.
+//! The additional data, which is authenticated but not sent, consists of the version, a hash of the
+//! cluster's identity, and the receiver's address. A datagram is therefore useless to any other
+//! node, or in another cluster with the same key. The sender signs the additional data, header and
+//! payload.
 //!
-//! The *counter* numbers the datagrams
-//! of a session.
+//! The *counter* is the datagram's sequence number within its session.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -30,7 +29,7 @@ use crate::limits::{
 };
 use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
 
-/// Words of the replay window; see [`ReplayWindow`].
+/// Size of the [`ReplayWindow`] in words.
 const WINDOW_WORDS: usize = 16;
 /// Counters that the replay window covers.
 const WINDOW: u64 = WORD_BITS * WINDOW_WORDS as u64;
@@ -43,13 +42,13 @@ const ADDITIONAL_DATA_BYTES: usize = 1 + 32 + 16;
 /// protocol.
 type HeaderFields<'a> = (&'a str, u64, u64, PublicKey);
 
-/// An encryption key of the cluster: a secret as in the configuration.
+/// A cluster encryption key: the secret as written in the configuration.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key(String);
 
 impl Key {
-    /// The key with this secret. That must be a text with 128 bits of entropy, because the
-    /// derivation is not slowed down as for passwords.
+    /// Creates a key from a secret, which must be text with 128 bits of entropy. Unlike password
+    /// hashing, the key derivation isn't deliberately slow.
     pub fn from_secret(secret: &[u8]) -> Self {
         Self(String::from_utf8_lossy(secret).into_owned())
     }
@@ -70,7 +69,7 @@ impl Key {
         u64::from_be_bytes(std::array::from_fn(|index| derived[index]))
     }
 
-    /// A key for one purpose. No label may be the prefix of another one.
+    /// Derives a key for one purpose. No label may be a prefix of another.
     pub fn derive(&self, label: &[u8]) -> [u8; 32] {
         let hash = Sha256::new().chain_update(label).chain_update(&self.0);
         hash.finalize().into()
@@ -96,7 +95,7 @@ pub enum Rejected {
     /// Received before, or too old to tell.
     #[error("replayed datagram")]
     Replay,
-    /// Belongs to a session of the named sender that a later session has replaced.
+    /// From one of the named sender's earlier sessions, which a later session has replaced.
     #[error("the session of `{0}` has ended")]
     EndedSession(String),
     /// The session number is centuries in the future.
@@ -104,10 +103,9 @@ pub enum Rejected {
     FutureSession,
     #[error("unsupported protocol version")]
     Version,
-    /// An authentic and new datagram of [`UNSIGNED_VERSION`].
+    /// An authentic datagram of [`UNSIGNED_VERSION`] that isn't a replay.
     #[error("`{sender}` uses an older protocol version")]
     OlderVersion {
-        /// Name of the sending node.
         sender: String,
         session: u64,
     },
@@ -128,7 +126,7 @@ pub enum Rejected {
 /// The authenticated origin of a datagram.
 #[derive(Clone, Copy, Debug)]
 pub struct Header<'a> {
-    /// Name of the sending node.
+    /// The sending node's name.
     pub sender: &'a str,
     pub session: u64,
     pub key: PublicKey,
@@ -137,10 +135,10 @@ pub struct Header<'a> {
 /// A decrypted datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Name of the sending node.
+    /// The sending node's name.
     pub sender: String,
     pub session: u64,
-    /// Key with which the sender has signed the datagram.
+    /// The key that signed the datagram.
     pub key: PublicKey,
     /// Encoded message.
     pub payload: Vec<u8>,
@@ -154,7 +152,8 @@ pub struct Seal {
     public_key: PublicKey,
     session: u64,
     counter: u64,
-    /// By key and name. Clones of a host have the same key, until they are reinstalled.
+    /// Indexed by both key and name, because clones of a host share a key until they are
+    /// reinstalled.
     senders: HashMap<(PublicKey, String), ReplayWindow>,
     /// Hash of the cluster's identity.
     cluster: [u8; 32],
@@ -188,7 +187,7 @@ impl Seal {
         self.ciphers = keys.iter().map(Key::cipher).collect();
     }
 
-    /// Sets the session number, which must be higher than in all earlier processes of this node.
+    /// Sets the session number, which must be higher than in any earlier run of this node.
     pub fn set_session(&mut self, session: u64) {
         if self.session != session {
             self.session = session;
@@ -196,15 +195,15 @@ impl Seal {
         }
     }
 
-    /// Encrypts a payload for a receiver. Without a key or random numbers the datagram is empty,
-    /// which every receiver rejects.
+    /// Encrypts a payload for a receiver. If no key or no randomness is available, returns an empty
+    /// datagram, which every receiver rejects.
     pub fn seal(&mut self, payload: &[u8], receiver: IpAddr) -> Vec<u8> {
         let Some(cipher) = self.ciphers.first() else {
             tracing::debug!("cannot encrypt a datagram without a key");
             return Vec::new();
         };
-        // From the kernel for each datagram: a generator in this process would repeat its output in
-        // the clone of a virtual machine.
+        // Get each nonce from the kernel. An in-process generator would repeat its output in a
+        // cloned VM.
         let mut nonce = [0; NONCE_BYTES];
         if let Err(error) = SysRng.try_fill_bytes(&mut nonce) {
             tracing::debug!(%error, "cannot generate a nonce for a datagram");
@@ -282,8 +281,8 @@ impl Seal {
             return Err(Rejected::FutureSession);
         }
         if sender == self.name {
-            // This node's own datagrams may be reflected; another session belongs to a clone or to
-            // its original.
+            // Our own datagrams may be reflected back to us. A different session means a clone, or
+            // the original that we were cloned from.
             return Err(if key != self.public_key || session != self.session {
                 Rejected::DuplicateName
             } else {
@@ -314,8 +313,7 @@ impl Seal {
         })
     }
 
-    /// Whether a datagram is encrypted for this receiver, which is so exactly if its decryption
-    /// succeeds.
+    /// Whether a datagram was sealed for this receiver, determined by trying to decrypt it.
     pub fn is_for(&self, datagram: &[u8], receiver: IpAddr) -> bool {
         let sealed = datagram.strip_prefix(&[VERSION]);
         sealed.is_some_and(|sealed| {
@@ -324,9 +322,9 @@ impl Seal {
         })
     }
 
-    /// Whether one of the keys has encrypted a datagram, for any cluster and receiver. The result
-    /// is not authenticated, and serves only the diagnosis: a second encryption with the same nonce
-    /// reveals the header without a check of the tag.
+    /// Whether a datagram was encrypted with one of our keys, for any cluster and receiver.
+    /// Encrypting it again with the same nonce reveals the header without checking the tag, so the
+    /// result is unauthenticated and only good for diagnostics.
     pub fn knows_key_of(&self, datagram: &[u8]) -> bool {
         let sealed = datagram.strip_prefix(&[VERSION]);
         let Some((nonce, sealed)) = sealed.and_then(<[u8]>::split_first_chunk::<NONCE_BYTES>)
@@ -338,16 +336,16 @@ impl Seal {
             .any(|cipher| reveals_header(cipher, nonce, sealed))
     }
 
-    /// Names the sender of a datagram of version 1, and marks the datagram as received. `None` if
-    /// it cannot be opened, is a replay, or has this node's name; the caller then rejects it for
-    /// its version alone.
+    /// Identifies the sender of a version 1 datagram, and marks the datagram as received. Returns
+    /// `None` if it can't be opened, is a replay, or carries this node's name; the caller then
+    /// rejects it just for its version.
     ///
-    /// The additional data of version 1 are the version only, and its header has no key.
+    /// In version 1, the additional data is just the version, and the header has no key.
     fn identify_older(&mut self, datagram: &[u8]) -> Option<Rejected> {
         let body = self.decrypt(datagram, &[UNSIGNED_VERSION]).ok()?;
         let ((sender, session, counter), _payload) =
             postcard::take_from_bytes::<(String, u64, u64)>(&body).ok()?;
-        // The default key stands for the missing one.
+        // Use the default key as a placeholder.
         let window = self
             .senders
             .entry((PublicKey::default(), sender.clone()))
@@ -359,7 +357,7 @@ impl Seal {
         Some(Rejected::OlderVersion { sender, session })
     }
 
-    /// Decrypts with the first key that fits. `datagram` starts with the nonce.
+    /// Decrypts with the first key that works. `datagram` starts with the nonce.
     fn decrypt(&self, datagram: &[u8], additional_data: &[u8]) -> Result<Vec<u8>, Rejected> {
         let (nonce, sealed) = datagram
             .split_first_chunk::<NONCE_BYTES>()
@@ -369,7 +367,7 @@ impl Seal {
         for cipher in &self.ciphers {
             let mut body = sealed.to_vec();
             let decrypted = cipher.decrypt_in_place(&nonce, additional_data, &mut body);
-            // An error has no details, and means that this key does not fit.
+            // The error has no details; it just means that this isn't the right key.
             if decrypted.is_ok() {
                 return Ok(body);
             }
@@ -378,11 +376,11 @@ impl Seal {
     }
 }
 
-/// Whether encrypting `sealed` again, which undoes a stream cipher, yields a header with a sender.
-/// With another key the result is noise, so any error means no.
+/// Whether encrypting `sealed` again, which undoes a stream cipher, yields a header with a sender
+/// name. The wrong key produces noise, so any error means no.
 fn reveals_header(cipher: &XChaCha20Poly1305, nonce: &[u8; NONCE_BYTES], sealed: &[u8]) -> bool {
     let mut body = sealed.to_vec();
-    // The additional data only affect the tag, which is ignored, so none are passed.
+    // The additional data only affects the tag, which we ignore.
     let revealed = cipher.encrypt_in_place(&XNonce::from(*nonce), &[], &mut body);
     let header = postcard::take_from_bytes::<HeaderFields<'_>>(&body);
     revealed.is_ok() && header.is_ok_and(|((sender, ..), _payload)| !sender.is_empty())
@@ -426,8 +424,8 @@ impl ReplayWindow {
         is_new
     }
 
-    /// Makes `counter` the highest one, and clears the words of the ring that are reused for the
-    /// counters up to it.
+    /// Advances `highest` to `counter`, clearing the words of the ring buffer that get reused along
+    /// the way.
     fn slide_to(&mut self, counter: u64) {
         let highest_word = self.highest / WORD_BITS;
         let new_words = counter / WORD_BITS - highest_word;
@@ -437,7 +435,7 @@ impl ReplayWindow {
         self.highest = counter;
     }
 
-    /// The position in the ring `seen` of the word with this number.
+    /// Maps a word number to its position in the `seen` ring buffer.
     fn index(word: u64) -> usize {
         (word % WINDOW_WORDS as u64) as usize
     }

@@ -1,8 +1,8 @@
 //! The key pair of a node. It signs the node's record and datagrams (Ed25519, RFC 8032), so that no
 //! other member can speak for it.
 //!
-//! Grants are not signed into the records: that would halve the records in a datagram, and each
-//! change of the electors would require new ones on all nodes.
+//! Records don't carry signed grants. That would halve the number of records per datagram, and
+//! every change of electors would require new records on all nodes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,8 +48,8 @@ impl PrivateKey {
         PublicKey(SigningKey::from_bytes(&self.0).verifying_key().to_bytes())
     }
 
-    /// The secret bytes, for TLS 1.3. What TLS signs begins with spaces, so such a signature is not
-    /// valid for any [`Purpose`].
+    /// The secret bytes, for use with TLS 1.3. Everything that TLS signs starts with spaces, so its
+    /// signatures aren't valid for any [`Purpose`].
     pub fn reveal(&self) -> &[u8; 32] {
         &self.0
     }
@@ -59,14 +59,14 @@ impl PrivateKey {
         Signature(key.sign(&purpose.message(content)).to_bytes())
     }
 
-    /// Encrypts or decrypts a secret of at most 64 bytes that only this node and `peer` may read:
-    /// XOR with a hash of their X25519 secret. One `context` must not be used for two secrets. The
-    /// result is not authenticated.
+    /// Encrypts or decrypts a secret of up to 64 bytes so that only this node and `peer` can read
+    /// it, by XORing it with a hash of their X25519 shared secret. Never use one `context` for two
+    /// secrets. The result isn't authenticated.
     ///
-    /// `None` if the secret is too long, or if the peer's key is invalid or weak, as the all-zero
-    /// key of an earlier version is.
+    /// Returns `None` if the secret is too long, or if the peer's key is invalid or weak, like the
+    /// all-zero key from older versions.
     pub fn mask(&self, peer: PublicKey, context: u64, secret: &[u8]) -> Option<Vec<u8>> {
-        // The error says no more than that the bytes are no key.
+        // The error only says that the bytes aren't a valid key.
         let peer = VerifyingKey::from_bytes(&peer.0).ok()?;
         if peer.is_weak() {
             return None;
@@ -105,8 +105,8 @@ impl PublicKey {
         &self.0
     }
 
-    /// Whether `signature` is that of the key's owner for `content`. The errors of an invalid key
-    /// and of a wrong signature both mean that it is not.
+    /// Whether the key's owner made `signature` over `content`. An invalid key and a wrong
+    /// signature both yield `false`.
     pub fn verify(&self, purpose: Purpose, content: &[u8], signature: &Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
         VerifyingKey::from_bytes(&self.0).is_ok_and(|key| {
@@ -116,7 +116,7 @@ impl PublicKey {
     }
 }
 
-/// In hexadecimal digits.
+/// Formats the key as hex.
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
@@ -186,7 +186,7 @@ mod hex_or_bytes {
     }
 }
 
-/// The bytes of exactly 2 × `N` hexadecimal digits; `None` for any other text.
+/// Decodes exactly 2 × `N` hex digits. Returns `None` for any other text.
 fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).ok()?;
@@ -210,7 +210,7 @@ mod tests {
                 .public()
                 .verify(Purpose::Record, b"content", &signature)
         );
-        // The keys of records from earlier versions.
+        // Records from older versions have the default key.
         assert!(!PublicKey::default().verify(Purpose::Record, b"content", &Signature::default()));
     }
 }

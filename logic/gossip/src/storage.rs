@@ -12,7 +12,7 @@ use crate::interface::PersistentState;
 #[derive(Debug, Default)]
 pub struct StateWriter {
     pending: Option<Box<PersistentState>>,
-    /// The state of the write that has not ended.
+    /// The state that is currently being written.
     writing: Option<Box<PersistentState>>,
     /// Claim in the newest state.
     current_claim: Option<Claim>,
@@ -43,13 +43,13 @@ impl StateWriter {
         !self.is_pending() && self.writing.is_none()
     }
 
-    /// Whether the write of the newest state has not begun.
+    /// Whether the newest state is still waiting for its write to start.
     pub fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
-    /// Starts a write: returns the newest state, unless it is on disk or another write has not
-    /// ended.
+    /// Starts a write and returns the newest state. Returns `None` if that state is already on disk
+    /// or another write is in progress.
     pub fn begin(&mut self) -> Option<&PersistentState> {
         if self.writing.is_some() {
             return None;
@@ -58,8 +58,8 @@ impl StateWriter {
         self.writing.as_deref()
     }
 
-    /// Ends the write with its result, which the caller reports. After an error, the next write
-    /// repeats the state or a newer one.
+    /// Completes the write. The caller is responsible for reporting errors. After an error, the
+    /// next write retries this state or a newer one.
     pub fn finish<E>(&mut self, result: &Result<(), E>) {
         let Some(state) = self.writing.take() else {
             return;
@@ -71,7 +71,7 @@ impl StateWriter {
         }
     }
 
-    /// Whether the claim on disk is not the current one.
+    /// Whether the current claim differs from the one on disk.
     pub fn has_claim_changed(&self) -> bool {
         self.current_claim != self.stored_claim
     }

@@ -1,5 +1,5 @@
-//! Failure detection: the SWIM protocol as implemented by the crate `foca`, with its timers and a
-//! cache of its results.
+//! Failure detection: wraps the `foca` crate's SWIM implementation, manages its timers and caches
+//! its results.
 //!
 //! Each method passes an event to foca, which queues its timers, notifications and messages in
 //! `runtime`. `drain` then schedules the timers and returns the messages to the caller. The state
@@ -33,14 +33,14 @@ use crate::record::Identity;
 impl foca::Identity for Identity {
     type Addr = u64;
 
-    /// Foca must not renew the identity by itself: `Swim::rejoin` does, with the generation that
+    /// Foca must not renew the identity itself. `Swim::rejoin` does that, using the generation that
     /// others have reported.
     fn renew(&self) -> Option<Self> {
         None
     }
 
-    /// Foca keeps one identity for each such value. It is the id, and not the socket address, so
-    /// that a node stays the same member when it moves.
+    /// Foca keeps one identity per value returned here. We use the ID rather than the socket
+    /// address, so that a node remains the same member when it moves.
     fn addr(&self) -> u64 {
         self.id
     }
@@ -57,7 +57,7 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a member has to answer [`Swim::probe`]: the second half of foca's period.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The largest SWIM message; the rest of the payload is reserved for the message around it.
+/// The largest SWIM message. The rest of the payload is reserved for the enclosing message.
 const MAX_MESSAGE_BYTES: usize = MAX_PAYLOAD - 8;
 
 #[derive(Clone, Copy)]
@@ -68,7 +68,7 @@ struct MemberState {
     since: Duration,
 }
 
-/// A timer of foca with its due time. Timers that are due at the same time keep foca's order.
+/// A foca timer and its due time. Timers due at the same time keep foca's order.
 type DueTimer = Reverse<(Duration, Timer<Identity>)>;
 
 pub struct Swim {
@@ -79,16 +79,16 @@ pub struct Swim {
     next_rejoin: Option<Duration>,
     runtime: AccumulatingRuntime<Identity>,
     timers: BinaryHeap<DueTimer>,
-    /// The timers that repeat for ever. None of them expires before `rest_end`.
+    /// The periodic timers. None of them fires before `rest_end`.
     routine: BinaryHeap<DueTimer>,
     rest_end: Duration,
-    /// Whether other members were asked to probe one, since the last refresh.
+    /// Whether an indirect probe was requested since the last refresh.
     has_missed_reply: bool,
     /// Cluster size for which foca is configured.
     configured_size: u32,
     /// Whether foca's membership may differ from `states`.
     stale: bool,
-    /// By [`Identity::id`].
+    /// Keyed by [`Identity::id`].
     states: HashMap<u64, MemberState>,
     active: Vec<SocketAddr>,
     suspects: Vec<(Identity, u16)>,
@@ -105,16 +105,16 @@ impl std::fmt::Debug for Swim {
 /// Destinations and bodies of [`crate::wire::Message::Swim`] messages.
 pub type SwimMessages = Vec<(SocketAddr, Vec<u8>)>;
 
-/// Logs a failure of foca. SWIM tolerates that, as it tolerates a lost datagram: its periodic
-/// probes repair the state.
+/// Logs a foca error. SWIM tolerates these just as it tolerates lost datagrams: its periodic probes
+/// repair the state.
 fn log_failure(operation: &str, result: Result<(), foca::Error>) {
     if let Err(error) = result {
         tracing::debug!(operation, %error, "an operation of failure detection has failed");
     }
 }
 
-/// Foca's settings for a LAN with this many members. Records find new members, so foca only
-/// contacts those that are down.
+/// Foca's settings for a LAN with this many members. New members are discovered through records, so
+/// foca only announces itself to members that are down.
 fn config(members: u32) -> Config {
     Config {
         max_packet_size: NonZeroUsize::new(MAX_MESSAGE_BYTES).unwrap_or(NonZeroUsize::MIN),
@@ -128,7 +128,6 @@ fn config(members: u32) -> Config {
 }
 
 impl Swim {
-    /// Starts without any members.
     pub fn new(identity: Identity, rng: StdRng) -> Self {
         let codec = Codec::new(identity.id);
         Self {
@@ -169,17 +168,17 @@ impl Swim {
         self.rest_end = end;
     }
 
-    /// Whether a probe is failing, or a change of a member has yet to be spread or read.
+    /// Whether a probe is failing, or a membership change has yet to be spread or read.
     pub fn is_busy(&self) -> bool {
         let has_news = self.stale || self.foca.updates_backlog() > 0;
-        // Without a running member, the news cannot be spread, and must not prevent a rest for
-        // ever.
+        // With no running member to tell, the news can't be spread, and must not keep us from
+        // resting forever.
         self.has_missed_reply || (has_news && !self.active.is_empty())
     }
 
-    /// Probes a member that has just missed another kind of probe, directly and through others at
-    /// once. For the end of a rest only: foca is run until it chooses this member, which would use
-    /// up the transmissions of pending updates.
+    /// Probes a member that just missed one of the overlay's probes, both directly and indirectly
+    /// at the same time. Only call this at the end of a rest: it runs foca until foca picks this
+    /// member, which would use up the transmissions of any pending updates.
     pub fn probe(&mut self, id: u64, now: Duration) -> SwimMessages {
         let is_probe = |timer: &Timer<Identity>| matches!(timer, Timer::ProbeRandomMember(_));
         let mut routine = self.routine.iter().map(|Reverse((_, timer))| timer);
@@ -188,8 +187,8 @@ impl Swim {
         };
         // Foca probes each member once and then shuffles them, so two passes reach any member.
         for _ in 0..2 * self.active.len() {
-            // Foca reports that the previous probe is incomplete. That is intended: the probes of
-            // other members are abandoned.
+            // Foca complains that the previous probe is incomplete. That's expected, since we
+            // abandon the probes of other members.
             let _ = self
                 .foca
                 .handle_timer(next_probe.clone(), &mut self.runtime);
@@ -205,8 +204,8 @@ impl Swim {
         self.drain(now)
     }
 
-    /// Takes the timers of a probe that foca has just begun, and returns whether it probes the
-    /// member `id`. If so, the indirect probe is due at once. The timers for the probes of other
+    /// Collects the timers for the probe that foca just started, and returns whether it targets the
+    /// member `id`. If so, the indirect probe is scheduled immediately. Timers for probes of other
     /// members are dropped.
     fn schedule_timers_of_probe(&mut self, id: u64, now: Duration) -> bool {
         let mut is_chosen = false;
@@ -223,8 +222,8 @@ impl Swim {
         is_chosen
     }
 
-    /// Queues a timer: a periodic one in `routine`, which a rest postpones, and any other in
-    /// `timers`.
+    /// Queues a timer. Periodic timers go into `routine`, where a rest postpones them; all others
+    /// go into `timers`.
     fn schedule(&mut self, due: Duration, timer: Timer<Identity>) {
         let timers = match timer {
             Timer::ProbeRandomMember(_)
@@ -287,8 +286,8 @@ impl Swim {
         if is_malformed { None } else { Some(sends) }
     }
 
-    /// Adds a process that was learned from a record, if SWIM does not know it or only an older one
-    /// of the same node.
+    /// Adds a process learned from a record, unless SWIM already knows this identity or a newer one
+    /// for the same node.
     pub fn add(&mut self, identity: Identity, liveness: Liveness, now: Duration) -> SwimMessages {
         let known = self.states.get(&identity.id);
         if identity.id == self.identity().id
@@ -357,10 +356,10 @@ impl Swim {
         &self.suspects
     }
 
-    /// Notifies some members that this process exits.
+    /// Notifies a few members that this process is exiting.
     pub fn leave(&mut self, now: Duration) -> SwimMessages {
-        // Foca reports a process that leaves as declared down. The flag keeps `drain` from
-        // rejoining then.
+        // When we leave, foca reports that we were declared down. The flag stops `drain` from
+        // rejoining in response.
         self.has_left = true;
         let result = self.foca.leave_cluster(&mut self.runtime);
         log_failure("leave", result);
@@ -383,8 +382,8 @@ impl Swim {
         changed
     }
 
-    /// Rebuilds `states`, `active` and `suspects` from foca's members. Returns the ids of those
-    /// with another liveness.
+    /// Rebuilds `states`, `active` and `suspects` from foca's members. Returns the IDs of the
+    /// members whose liveness changed.
     fn copy_members(&mut self, now: Duration) -> Vec<u64> {
         self.active.clear();
         self.suspects.clear();
@@ -420,8 +419,8 @@ impl Swim {
         changed
     }
 
-    /// Configures foca for the number of running members. That is rounded up to a power of two, so
-    /// that it rarely changes.
+    /// Configures foca for the number of running members, rounded up to a power of two so that the
+    /// configuration rarely changes.
     fn adapt_to_cluster_size(&mut self) {
         // No cluster has so many members that the conversion fails.
         let members = u32::try_from(self.active.len() + 1).unwrap_or(u32::MAX);
@@ -436,7 +435,7 @@ impl Swim {
         log_failure("configure", result);
     }
 
-    /// State of a node and its start, as of the last refresh.
+    /// A node's liveness and when it entered that state, as of the last refresh.
     pub fn state(&self, id: u64) -> Option<(Liveness, Duration)> {
         let member = self.states.get(&id)?;
         Some((member.liveness, member.since))
@@ -457,11 +456,11 @@ impl Swim {
         self.active.is_empty()
     }
 
-    /// Returns with a newer identity after others have declared this process down.
+    /// Rejoins with a newer identity after others have declared this process down.
     ///
-    /// If a member has reported a generation that is far newer, others continue to reject this
-    /// process until it knows that number, which is in their next probes. Until then, it tries
-    /// again once in [`REJOIN_INTERVAL`] instead of replying to each rejection.
+    /// If a member has reported a much newer generation, the others keep rejecting this process
+    /// until it learns that number from their next probes. Until then, it retries once per
+    /// [`REJOIN_INTERVAL`] rather than reacting to every rejection.
     fn rejoin(&mut self, now: Duration) {
         let identity = self.identity();
         let reported = self.codec.reported_generation();
@@ -486,8 +485,8 @@ impl Swim {
     fn assume(&mut self, identity: Identity) {
         let result = self.foca.change_identity(identity, &mut self.runtime);
         log_failure("change identity", result);
-        // With a new identity, foca stops its probes until the next update, which never comes if
-        // all members have failed. An empty update restarts them.
+        // After an identity change, foca stops probing until the next update, which never comes if
+        // all members have failed. An empty update restarts the probes.
         let do_broadcast = false;
         let result = self
             .foca
@@ -499,8 +498,8 @@ impl Swim {
     /// its messages.
     fn drain(&mut self, now: Duration) -> SwimMessages {
         while let Some(note) = self.runtime.to_notify() {
-            // `Active` only says that this process has joined. Any other notification may come with
-            // a changed member.
+            // `Active` only says that this process has joined. Any other notification may mean that
+            // a member changed.
             self.stale |= !matches!(note, OwnedNotification::Active);
             // `Defunct` means that others have declared this process down.
             if matches!(note, OwnedNotification::Defunct) && !self.has_left {

@@ -1,5 +1,5 @@
-//! Addresses that follow from a node's key, and so stay the same wherever the node is. They exist
-//! only inside WireGuard tunnels.
+//! Addresses derived from a node's key, which therefore stay the same wherever the node is. They
+//! exist only inside WireGuard tunnels.
 //!
 //! ```text
 //! | fd68:6564 | lane (32 bits) | node id (64 bits) |
@@ -37,7 +37,7 @@ impl NodeId {
 }
 
 impl Lane {
-    /// No packet has such an address: the sender replaces the lane by one that works.
+    /// A placeholder that never appears in a packet: the sender replaces it with a working lane.
     pub const ANY: Self = Self(0);
     /// The tunnel between the two nodes.
     pub const DIRECT: Self = Self(1);
@@ -73,7 +73,7 @@ pub(crate) fn is_transit(address: SocketAddr) -> bool {
     PREFIX.contains(address.ip())
 }
 
-/// Whether other sites may use the address too: RFC 1918, RFC 6598 and RFC 4193.
+/// Whether the address is private (RFC 1918, RFC 6598 or RFC 4193), so other sites may use it too.
 pub fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),

@@ -1,8 +1,8 @@
-//! [`Gossip`]: the state machine behind encryption, as the daemon uses it.
+//! [`Gossip`]: the state machine wrapped in encryption, as used by the daemon.
 //!
-//! [`Gossip::handle`] lets the [`Seal`] decrypt a datagram, passes its content or any other input
-//! to the [`Machine`], and encrypts the datagrams among the outputs. Datagrams that cannot be
-//! opened are counted, and their senders are remembered for the diagnosis.
+//! [`Gossip::handle`] decrypts datagrams with the [`Seal`], passes their content and all other
+//! inputs to the [`Machine`], and encrypts any outgoing datagrams. Datagrams that can't be opened
+//! are counted, and their senders are remembered for diagnostics.
 
 mod members;
 
@@ -30,10 +30,10 @@ const MAX_MISMATCHES: usize = 8;
 /// Why a datagram cannot be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// No key in force has encrypted it.
+    /// It wasn't encrypted with any of the active keys.
     Key,
-    /// The key is right, but it is sealed for another cluster or for an address that this node
-    /// lacks.
+    /// The key is right, but the datagram was sealed for another cluster or for an address that
+    /// this node doesn't have.
     Receiver,
 }
 
@@ -50,7 +50,7 @@ pub struct Counters {
     /// Rejected: modified, or not encrypted with a configured key for this cluster and this node's
     /// address.
     pub wrong_key: u64,
-    /// Rejected: received before, from a session that has ended, or from one in the future.
+    /// Rejected: a replay, or from a session that has ended or lies in the future.
     pub replay: u64,
     /// Rejected: unsupported protocol version.
     pub version: u64,
@@ -124,8 +124,8 @@ impl Gossip {
 
     /// Processes an input. The outputs must be carried out in order.
     pub fn handle(&mut self, input: Input, now: Time) -> Vec<Output> {
-        // A member that has missed a rotation still encrypts with a former key. Its datagram only
-        // gets it the current one.
+        // A member that missed a rotation still encrypts with a former key. We send it the current
+        // key and otherwise ignore its datagram.
         if let Input::Datagram { from, bytes } = &input {
             let answer = self.answer_former_key(*from, bytes, now);
             if let Some(outputs) = answer {
@@ -142,7 +142,7 @@ impl Gossip {
             self.seal.set_keys(self.machine.keyring().keys());
         }
         if self.record().address != address_before {
-            // Peers have sealed their replies for the new address before this node knew it.
+            // Peers sealed their replies for our new address before we knew about it.
             self.mismatches.clear();
         }
         // The machine starts a new session if this node was forgotten.
@@ -159,8 +159,8 @@ impl Gossip {
             Ok(opened) => {
                 let outputs = self.machine.receive(from, opened, now);
                 if self.seen_at(now).is_some() {
-                    // The sender's earlier datagrams were sealed for this node's translated
-                    // address, and were no mismatch.
+                    // The sender's earlier datagrams were sealed for this node's NAT address, so
+                    // they weren't real mismatches.
                     self.mismatches.remove(&from.ip());
                 }
                 outputs
@@ -205,9 +205,9 @@ impl Gossip {
         }
     }
 
-    /// The address for which a datagram is sealed, if a router may have translated it into one of
-    /// this node. The candidates are the addresses of electors that have never answered, and the
-    /// one at which a peer has last seen this node.
+    /// Finds the address that a datagram was sealed for, in case a router translated it to one of
+    /// this node's addresses. The candidates are the addresses of electors that have never
+    /// answered, and the address at which a peer last saw this node.
     fn translated_receiver(&self, bytes: &[u8], now: Time) -> Option<IpAddr> {
         let seats = self.machine.unbound_seats().map(|seat| seat.ip());
         seats
@@ -215,8 +215,8 @@ impl Gossip {
             .find(|address| self.seal.is_for(bytes, *address))
     }
 
-    /// Remembers why a sender's datagram cannot be opened, unless [`MAX_MISMATCHES`] other senders
-    /// are remembered.
+    /// Remembers why a sender's datagram couldn't be opened, unless [`MAX_MISMATCHES`] other
+    /// senders are already being tracked.
     fn remember_mismatch(&mut self, from: IpAddr, bytes: &[u8], now: Duration) {
         self.mismatches
             .retain(|_, (_, last)| now.saturating_sub(*last) < MISMATCH_TIMEOUT);
@@ -246,8 +246,8 @@ impl Gossip {
         outputs
     }
 
-    /// Up to eight addresses that sent a datagram within the last minute which this node cannot
-    /// open.
+    /// Up to eight addresses from which this node received an undecryptable datagram within the
+    /// last minute.
     pub fn mismatches(&self, now: Time) -> impl Iterator<Item = (IpAddr, Mismatch)> {
         self.mismatches
             .iter()
@@ -255,14 +255,14 @@ impl Gossip {
             .map(|(address, (mismatch, _))| (*address, *mismatch))
     }
 
-    /// Where this node sends gossip for a member: to its gossip address, or to its address of the
-    /// other family.
+    /// The address to which this node sends a member's gossip: either the member's gossip address
+    /// or its address in the other family.
     pub fn dialed_address(&self, member: &Member) -> SocketAddr {
         self.machine.dialed_address(member)
     }
 
-    /// The address by which a peer has known this node within the last minute, if it is neither a
-    /// local nor the public one.
+    /// The address at which a peer saw this node within the last minute, unless it is one of this
+    /// node's local or public addresses.
     pub fn seen_at(&self, now: Time) -> Option<IpAddr> {
         self.machine.seen_at(now)
     }
@@ -286,7 +286,7 @@ impl Gossip {
         self.machine.nodes()
     }
 
-    /// The key with which this node signs.
+    /// This node's signing key.
     pub fn private_key(&self) -> &PrivateKey {
         self.machine.private_key()
     }
@@ -306,13 +306,13 @@ impl Gossip {
         self.machine.name_conflict()
     }
 
-    /// Whether this node has the state of a process at another address, which may still run. Its
-    /// claim must not be used then.
+    /// Whether this node's state came from a process at another address that may still be running.
+    /// If so, the claim must not be used.
     pub fn may_be_clone(&self) -> bool {
         self.machine.may_be_clone()
     }
 
-    /// The encryption keys in force.
+    /// The active encryption keys.
     pub fn keyring(&self) -> &Keyring {
         self.machine.keyring()
     }
@@ -327,12 +327,12 @@ impl Gossip {
         self.machine.check_rotation(absent)
     }
 
-    /// Checks that an [`Input::ChangeElectors`] can complete, and leaves a cluster that works.
+    /// Checks that an [`Input::ChangeElectors`] can complete and leaves a working cluster.
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
         self.machine.check_electors(addresses, now)
     }
 
-    /// Checks that an [`Input::ForceElectors`] leaves a cluster that works.
+    /// Checks that an [`Input::ForceElectors`] leaves a working cluster.
     pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
         self.machine.check_forced_electors(addresses)
     }
@@ -342,7 +342,7 @@ impl Gossip {
         self.machine.check_retirement(now)
     }
 
-    /// Whether the nodes at these addresses are the electors in force.
+    /// Whether the nodes at these addresses are the current electors.
     pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
         self.machine.has_electors(addresses)
     }
@@ -352,7 +352,7 @@ impl Gossip {
         self.machine.locate(seat)
     }
 
-    /// The electors in force, and their availability.
+    /// The current electors and their availability.
     pub fn electors(&self, now: Time) -> Electors {
         self.machine.electors(now)
     }

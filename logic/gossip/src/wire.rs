@@ -4,7 +4,8 @@
 //! | message | summary or holders, for some messages | flags, for some messages |
 //! ```
 //! Postcard encodes neither names nor types, so the order of all fields and variants is part of the
-//! protocol. What later releases have added follows the message, where earlier releases ignore it.
+//! protocol. Fields added in later releases are appended after the message, where older releases
+//! ignore them.
 
 use std::net::SocketAddr;
 
@@ -39,7 +40,7 @@ pub enum Message {
         /// One hash per bucket.
         buckets: Buckets,
     },
-    /// All records of some buckets, as the answer to a digest or to such an answer.
+    /// All records in some buckets, sent in answer to a digest or to another `Records` message.
     Records {
         /// Records, each with whether the sender considers the node to be down.
         records: Vec<(Record, bool)>,
@@ -69,25 +70,26 @@ pub enum Message {
         /// Gossip address of that node.
         original: SocketAddr,
     },
-    /// Concerns a list of electors that a command sets. Followed by the [`Holders`] of each list
-    /// and proposal in it.
+    /// A message about a list of electors set by a command. Followed by the [`Holders`] of each
+    /// list and proposal that it contains.
     List(ListMessage),
-    /// The sender's step in a rotation of the key. Followed by its [`Summary`].
+    /// The sender's step in a key rotation. Followed by its [`Summary`].
     Key(KeyMessage),
     /// Tests whether a node receives at an address. It is smaller than the digest that causes it.
     Ping(Challenge),
-    /// Returns the content of a ping to its source.
+    /// Echoes a ping's content back to its source.
     Pong(Challenge),
-    /// Nodes that are no members any more. Only for receivers since release 0.3.0.
+    /// Nodes that are no longer members. Only sent to nodes running 0.3.0 or later.
     Removals {
-        /// Some or all of the sender's.
+        /// Some or all of the sender's removals.
         removals: Vec<Removal>,
-        /// Whether the receiver has to reply with all of its own.
+        /// Whether the receiver must reply with all of its own removals.
         wants_reply: bool,
     },
 }
 
-/// What shows that a node has missed a change. What the sender's release does not know is 0.
+/// Lets the receiver detect that either node has missed a change. Fields that the sender's release
+/// doesn't support are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The number of the sender's list of electors.
@@ -101,11 +103,12 @@ pub struct Summary {
 pub struct Challenge {
     /// The node that has to answer.
     pub node: NodeId,
-    /// Where the ping was sent to; a transit address if it only tests whether the node runs.
+    /// The ping's destination, or a transit address if it only tests whether the node is running.
     pub address: SocketAddr,
     /// When it was sent, in seconds by the sender's monotonic clock.
     pub sent: u64,
-    /// A hash of the other fields and a secret of the sender, who therefore keeps no state.
+    /// A hash of the other fields and a secret known only to the sender, so that the sender needs
+    /// no state.
     pub cookie: [u8; 16],
 }
 
@@ -114,13 +117,13 @@ pub struct Challenge {
 pub enum ListMessage {
     /// The newest list that the sender knows, for a node with an older one.
     Current(ElectorList),
-    /// As [`Message::Claim`], under a later list.
+    /// Like [`Message::Claim`], but for a list after list 0.
     Claim {
         /// Number of the list.
         number: u64,
         claim: ClaimRequest,
     },
-    /// As [`Message::Answer`], under a later list.
+    /// Like [`Message::Answer`], but for a list after list 0.
     Answer {
         /// Number of the list.
         number: u64,
@@ -139,15 +142,15 @@ pub enum ListMessage {
     Reply {
         /// Number of the list.
         number: u64,
-        /// As in the request.
+        /// Copied from the request.
         elector: SocketAddr,
         reply: Reply,
     },
 }
 
 impl ListMessage {
-    /// The holders in this message. They follow it in the datagram, and the order of this vector is
-    /// their wire format.
+    /// The holders in this message. They are appended after it in the datagram, in the order of
+    /// this vector.
     fn holders(&mut self) -> Vec<&mut Holders> {
         match self {
             Self::Request {
@@ -165,18 +168,19 @@ impl ListMessage {
     }
 }
 
-/// Takes the receiver to a step of a rotation, or confirms that step.
+/// Advances the receiver to a rotation step, or confirms that step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyMessage {
     /// The highest step that the sender has stored.
     pub step: Step,
-    /// The new key, hidden from others who have the old one by [`crate::PrivateKey::mask`].
+    /// The new key, masked with [`crate::PrivateKey::mask`] to hide it from others who have the old
+    /// key.
     pub masked_key: Vec<u8>,
     /// The number of members that the sender knows.
     pub members: usize,
     /// Whether the receiver has to reply with its step.
     pub wants_reply: bool,
-    /// See [`crate::AbsentNodes::Defer`]. It follows the message.
+    /// See [`crate::AbsentNodes::Defer`]. Appended after the message.
     #[serde(skip)]
     pub is_deferred: bool,
 }
@@ -188,16 +192,14 @@ pub struct ClaimRequest {
     pub owner: String,
     /// Instance of the owner, see [`crate::PersistentState::instance`].
     pub instance: u64,
-    /// Session of the owner.
     pub session: u64,
     pub slot: u32,
-    /// Attempt number of the owner.
     pub attempt: u64,
     /// When the claim was sent, in µs by the owner's monotonic clock.
     pub sent: u64,
     /// Configured address of the elector.
     pub elector: SocketAddr,
-    /// The terms follow the message, so an elector of release 0.2.0 neither sees nor returns them.
+    /// Appended after the message, so a 0.2.0 elector neither sees nor echoes the terms.
     #[serde(skip)]
     pub terms: Terms,
 }
@@ -205,7 +207,7 @@ pub struct ClaimRequest {
 /// What an owner requests besides the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// The grant shall not expire. In an answer, this is the elector's promise.
+    /// Asks that the grant never expire. In an answer, this is the elector's promise.
     pub keep: bool,
     /// The owner's host has pods in the slot, from an earlier installation.
     pub resume: bool,
@@ -250,8 +252,8 @@ mod fixed_width {
 }
 
 impl Message {
-    /// Whether the message must not be sent before the sender's state is on disk. Its receiver
-    /// relies on an attempt, a grant, a vote or a key, which a crash of the sender must not undo.
+    /// Whether the message must wait until the sender's state is on disk. The receiver will rely on
+    /// an attempt, grant, vote or key in it, so the sender must not forget that in a crash.
     pub fn requires_store(&self) -> bool {
         matches!(
             self,
@@ -263,8 +265,8 @@ impl Message {
         )
     }
 
-    /// Expresses a claim or an answer under the list with this number. Under list 0, and for other
-    /// messages, nothing changes.
+    /// Tags a claim or an answer with a list number. Other messages, and all messages under list 0,
+    /// are returned unchanged.
     #[must_use]
     pub fn under_list(self, number: u64) -> Self {
         match self {
@@ -278,11 +280,11 @@ impl Message {
         }
     }
 
-    /// Encodes the message, followed by what earlier releases do not know: holders or the sender's
-    /// summary, then the flags.
+    /// Encodes the message, followed by the fields that older releases don't know about: the
+    /// holders or the sender's summary, then the flags.
     pub fn encode_with(&self, summary: Summary) -> postcard::Result<Vec<u8>> {
         let mut bytes = self.encode()?;
-        // `holders` and `flags` also serve the decoding, and so need a mutable message.
+        // `holders` and `flags` are also used for decoding, so they need a mutable message.
         let mut message = self.clone();
         match &mut message {
             Self::Digest { .. } | Self::Key(_) => {
@@ -298,8 +300,8 @@ impl Message {
         postcard::to_extend(&flags, bytes)
     }
 
-    /// Decodes the result of [`Message::encode_with`]. What the datagram lacks has its default
-    /// value.
+    /// Decodes the output of [`Message::encode_with`]. Fields missing from the datagram get their
+    /// default values.
     pub fn decode_with_summary(bytes: &[u8]) -> postcard::Result<(Self, Summary)> {
         let (mut message, mut rest) = postcard::take_from_bytes::<Self>(bytes)?;
         let mut summary = Summary::default();
@@ -323,8 +325,8 @@ impl Message {
         Ok((message, summary))
     }
 
-    /// The fields that release 0.2.0 does not know. They end the datagram, and the order of this
-    /// vector is their wire format.
+    /// The fields that release 0.2.0 doesn't know about. They come last in the datagram, in the
+    /// order of this vector.
     fn flags(&mut self) -> Vec<&mut bool> {
         match self {
             Self::Claim(claim)
@@ -345,7 +347,7 @@ impl Message {
         }
     }
 
-    /// The message alone. No error is known to be possible for these types.
+    /// Encodes just the message. There is no known way for this to fail with these types.
     pub fn encode(&self) -> postcard::Result<Vec<u8>> {
         postcard::to_allocvec(self)
     }
@@ -357,9 +359,8 @@ impl Message {
     }
 }
 
-/// Takes the next value from the bytes after a message. A sender of an earlier release has not
-/// appended it, so a failure to decode is no error: this value and all following ones then have
-/// their defaults.
+/// Takes the next value from the bytes after a message. Older releases don't append it, so a
+/// decoding failure isn't an error: this value and all later ones get their defaults.
 fn take_appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> T {
     let (value, remaining) = postcard::take_from_bytes(rest).unwrap_or_default();
     *rest = remaining;

@@ -1,9 +1,9 @@
-//! An elector of a new list copies the grants before it grants: from a majority of the previous
-//! list, or from one elector of the new list that has done so.
+//! Copies the grants to a new list's electors. Before an elector grants anything, it needs the
+//! grants from a majority of the previous list, or from one new elector that already has them.
 //!
-//! The new elector requests the grants of all previous and new electors, a [`Page`] at a time
-//! ([`Handover::tick`], [`Handover::add_page`]); these answer with [`page`]. [`Handover::result`]
-//! decides when the copies are sufficient.
+//! The new elector requests grants from all previous and new electors, one [`Page`] at a time
+//! ([`Handover::tick`], [`Handover::add_page`]), and they answer using [`page`].
+//! [`Handover::result`] decides when the copies are sufficient.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,15 +14,15 @@ use crate::claim::Grant;
 use crate::limits::MAX_PAYLOAD;
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// How long to wait for the other previous electors after a majority. Their copies show which
-/// grants never had a majority.
+/// How long to wait for the remaining previous electors once a majority has answered. Their copies
+/// reveal which grants never had a majority.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// If the copies are not sufficient for this time, they are requested again: their senders may have
-/// more by now.
+/// If the copies are still insufficient after this long, they are requested again, since their
+/// senders may have more by then.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(4);
-/// More grants from one elector are ignored.
+/// Limit on the grants accepted from one elector. Further pages are ignored.
 const MAX_GRANTS: usize = 1 << 20;
-/// The bytes of a datagram's payload that are reserved for the message around the grants of a page.
+/// Payload bytes reserved for the message that wraps a page's grants.
 const PAGE_OVERHEAD: usize = 64;
 
 /// The grants that one elector has sent so far.
@@ -30,7 +30,7 @@ const PAGE_OVERHEAD: usize = 64;
 struct GrantCopy {
     /// Name of the elector.
     node: String,
-    /// The lowest [`Page::serves`].
+    /// The lowest [`Page::serves`] among the pages received.
     serves: u64,
     /// First slot of the next page; `None` if the copy is complete.
     next: Option<u32>,
@@ -43,7 +43,7 @@ impl GrantCopy {
     }
 }
 
-/// A new elector's collection of the grants.
+/// Collects the grants for a new elector.
 #[derive(Debug)]
 pub struct Handover {
     list: ElectorList,
@@ -66,7 +66,7 @@ impl Handover {
         self.due
     }
 
-    /// Returns the requests that are due: for the next page of each elector whose copy is
+    /// Returns the requests that are due: one next-page request for each elector whose copy is
     /// incomplete.
     pub fn tick(&mut self, now: Duration) -> Vec<(SocketAddr, Request)> {
         if now < self.due {
@@ -90,15 +90,15 @@ impl Handover {
         requests
     }
 
-    /// The seats that are asked for their grants: those of the previous and of the new list.
+    /// The seats to request grants from: all seats in the previous and the new list.
     fn sources(&self) -> BTreeSet<SocketAddr> {
         let list = &self.list;
         let sources = list.previous.iter().chain(&list.addresses);
         sources.copied().collect()
     }
 
-    /// Adds a page that `node` has sent as the elector at `address`. Returns the request for the
-    /// next one.
+    /// Adds a page that `node` sent as the elector at `address`. Returns the request for the next
+    /// page, if any.
     pub fn add_page(
         &mut self,
         address: SocketAddr,
@@ -115,15 +115,15 @@ impl Handover {
             next: Some(0),
             grants: Vec::new(),
         });
-        // Requests are repeated, so a page can arrive twice. A page that does not advance would be
-        // requested for ever.
+        // Requests are retried, so a page can arrive twice. A page that doesn't advance would be
+        // requested forever.
         let is_expected = copy.next == Some(page.from);
         let advances = page.next.is_none_or(|next| next > page.from);
         if !is_expected || !advances || copy.grants.len() > MAX_GRANTS {
             return None;
         }
-        // If the sender has completed its own handover between two pages, the earlier pages lack
-        // the grants that it has got.
+        // If the sender completed its own handover between two pages, the earlier pages lack the
+        // grants that it received in that handover.
         copy.serves = copy.serves.min(page.serves);
         copy.next = page.next;
         copy.grants.extend(page.grants);
@@ -131,8 +131,8 @@ impl Handover {
         page.next.map(Request::Grants)
     }
 
-    /// The grants that an owner may rely on, as soon as the copies are sufficient. A slot can have
-    /// several.
+    /// Returns the grants that an owner may be relying on, once the copies are sufficient. There
+    /// may be several grants for one slot.
     pub fn result(&self, now: Duration) -> Option<Vec<Grant>> {
         // An elector that serves the new list has completed its own handover.
         let mut copies = self.copies.values();
@@ -142,11 +142,11 @@ impl Handover {
         }
     }
 
-    /// The grants of the previous electors, once a majority of them has sent all and the others
+    /// Returns the previous electors' grants once a majority has sent complete copies and the rest
     /// have had time to do so.
     fn grants_of_previous_majority(&self, now: Duration) -> Option<Vec<Grant>> {
         let previous = &self.list.previous;
-        // By name, so that an elector with two addresses counts once.
+        // Keyed by name, so that an elector with two addresses counts once.
         let by_node: BTreeMap<&str, &GrantCopy> = self
             .copies
             .iter()
@@ -158,20 +158,20 @@ impl Handover {
         if by_node.len() < majority || is_waiting {
             return None;
         }
-        // An elector that has not served the previous list has granted nothing under it, and lacks
-        // the grants from before it.
+        // An elector that never served the previous list granted nothing under it, and doesn't have
+        // the older grants either.
         let has_served = |copy: &&GrantCopy| copy.serves.saturating_add(1) == self.list.number;
         let served: Vec<&GrantCopy> = by_node.into_values().filter(has_served).collect();
         if served.is_empty() {
             return None;
         }
-        // A grant that has a majority can be missing only at the other electors.
+        // A grant held by a majority can be missing from at most a minority of the electors.
         Some(possibly_valid(&served, previous.len() - majority))
     }
 }
 
-/// The grants of all copies, except those that are missing in more than `tolerated` copies: no
-/// majority can have them.
+/// Merges the copies' grants, dropping any grant that is missing from more than `tolerated` copies
+/// and therefore can't have a majority.
 fn possibly_valid(copies: &[&GrantCopy], tolerated: usize) -> Vec<Grant> {
     let slot_and_owner = |grant: &Grant| (grant.slot, grant.instance);
     // For each grant, the indexes of the copies that have it.
@@ -193,8 +193,8 @@ fn possibly_valid(copies: &[&GrantCopy], tolerated: usize) -> Vec<Grant> {
         .collect()
 }
 
-/// As many grants from the slot `from` on as fit into a datagram. All grants of one slot are in the
-/// same page.
+/// Builds a page with as many grants as fit in a datagram, starting at slot `from`. A slot's grants
+/// are never split across pages.
 pub fn page<'a>(grants: impl Iterator<Item = &'a Grant>, serves: u64, from: u32) -> Page {
     let mut rest: Vec<&Grant> = grants.filter(|grant| grant.slot >= from).collect();
     rest.sort_by_key(|grant| grant.slot);
@@ -240,7 +240,7 @@ mod tests {
         }
     }
 
-    /// From the electors 1 to 3 to the elector 4.
+    /// A handover from electors 1, 2 and 3 to elector 4.
     fn handover() -> Handover {
         let list = ElectorList {
             number: 2,

@@ -1,6 +1,6 @@
-//! Which nodes the addresses in a list of electors stand for. An address is only the name of a
-//! *seat*: its holder keeps the seat at any other address, and a host that gets the address does
-//! not get the seat.
+//! Maps the addresses in a list of electors to nodes. An address is merely the name of a *seat*:
+//! the holder keeps the seat when it moves to another address, and a host that takes over the
+//! address doesn't inherit the seat.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::transit::NodeId;
 
-/// The part of a list that 0.1.0 build 3 does not know. In a datagram it follows the message.
+/// The part of a list that 0.1.0 build 3 doesn't know about. In a datagram, it is appended after
+/// the message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holders {
-    /// A seat is missing until its holder is known, as in the list of the configuration.
+    /// A seat has no entry until its holder is known. The configured list starts out that way.
     pub by_seat: BTreeMap<SocketAddr, NodeId>,
-    /// Whether the nodes have chosen the list, and not the operator.
+    /// Whether the list was chosen by the nodes rather than by the operator.
     pub is_automatic: bool,
 }
 
 impl Holders {
-    /// The holder of a seat at this node's address that belongs to an earlier installation, whose
-    /// grants this node lacks.
+    /// Placeholder holder for a seat at this node's address that belongs to an earlier
+    /// installation, whose grants this node doesn't have.
     pub const PREDECESSOR: NodeId = NodeId(u64::MAX);
 
-    /// The holder of a seat, if it is known.
     pub fn of(&self, seat: SocketAddr) -> Option<NodeId> {
         self.by_seat.get(&seat).copied()
     }
@@ -33,7 +33,7 @@ impl Holders {
         self.by_seat.values().any(|holder| *holder == node)
     }
 
-    /// Whether the seat may be that of `node`: its holder is this node, or is not known yet.
+    /// Whether `node` may hold the seat: either it is the holder, or the holder isn't known yet.
     pub fn admits(&self, seat: SocketAddr, node: NodeId) -> bool {
         self.of(seat).is_none_or(|holder| holder == node)
     }

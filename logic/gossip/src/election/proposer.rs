@@ -1,12 +1,12 @@
-//! The node on which the command runs: lets a majority of the electors choose the next list, by
-//! single-decree Paxos (Lamport 2001). Before that, the proposed electors must answer: a list whose
-//! majority does not run could not be changed again.
+//! The proposer, which runs on the node where the command was issued. It gets a majority of the
+//! electors to choose the next list using single-decree Paxos (Lamport 2001). The proposed electors
+//! must answer first, because a list without a running majority could never be changed again.
 //!
 //! 1. `Checking`, until the proposed electors have answered.
 //! 2. `Preparing`, until a majority has promised.
 //! 3. `Accepting`, until a majority has accepted. The list is then chosen.
 //!
-//! If an elector has promised a higher ballot, the proposer returns to `Preparing` with a still
+//! If an elector has promised a higher ballot, the proposer returns to `Preparing` with an even
 //! higher one.
 
 use std::collections::BTreeSet;
@@ -27,11 +27,11 @@ const OUTBID_PAUSE_MILLIS: Range<u64> = 50..800;
 
 #[derive(Debug)]
 enum ProposerPhase {
-    /// With the proposed electors that have not answered.
+    /// Holds the proposed electors that haven't answered yet.
     Checking(Vec<SocketAddr>),
-    /// With the accepted proposal of the highest ballot among the promises.
+    /// Holds the highest-ballot accepted proposal reported in the promises so far.
     Preparing(Option<Proposal>),
-    /// With the proposal that the electors are asked to accept.
+    /// Holds the proposal that the electors are being asked to accept.
     Accepting(Proposal),
 }
 
@@ -43,7 +43,7 @@ pub struct Proposer {
     holders: Holders,
     ballot: Ballot,
     phase: ProposerPhase,
-    /// Node names, so that an elector with two addresses counts once.
+    /// Votes by node name, so that an elector with two addresses counts once.
     votes: BTreeSet<String>,
     due: Duration,
     deadline: Duration,
@@ -97,8 +97,8 @@ impl Proposer {
         receivers.iter().map(|to| (*to, request.clone())).collect()
     }
 
-    /// Processes the reply that the node `elector` has sent for `address`. Returns the next list
-    /// once it is chosen, which may be that of another proposer.
+    /// Processes a reply that node `elector` sent for the seat `address`. Returns the next list
+    /// once it is chosen, which may be another proposer's list.
     pub fn handle_reply(
         &mut self,
         address: SocketAddr,
@@ -127,8 +127,8 @@ impl Proposer {
         None
     }
 
-    /// Notes that a proposed elector runs. The vote begins when all added electors and a majority
-    /// of the proposed list have answered.
+    /// Records that a proposed elector is running. Voting begins once all newly added electors and
+    /// a majority of the proposed list have answered.
     fn note_presence(&mut self, address: SocketAddr, now: Duration) {
         let ProposerPhase::Checking(silent) = &mut self.phase else {
             return;
@@ -149,8 +149,8 @@ impl Proposer {
         }
     }
 
-    /// Counts the promise of an elector that has `accepted` a proposal before, or none. With a
-    /// majority, phase 2 begins.
+    /// Counts an elector's promise. `accepted` is the proposal that it last accepted, if any. Phase
+    /// 2 begins once a majority has promised.
     fn count_promise(&mut self, elector: &str, accepted: Option<Proposal>, now: Duration) {
         let ProposerPhase::Preparing(highest) = &mut self.phase else {
             return;
@@ -192,7 +192,7 @@ impl Proposer {
         is_chosen.then(|| proposal.clone())
     }
 
-    /// Begins a phase without votes. Its first requests are sent at `due`.
+    /// Enters `phase` and clears the votes. The phase's first requests are sent at `due`.
     fn enter(&mut self, phase: ProposerPhase, due: Duration) {
         self.phase = phase;
         self.due = due;

@@ -1,4 +1,4 @@
-//! This node's own addresses: which ones mean it, and how it publishes a change.
+//! This node's own addresses: recognizing them, and publishing changes to them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use crate::record::Identity;
 use crate::transit::{Lane, NodeId};
 
 impl Machine {
-    /// Whether a gossip address means this node.
+    /// Whether a gossip address refers to this node.
     pub(super) fn is_self(&self, address: SocketAddr) -> bool {
         let own = self.roster.own();
         if address == own.address {
@@ -19,9 +19,10 @@ impl Machine {
         if !self.is_local(address) {
             return false;
         }
-        // The address is a local one, but not the one in this node's record. If the record has the
-        // first endpoint, no NAT is involved. Otherwise a node in another site may have the same
-        // address: it means this node only if no member publishes it, and never for a hidden node.
+        // The address is local, but isn't the one in this node's record. If the record holds the
+        // first endpoint, no NAT is involved. Otherwise a node at another site may have the same
+        // address, so it only refers to this node if no member publishes it and this node isn't
+        // hidden.
         match own.reach() {
             Reach::Local if own.address == own.local_address() => true,
             Reach::Local | Reach::Public(_) => self
@@ -38,8 +39,8 @@ impl Machine {
             && self.settings.endpoints.contains(&address.ip())
     }
 
-    /// Applies new underlay addresses. With another first address, which receives gossip, this node
-    /// may be in another site.
+    /// Applies new underlay addresses. If the first address (the one that receives gossip) changed,
+    /// this node may have moved to another site.
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<IpAddr>, now: Time) {
         if endpoints.first() != self.settings.endpoints.first() {
             self.leave_site();
@@ -53,8 +54,8 @@ impl Machine {
         self.publish_addresses(now);
     }
 
-    /// Puts the addresses of the settings into this node's record and SWIM identity, and stores
-    /// them. With a new gossip address, the peers are contacted at once.
+    /// Copies the addresses from the settings into this node's record and SWIM identity, and stores
+    /// them. If the gossip address changed, peers are contacted immediately.
     fn publish_addresses(&mut self, now: Time) {
         let address = gossip_address(&self.settings, self.roster.own().id());
         let endpoints = self.settings.endpoints.clone();
@@ -73,19 +74,19 @@ impl Machine {
             own.node.endpoints = endpoints;
             own.address = address;
         });
-        // Seats that peers hold by their address alone are bound to their keys first, so that this
-        // node takes none of them with its new address.
+        // First bind any seats that peers hold by address alone, so that this node doesn't take one
+        // of them with its new address.
         self.bind_seats();
         self.take_own_seats();
         self.store(now);
     }
 }
 
-/// The gossip address that a node with these settings publishes in its record; unspecified without
-/// endpoints. A hidden node publishes its [transit address](crate::transit).
+/// The gossip address that a node with these settings publishes in its record, or the unspecified
+/// address if it has no endpoints. A hidden node publishes its [transit address](crate::transit).
 pub(super) fn gossip_address(settings: &Settings, id: NodeId) -> SocketAddr {
-    // No router translates IPv6, so there is no public address to discover. `joined_address` is the
-    // global IPv6 address of a node that has joined by IPv6.
+    // IPv6 isn't NATed, so there is no public address to discover. `joined_address` returns the
+    // global IPv6 address of a node that joined over IPv6.
     if settings.discovers_address
         && let Some(ip) = joined_address(settings)
     {

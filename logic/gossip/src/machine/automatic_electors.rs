@@ -1,25 +1,25 @@
-//! Keeps three electors until the operator chooses some, and passes the seat of a reinstalled host
-//! on to its new installation. In an automatic list, the seat of a node that stays down passes on
-//! too.
+//! Maintains three electors until the operator chooses them, and transfers a reinstalled host's
+//! seat to its new installation. In an automatic list, a node that stays down also loses its seat
+//! to another node.
 //!
-//! In each round, `fill_seats` looks for a better list and proposes it like a command would.
+//! In each round, `fill_seats` looks for a better list and proposes it just as a command would.
 
 use super::Machine;
 use crate::interface::Time;
 use crate::record::Record;
 
 impl Machine {
-    /// Whether the nodes choose the electors: they have chosen the list in force, or this node may
-    /// add to the single configured elector.
+    /// Whether the nodes choose the electors: either they chose the current list, or this node is
+    /// allowed to add to the single configured elector.
     pub(super) fn has_automatic_electors(&self) -> bool {
         let list = &self.election.list;
         list.holders.is_automatic
             || (list.is_single_configured() && self.settings.has_automatic_electors)
     }
 
-    /// Proposes a better list, if there is one: an automatic list is completed to three electors,
-    /// and in the operator's list successors get the vacant seats. Only an elector that has the
-    /// grants proposes, or the new installation that awaits the seat of its predecessor.
+    /// Proposes a better list, if there is one. An automatic list is filled up to three electors;
+    /// in an operator's list, vacant seats go to their successors. Only an elector that has the
+    /// grants proposes, or a new installation that is waiting for its predecessor's seat.
     pub(super) fn fill_seats(&mut self, now: Time) {
         // If removals have left no majority that could accept a proposal, this forces a list.
         self.advance_recovery(now);
@@ -38,19 +38,19 @@ impl Machine {
         let Some((addresses, holders)) = next else {
             return;
         };
-        // Releases without roaming know electors only by their addresses, and would ignore the
-        // holders of the new list.
+        // Releases without roaming identify electors by address only, and would ignore the new
+        // list's holders.
         if !self.roster.member_records().all(Record::supports_roaming) {
             return;
         }
-        // A refusal needs no report, because the next round tries again.
+        // No need to report a refusal: the next round tries again.
         if self.check_electors(&addresses, now).is_ok() {
             self.propose(addresses, holders, now);
         }
     }
 
-    /// Proposes a list without this node, if it has a seat in an automatic list. For a while, this
-    /// node then does not answer a proposer that wants to add it as an elector.
+    /// If this node has a seat in an automatic list, proposes a list without it. For a while
+    /// afterwards, this node ignores proposers that want to add it as an elector.
     pub(super) fn resign(&mut self, now: Time) {
         if !self.election.list.holders.is_automatic {
             return;

@@ -1,6 +1,5 @@
-//! What this node sends on its own initiative: `discover` sends digests to the nodes that are
-//! absent, `run_round` sends one to a random running node, and `send_updates` spreads changed
-//! records.
+//! Messages that this node sends unprompted: `discover` sends digests to absent nodes, `run_round`
+//! sends a digest to a random running node, and `send_updates` spreads changed records.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,8 +14,7 @@ use crate::wire::Message;
 
 /// Number of members that receive each update in a round.
 const UPDATE_FANOUT: u32 = 3;
-/// A node known from before the restart is considered down if no peer has confirmed it within this
-/// time.
+/// A node restored from the state file is considered down if no peer confirms it within this time.
 const RESTORED_RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of absent members, other than electors, that each attempt contacts.
 const RANDOM_CONTACTS: usize = 2;
@@ -42,7 +40,7 @@ impl Machine {
         }
     }
 
-    /// Tells one suspected member of the suspicion, so that it can refute it.
+    /// Tells a random suspect that it is suspected, so that it can refute the suspicion.
     fn notify_random_suspect(&mut self) {
         let suspects = self.swim.suspects();
         if suspects.is_empty() {
@@ -71,9 +69,9 @@ impl Machine {
         }
     }
 
-    /// Sends this node's record to all nodes that it knew before the restart. If its WireGuard key
-    /// is new, they cannot reach its pods until they have the record, for which gossip needs
-    /// several rounds.
+    /// Sends this node's record directly to every node that it knew before the restart. If its
+    /// WireGuard key changed, they can't reach its pods until they have the record, and gossip
+    /// would take several rounds to deliver it.
     pub(super) fn send_tunnel_keys(&mut self) {
         if self.settings.tunnel_keys.is_none() {
             return;
@@ -85,14 +83,14 @@ impl Machine {
         }
     }
 
-    /// Contacts some absent nodes, and the absent electors: all of them while this node has no
+    /// Contacts a few absent nodes, plus the absent electors: all of them while this node has no
     /// peers, otherwise one at a time.
     pub(super) fn discover(&mut self, now: Time) {
         self.discovery.schedule_next(&self.swim, &mut self.rng, now);
         for address in self.choose_contacts() {
             self.send(address, &self.roster.gossiped().digest());
-            // A digest only exchanges records. A node that failure detection has as down also needs
-            // a SWIM message to rejoin.
+            // A digest only exchanges records. A node that SWIM considers down also needs a SWIM
+            // message before it can rejoin.
             let known = self
                 .roster
                 .gossiped()
@@ -113,8 +111,8 @@ impl Machine {
             let chosen = contacts[self.rng.random_range(0..contacts.len())];
             contacts = vec![chosen];
         }
-        // The electors may be unreachable or replaced, and a node that seems down may not know this
-        // one's new address.
+        // The electors may be unreachable or have been replaced, and a node that seems down may
+        // just not know our new address.
         let absent_peers: Vec<SocketAddr> = self
             .roster
             .peer_records()
@@ -140,7 +138,7 @@ impl Machine {
             |elector: &SocketAddr| *elector != own && !self.swim.active().contains(elector);
         let seats = self.election.list.addresses.iter();
         let mut electors: Vec<SocketAddr> = seats.map(|seat| self.locate(*seat)).collect();
-        // A name in the configuration may lead to the new address of an elector.
+        // A configured hostname may resolve to an elector's new address.
         if self.swim.is_alone() || electors.iter().any(is_absent) {
             electors.extend(&self.settings.electors);
             electors.sort_unstable();

@@ -1,9 +1,9 @@
-//! Carries out a change of the electors: as proposer, as old or new elector, and as owner.
+//! Drives a change of electors, in all roles: proposer, old or new elector, and owner.
 //!
-//! The proposer lets the electors of the current list choose the next one. Each node that learns of
-//! that list calls `adopt`. Its new electors then copy the grants (the *handover*), and all nodes
-//! ask them for their progress until a majority has the grants. [`crate::election`] has the rules;
-//! this module sends and receives the messages.
+//! The proposer asks the current electors to choose the next list. Each node that learns of the new
+//! list calls `adopt`. The new electors then copy the grants (the *handover*), and all nodes poll
+//! them until a majority has the grants. [`crate::election`] implements the rules; this module
+//! sends and receives the messages.
 
 use std::net::SocketAddr;
 
@@ -21,8 +21,8 @@ use crate::transit::NodeId;
 use crate::wire::{ListMessage, Message};
 
 impl Machine {
-    /// Starts to propose the next list, in place of any running proposal of this node. An invalid
-    /// list is ignored; [`Machine::check_electors`] reports why.
+    /// Starts proposing the next list, replacing any proposal that this node has in progress. An
+    /// invalid list is ignored; [`Machine::check_electors`] reports why.
     pub(super) fn propose(&mut self, addresses: Vec<SocketAddr>, holders: Holders, now: Time) {
         if !is_valid_list(&addresses) {
             return;
@@ -47,8 +47,8 @@ impl Machine {
         self.send_requests(inquiries);
     }
 
-    /// If this node is an elector that lacks the grants, requests them, and starts to serve once it
-    /// has them.
+    /// If this node is an elector without the grants, requests them, and starts serving once it has
+    /// them.
     fn advance_handover(&mut self, now: Time) {
         if self.election.has_grants() || !self.is_elector() {
             self.change.end_handover();
@@ -66,8 +66,8 @@ impl Machine {
         }
     }
 
-    /// Ends the handover: takes these grants, except those of forgotten and removed nodes, and
-    /// stores them.
+    /// Ends the handover by adopting and storing `grants`, minus any that belong to forgotten or
+    /// removed nodes.
     fn start_serving(&mut self, grants: Vec<Grant>, now: Time) {
         self.elector = Elector::new(grants, self.settings.quarantine, now.monotonic);
         for tombstone in self
@@ -90,9 +90,9 @@ impl Machine {
         }
     }
 
-    /// Sends a request to an elector, together with the list in force.
+    /// Sends a request to an elector, together with the current list.
     fn send_request(&mut self, elector: SocketAddr, request: Request) {
-        // A proposed elector is named by its current address, and not by a seat.
+        // A proposed elector is identified by its current address rather than by a seat.
         let to = if request == Request::Presence {
             elector
         } else {
@@ -106,9 +106,9 @@ impl Machine {
         self.send(to, &Message::List(message));
     }
 
-    /// Passes a message about a numbered list to its handler. A request carries the list of its
-    /// sender, and is answered only if both nodes then have the same number; a sender with an older
-    /// list gets the current one instead.
+    /// Dispatches a message about a numbered list. A request carries its sender's list, which this
+    /// node adopts if it is newer. A sender with an older list gets the current list instead of a
+    /// reply.
     pub(super) fn handle_list_message(&mut self, sender: &Sender, message: ListMessage, now: Time) {
         match message {
             ListMessage::Current(list) => self.adopt(&list, now),
@@ -145,13 +145,13 @@ impl Machine {
             } if number == self.election.list.number => {
                 self.handle_reply(sender, elector, reply, now)
             }
-            // A reply under another list is void.
+            // Ignore replies given under another list.
             ListMessage::Reply { .. } => {}
         }
     }
 
-    /// Sends the list in force to a sender whose list has a lower number, unless its release cannot
-    /// follow a change.
+    /// Sends the current list to a sender that has an older one, unless the sender's release
+    /// doesn't support changing the electors.
     pub(super) fn send_list_if_outdated(&mut self, sender: &Sender, senders_number: u64) {
         let is_outdated = senders_number < self.election.list.number;
         let known = self.roster.known_record(&sender.name);
@@ -161,11 +161,11 @@ impl Machine {
         }
     }
 
-    /// Continues with a list if it is newer than the one in force: stores it, and directs this
-    /// node's claim to its electors.
+    /// Switches to `list` if it is newer than the current one: stores it and redirects this node's
+    /// claim to the new electors.
     pub(super) fn adopt(&mut self, list: &ElectorList, now: Time) {
-        // A forced list rebuilds the grants from the records, so that earlier confirmations of the
-        // claim do not count.
+        // A forced list rebuilds the grants from the records, so earlier confirmations of the claim
+        // no longer count.
         let are_grants_copied = list.has_same_origin(&self.election.list);
         let is_newer = self.election.adopt(list, &self.settings.written_electors);
         if !is_newer {
@@ -184,8 +184,8 @@ impl Machine {
         self.send_to_electors(messages, now);
     }
 
-    /// Processes a request to this node as an elector; `None` if it gets no reply. `list` is that
-    /// of the sender, and has the current number.
+    /// Handles a request addressed to this node as an elector, and returns the reply, if any.
+    /// `list` is the sender's list, which has the current number.
     fn handle_request(&mut self, list: &ElectorList, request: Request, now: Time) -> Option<Reply> {
         match request {
             Request::Grants(from) => {
@@ -194,8 +194,8 @@ impl Machine {
             }
             Request::Progress => self.is_serving().then_some(Reply::Serving),
             Request::Presence => {
-                // An elector keeps its seat until its own resignation is chosen. Otherwise electors
-                // that resign together would block each other.
+                // A resigning elector keeps answering until a list without it is chosen. Otherwise
+                // electors that resign together would block each other.
                 if self.change.has_resigned(now) && !self.is_elector() {
                     return None;
                 }
@@ -211,8 +211,7 @@ impl Machine {
                 Some(reply)
             }
             Request::Accept(proposal) => {
-                // An elector of release 0.2.0 would let the grants expire that owners rely on to be
-                // kept.
+                // A 0.2.0 elector would expire grants that their owners rely on being kept.
                 let breaks_promises =
                     self.seats().has_kept_slots() && self.seats().adds_older_elector(&proposal);
                 if breaks_promises || !self.may_vote(list) || !is_valid_list(&proposal.addresses) {
@@ -227,20 +226,19 @@ impl Machine {
 
     /// Whether this node may vote on the list that follows the proposer's.
     fn may_vote(&self, proposers_list: &ElectorList) -> bool {
-        // While the operator changes the electors by editing the configurations, lists with the
-        // same number differ. Votes on different lists must not add up to a majority.
+        // While the operator changes the electors by editing each node's configuration, lists with
+        // the same number can differ. Votes on different lists must not add up to a majority.
         let has_same_electors = self
             .election
             .list
             .has_electors(&proposers_list.addresses, &proposers_list.holders);
-        // The error needs no report: the proposer's node makes the same check for the operator's
-        // command, and names the nodes whose release could not follow.
+        // No need to report the error: the proposer runs the same check for the operator's command,
+        // and names the nodes whose release is too old.
         let can_all_follow = self.roster.check_versions().is_ok();
         self.is_serving() && has_same_electors && can_all_follow
     }
 
-    /// Passes the reply for the seat `elector` to the handover or the proposal that has requested
-    /// it.
+    /// Passes a reply for the seat `elector` to the handover or proposal that requested it.
     fn handle_reply(&mut self, sender: &Sender, elector: SocketAddr, reply: Reply, now: Time) {
         let list = &self.election.list;
         // Only the holder may reply for a seat. A proposed elector, which replies `Present`, has no
@@ -256,7 +254,7 @@ impl Machine {
                 }
             }
             Reply::Serving if list.addresses.contains(&elector) => self.note_serving(sender, now),
-            // All other replies concern a proposal. The proposer ignores those that do not fit its
+            // All other replies concern a proposal. The proposer ignores any that don't match its
             // phase.
             vote => {
                 let chosen =
@@ -270,15 +268,13 @@ impl Machine {
         }
     }
 
-    /// Notes that an elector has the grants. With a majority of such electors, the handover is
-    /// complete.
+    /// Records that an elector has the grants. The handover is complete once a majority has them.
     fn note_serving(&mut self, elector: &Sender, now: Time) {
         let is_majority = self.change.note_serving(&elector.name, &self.election.list);
         if self.election.is_handing_over && is_majority {
             self.election.is_handing_over = false;
             self.outbox.note_change();
-            // The new electors answer no claim before they have the grants, so this node asks again
-            // at once.
+            // The new electors ignore claims until they have the grants, so repeat ours right away.
             self.owner.repeat_claim(now.monotonic);
             self.store(now);
         }

@@ -1,5 +1,5 @@
-//! Queries about the electors in force: whether they are available, which the operator should learn
-//! long before the claim of this node depends on it, and whether a command may change them.
+//! Queries about the current electors: whether a command may change them, and whether they are
+//! available. The operator should hear about an outage long before it affects this node's claim.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use super::Machine;
 use crate::interface::{Electors, Refusal, Time};
 
 impl Machine {
-    /// The electors in force, with their current addresses and their availability.
+    /// The current electors, with their addresses and availability.
     pub fn electors(&self, now: Time) -> Electors {
         let election = &self.election;
         let mut nodes = Vec::new();
@@ -30,21 +30,21 @@ impl Machine {
             includes_this_node: self.is_elector(),
             is_proposing: self.change.is_proposing(),
             is_handing_over: election.is_handing_over,
-            // The start copies the configured text into `election.written`, unless it ignores the
+            // Startup copies the configured text into `election.written`, unless it ignores the
             // edit.
             is_edit_ignored: election.written != self.settings.written_electors,
         }
     }
 
-    /// Whether the nodes at these addresses are the electors in force.
+    /// Whether the nodes at these addresses are the current electors.
     pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
         self.election
             .list
             .has_electors(addresses, &self.roster.holders_at(addresses))
     }
 
-    /// Checks that a change to the electors at these addresses can complete, and leaves a cluster
-    /// that works.
+    /// Checks that a change to the electors at these addresses can complete and leaves a working
+    /// cluster.
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
         self.roster.check_versions()?;
         let absent = self.seats().check_candidates(addresses)?;
@@ -65,8 +65,8 @@ impl Machine {
         }
     }
 
-    /// Checks that other nodes can do without this one: it has no seat, is not about to get one,
-    /// and is not handing its grants over. A node that is alone needs no check.
+    /// Checks that the other nodes can do without this one: it has no seat, isn't about to get one,
+    /// and isn't handing over its grants. A node that is alone doesn't need this check.
     pub fn check_retirement(&self, now: Time) -> Result<(), Refusal> {
         if self.is_elector() {
             return Err(Refusal::Elector);

@@ -1,8 +1,8 @@
 //! Gossip between nodes whose underlay addresses have different families.
 //!
-//! A node with both families is known by its IPv4 address, unless it has joined by IPv6. A peer
-//! that cannot use this address sends to the node's other one. Nodes without a common family need a
-//! relay, which the driver chooses.
+//! A dual-stack node is known by its IPv4 address, unless it joined over IPv6. A peer that can't
+//! use that address sends to the node's other address instead. Nodes with no family in common need
+//! a relay, which the driver chooses.
 //!
 //! A node's *gossip address* is the one in its record. Its *other address* is its endpoint in the
 //! other family.
@@ -16,7 +16,7 @@ use crate::record::Record;
 use crate::transit::{is_private, is_transit};
 
 impl Machine {
-    /// Where a datagram for the node with this gossip address is sent.
+    /// Returns the destination for a datagram to the node with this gossip address.
     pub(super) fn route(&self, address: SocketAddr) -> SocketAddr {
         if !self.avoids(address) {
             return address;
@@ -39,15 +39,15 @@ impl Machine {
         }
     }
 
-    /// Proposes this node for a seat in an automatic list if it has both families, and no elector
-    /// has the family of the host that it admits. That host could not claim a slot otherwise.
+    /// Proposes this node for a seat in an automatic list if it is dual-stack and no elector has
+    /// the newcomer's address family. Otherwise the newcomer couldn't claim a slot.
     pub(super) fn serve_family(&mut self, newcomer: &Newcomer, now: Time) {
         let own = self.record();
         let has_both_families =
             other_address(own.address, own.reach(), &own.node.endpoints).is_some();
         let list = &self.election.list;
-        // The operator's choice is never changed. A single configured elector counts as automatic,
-        // because only that node knows whether it is.
+        // Never change the operator's choice. A single configured elector is assumed to be
+        // automatic, because only that elector knows for sure.
         if !has_both_families || !list.may_be_automatic() {
             return;
         }
@@ -62,18 +62,18 @@ impl Machine {
         }
         let mut addresses: Vec<SocketAddr> =
             self.seats().seated().map(|record| record.address).collect();
-        // A seat that is vacant, or whose holder is unknown, is missing in `addresses`. The
-        // proposal would then shorten the list.
+        // `addresses` omits seats that are vacant or have an unknown holder. The proposal would
+        // then shorten the list.
         let are_all_seats_taken = addresses.len() == list.addresses.len();
-        // The newcomer needs a majority. In place of a single elector, this node is that majority.
-        // With one seat of three, this node must also relay to the other electors, which requires
-        // WireGuard.
+        // The newcomer needs to reach a majority. If this node replaces a single elector, it is the
+        // majority. If it takes one seat out of three, it must also relay to the other electors,
+        // which requires WireGuard.
         let would_help = addresses.len() == 1 || own.node.tunnel_keys.is_some();
         if !are_all_seats_taken || !would_help {
             return;
         }
-        // Any seat would do. An automatic list has its newest elector last, and this node replaces
-        // that one.
+        // Any seat would do. Replace the last one, which in an automatic list is the newest
+        // elector.
         addresses.pop();
         addresses.push(own.address);
         match self.check_electors(&addresses, now) {
@@ -85,15 +85,15 @@ impl Machine {
         }
     }
 
-    /// A peer's other address, if it has one and this node has that family; otherwise its gossip
-    /// address.
+    /// Returns the peer's other address if it has one and this node has that family, and otherwise
+    /// the peer's gossip address.
     fn prefer_other(&self, address: SocketAddr, other: Option<IpAddr>) -> SocketAddr {
         let usable = other.filter(|ip| self.has_family_of(*ip));
         usable.map_or(address, |ip| SocketAddr::new(ip, address.port()))
     }
 
-    /// Whether a peer's other address is better than this gossip address: this node lacks its
-    /// family, or prefers IPv6.
+    /// Whether to use a peer's other address instead of this gossip address, because this node
+    /// either lacks the gossip address's family or prefers IPv6.
     fn avoids(&self, address: SocketAddr) -> bool {
         // A transit address is IPv6, but works over an underlay of either family.
         if is_transit(address) {
@@ -101,7 +101,7 @@ impl Machine {
         }
         let own = self.record();
         let prefers_ipv6 = match own.reach() {
-            // A private address may belong to another site than that of this node.
+            // A private address may belong to a different site.
             Reach::Hidden => is_private(address.ip()) && joined_address(&self.settings).is_some(),
             Reach::Local | Reach::Public(_) => own.address.is_ipv6(),
         };
@@ -115,13 +115,14 @@ impl Machine {
 }
 
 impl Member {
-    /// The address at which the member can be dialed in the family that its gossip address lacks.
+    /// The member's dialable address in the other family than its gossip address's.
     pub fn other_address(&self) -> Option<IpAddr> {
         other_address(self.address, self.reach, &self.node.endpoints)
     }
 }
 
-/// A node's endpoint in the family that its gossip `address` lacks, if other sites can dial it.
+/// A node's endpoint in the family that its gossip `address` doesn't use, if other sites can dial
+/// it.
 fn other_address(address: SocketAddr, reach: Reach, endpoints: &[IpAddr]) -> Option<IpAddr> {
     let mut endpoints = endpoints.iter().copied();
     let other = endpoints.find(|ip| ip.is_ipv4() != address.is_ipv4())?;
@@ -132,8 +133,8 @@ fn other_address(address: SocketAddr, reach: Reach, endpoints: &[IpAddr]) -> Opt
     }
 }
 
-/// The global IPv6 address of a node that has joined by IPv6: `heddle join` writes the electors in
-/// the family that has worked.
+/// This node's global IPv6 address, if it joined over IPv6. The configured electors reveal that,
+/// because `heddle join` writes them in whichever family worked.
 pub(super) fn joined_address(settings: &Settings) -> Option<IpAddr> {
     let is_global_ipv6 = |ip: &IpAddr| ip.is_ipv6() && !is_private(*ip);
     let own = settings.endpoints.iter().copied().find(is_global_ipv6)?;
@@ -144,8 +145,8 @@ pub(super) fn joined_address(settings: &Settings) -> Option<IpAddr> {
     electors.any(|ip| is_global_ipv6(&ip)).then_some(own)
 }
 
-/// The address of an elector that is written as one, with or without a port. Any other text is a
-/// DNS name, and no error.
+/// Parses an elector written as an IP address, with or without a port. Anything else is a DNS name
+/// rather than an error.
 fn literal_address(text: &str) -> Option<IpAddr> {
     match text.parse::<SocketAddr>() {
         Ok(with_port) => Some(with_port.ip()),

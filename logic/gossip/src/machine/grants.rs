@@ -1,5 +1,5 @@
-//! This node as an elector: what the records and the removals add to the decisions of
-//! [`crate::elector`].
+//! This node's role as an elector: refines the decisions of [`crate::elector`] using the records
+//! and removals.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ impl Machine {
         if !self.is_serving() {
             return;
         }
-        // If the claimant has restarted with another name, its grant is moved to that name first.
+        // If the claimant restarted under a new name, move its grant to that name first.
         let claimant = RenamedProcess {
             name: &sender.name,
             key: sender.key,
@@ -60,7 +60,7 @@ impl Machine {
             .elector
             .grant(claim.slot)
             .is_some_and(|grant| grant.is_kept);
-        // The answer returns the claim, in which `keep` becomes the promise.
+        // The answer echoes the claim, with `keep` now carrying our promise.
         claim.terms.keep &= granted && (was_kept || self.may_promise());
         let is_new_promise = claim.terms.keep && !was_kept;
         if is_new_promise {
@@ -76,8 +76,8 @@ impl Machine {
         );
     }
 
-    /// Whether a slot must not go to a node that does not have it yet, although the grants may
-    /// permit that.
+    /// Whether to refuse the slot to a node that doesn't hold it yet, even if the grants would
+    /// allow it.
     fn is_withheld(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_granted = self.elector.grant(claim.slot).map(|grant| grant.key) == Some(key);
         let is_published = self
@@ -87,9 +87,9 @@ impl Machine {
         !is_granted && !is_published && (self.is_reserved(claim, key) || self.comes_last(claim))
     }
 
-    /// Whether another member publishes the slot. This elector may lack that grant, because its
-    /// disk was restored from a backup. That reserves the slot only if both the member's release
-    /// and the electors keep grants: otherwise its grant may have expired.
+    /// Whether another member publishes the slot as its own. This elector may be missing that grant
+    /// if its disk was restored from a backup. The record only reserves the slot if both the
+    /// member's release and the electors support kept grants; otherwise the grant may have expired.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_other_owner = |record: &Record| {
             record.slot == Some(claim.slot) && record.key != key && record.is_since_0_3()
@@ -97,8 +97,8 @@ impl Machine {
         self.roster.member_records().any(is_other_owner) && self.may_promise()
     }
 
-    /// Whether the slot has to wait until all others are used, because it was taken away from a
-    /// removed node that may still run. The claimant may not know of the removal yet.
+    /// Whether the slot is held back until all others are used, because it was taken away from a
+    /// removed node that may still be running. The claimant may not know about the removal yet.
     fn comes_last(&self, claim: &ClaimRequest) -> bool {
         let removals = self.removals.iter();
         let last_removal = removals
@@ -107,7 +107,7 @@ impl Machine {
         let Some(last_removal) = last_removal else {
             return false;
         };
-        // The pods of a host that has lost its state keep their addresses.
+        // A host that lost its state may resume its slot, so that its pods keep their addresses.
         if claim.terms.resume && last_removal.name == name_hash(&claim.owner) {
             return false;
         }
@@ -122,12 +122,12 @@ impl Machine {
         used.len() < self.settings.slots as usize
     }
 
-    /// Whether all electors, also those of the list that this one has accepted, would hold to a
-    /// promise to keep a grant.
+    /// Whether all electors would honor a promise to keep a grant, including the electors in any
+    /// proposal that this node has accepted.
     fn may_promise(&self) -> bool {
         let holds_promises = |seat: &SocketAddr| match self.seats().holder(*seat) {
             Some(holder) => holder.is_since_0_3(),
-            // An unknown holder may have any release, unless it will not return.
+            // An unknown holder could run any release, so it's only safe if it won't return.
             None => self.seats().is_vacant(*seat),
         };
         let accepted = self.election.accepted.as_ref();
@@ -137,8 +137,8 @@ impl Machine {
     }
 }
 
-/// The slots that are not free, by the records of the other nodes and by the removals. Of several
-/// uses of one slot, the one that delays a claim most counts.
+/// Returns the slots that aren't free, according to the other nodes' records and the removals. If a
+/// slot has several uses, the one that delays a claim the most wins.
 pub(super) fn owned_slots<'a>(
     records: impl Iterator<Item = &'a Record>,
     removals: &Removals,
@@ -147,8 +147,8 @@ pub(super) fn owned_slots<'a>(
     let not_removed = records.filter(|record| !removals.contains(record.key));
     let published = not_removed.filter_map(|record| {
         let usage = if record.forgotten {
-            // A tombstone without a removal: a node of release 0.2.0 has forgotten the owner.
-            // Removals are numbered from 1, so this slot comes before theirs.
+            // A tombstone without a removal means that a 0.2.0 node forgot the owner. Removals are
+            // numbered from 1, so this slot sorts before all slots that were taken away.
             SlotUse::TakenAway(0)
         } else if let Some((Liveness::Alive, _)) = swim.state(name_hash(&record.node.name)) {
             SlotUse::Alive

@@ -1,10 +1,10 @@
-//! Replaces the encryption key: the node on which the command runs takes all members through the
-//! steps of [`crate::keyring`].
+//! Key rotation: the node where the command was issued leads all members through the steps in
+//! [`crate::keyring`].
 //!
-//! That node, the *coordinator*, sends its step with the new key to each member, which stores the
-//! step and replies with it. When all have confirmed, the coordinator takes the next step: the key
-//! is first added, then used, and finally the only one. A *deferred* rotation remembers the former
-//! key, to give the new one to members that return.
+//! That node, the *coordinator*, sends its step and the new key to each member, which stores the
+//! step and echoes it. Once all have confirmed, the coordinator moves on: first the key is added,
+//! then it is used, and finally all other keys are dropped. A *deferred* rotation remembers the
+//! former key, so that returning members can be given the new one.
 
 use std::net::SocketAddr;
 
@@ -30,11 +30,11 @@ impl Machine {
         self.coordinator.progress()
     }
 
-    /// Checks that all members can take part in a rotation that treats absent nodes in this way.
+    /// Checks that all members can take part in a rotation, given how it treats `absent` nodes.
     pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
         self.roster.check_versions()?;
         if absent == AbsentNodes::Defer {
-            // A node that knows no removals would pass the new key to a removed one.
+            // A release that doesn't support removals would pass the new key to a removed node.
             self.roster
                 .check_members(|record| record.is_since_0_3() || !self.roster.is_running(record))?;
         }
@@ -105,16 +105,17 @@ impl Machine {
         }))
     }
 
-    /// Whether a datagram with a [former key](crate::keyring::Rotation::former) gets an answer.
-    /// Anybody may know such a key, so the sender's own key decides.
+    /// Whether to answer a datagram encrypted with a [former
+    /// key](crate::keyring::Rotation::former). Anyone might know a former key, so this depends on
+    /// the sender's signing key.
     pub fn is_present_or_former_member(&self, sender: Header<'_>) -> bool {
         let known = self.roster.known_record(sender.sender);
         self.removals.contains(sender.key)
             || known.is_some_and(|record| record.key == sender.key && !record.forgotten)
     }
 
-    /// Answers a datagram with a former key: gives a member the current key, or tells a removed
-    /// node that it is removed.
+    /// Answers a datagram encrypted with a former key. A member gets the current key, and a removed
+    /// node is told about its removal.
     pub fn answer_former_key(
         &mut self,
         from: SocketAddr,
@@ -122,8 +123,8 @@ impl Machine {
         now: Time,
     ) -> Vec<Output> {
         let sender = datagram.key;
-        // An answer gets no answer, or two nodes with the current key would answer each other for
-        // ever. The content of any other datagram does not matter, so it may be malformed.
+        // Never answer an answer, or two nodes with the current key would keep answering each other
+        // forever. The content of any other datagram is irrelevant, so it may even be malformed.
         let is_answer = matches!(Message::decode(&datagram.payload), Ok(Message::Key(_)));
         if self.removals.contains(sender) {
             self.notify_removed(from, sender, now);
@@ -131,18 +132,17 @@ impl Machine {
             && self.keyring.step().map(|step| step.phase) == Some(RotationPhase::Complete)
             && let Some(message) = self.step_message(sender, RotationRole::Member)
         {
-            // The member may have moved, so the answer is sealed for the address that follows from
-            // its key.
+            // The member may have moved, so seal the answer for its transit address.
             self.transmit(from, NodeId::of(sender).address(Lane::ANY), &message);
         }
         self.finish(now)
     }
 
-    /// Takes the sender's step if it is higher, counts it as a confirmation if this node
-    /// coordinates, and replies on request.
+    /// Adopts the sender's step if it is higher, counts it as a confirmation if this node is the
+    /// coordinator, and replies if asked to.
     pub(super) fn handle_key_message(&mut self, sender: &Sender, message: &KeyMessage, now: Time) {
         let step = message.step;
-        // Masking the masked key again reveals it.
+        // Masking is its own inverse, so this reveals the key.
         if Some(step) > self.keyring.step()
             && let Some(secret) =
                 self.private_key
@@ -155,9 +155,8 @@ impl Machine {
             };
             self.take_step(step, Key::from_secret(&secret), dropped, now);
         }
-        // A confirmation counts only if its sender knows no more members than this node: a
-        // coordinator that has just joined must not leave out the members that it does not know
-        // yet.
+        // Only count a confirmation if its sender knows no more members than we do. A coordinator
+        // that has just joined must not leave out members that it hasn't heard of yet.
         if message.members <= self.roster.members().len() {
             self.coordinator.confirm(&sender.name, step, now);
         }
@@ -171,7 +170,7 @@ impl Machine {
     }
 }
 
-/// In which role a node sends its step. Only the coordinator wants a reply.
+/// The role in which a node sends its step. Only the coordinator wants a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RotationRole {
     Coordinator,

@@ -1,9 +1,9 @@
-//! What a node does if another one has its name: the one that is a member keeps it.
+//! Handles another node using this node's name. Whichever is already a member keeps the name.
 //!
-//! A clone of a host has its name, its key and its claim, and differs only in the address. So does
-//! a host whose address changed during a restart. A node that starts at another address is
-//! therefore on *probation*: for some seconds, it waits whether anybody knows of a running
-//! original.
+//! A cloned host has the same name, key and claim as its original, and differs only in its address.
+//! The same is true of a host whose address changed during a restart. A node that starts at a new
+//! address is therefore on *probation*: it waits a few seconds to see whether anyone knows of a
+//! running original.
 //!
 //! A *duplicate* is another process with this node's name.
 
@@ -27,19 +27,19 @@ impl Machine {
 
     /// Processes a datagram that another process has sent in this node's name.
     pub(super) fn handle_duplicate_datagram(&mut self, from: SocketAddr, now: Time) {
-        // A datagram from this host is one of its previous process.
+        // A datagram from this host must have come from our own previous process.
         if self.is_local(from) {
             return;
         }
         if let Some(previous_address) = self.conflicts.previous_address() {
             if previous_address == from {
-                // The original still runs, so this node is its clone.
+                // The original is still running, so this node is its clone.
                 self.withdraw(from);
             }
             return;
         }
         self.note_duplicate(from, Evidence::Datagram, now);
-        // With a slot, this node is the original, and tells the other one so.
+        // If this node holds a slot, it is the original. Tell the sender.
         if self.owner.claim().is_some() {
             let original = self.roster.own().local_address();
             self.send_notice(from, &Message::Cloned { original }, now);
@@ -68,15 +68,15 @@ impl Machine {
         }
     }
 
-    /// Silences this node, a clone, until its process ends. If it kept trying, it would take over
-    /// at the next reboot of the original.
+    /// Silences this node, which is a clone, until the process exits. If it kept trying, it would
+    /// take over the next time the original rebooted.
     fn withdraw(&mut self, original: SocketAddr) {
         self.conflicts.note_original(original);
         self.has_left = true;
         self.outbox.note_change();
     }
 
-    /// Informs a node that another one has the same name, by the record of that one.
+    /// Tells a node that its name is taken, by sending it the name owner's record.
     pub(super) fn notify_duplicate(&mut self, to: SocketAddr, name: &str, now: Time) {
         if let Some(record) = self.roster.gossiped().get(name) {
             let is_down = false;
@@ -90,21 +90,22 @@ impl Machine {
         }
     }
 
-    /// Sends a notice, unless another one has just been sent.
+    /// Sends a notice, subject to the rate limit.
     pub(super) fn send_notice(&mut self, to: SocketAddr, notice: &Message, now: Time) {
         if self.outbox.admit_notice(now) {
             self.send(to, notice);
         }
     }
 
-    /// Ends the probation, and the report of a duplicate that has not been seen for a while.
+    /// Ends the probation when it is over, and stops reporting a duplicate that hasn't been seen
+    /// for a while.
     pub(super) fn expire_conflicts(&mut self, now: Time) {
         if self.conflicts.expire_duplicate(now) {
             self.outbox.note_change();
         }
         if self.conflicts.expire_probation(now) {
             self.outbox.note_change();
-            // During the probation, the state file has kept the previous address.
+            // The state file kept the previous address during the probation.
             self.store(now);
         }
     }

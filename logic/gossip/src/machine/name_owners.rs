@@ -1,10 +1,10 @@
-//! Who may speak for a node: the first key that used its name, and of several hosts with this key
-//! the first one, until the node is gone.
+//! Decides who may speak for a node. A name belongs to the first key that used it and, if several
+//! hosts share that key, to the first of those hosts, until that node is gone.
 //!
-//! If another key uses a known name, a *clone* uses a known key at another address, or a tombstone
-//! ends a name, this node begins a [check](crate::parts::checks): it asks the known node for a
-//! signed answer once a second. An answer ends the check, and the newcomer stays rejected. The
-//! methods `check_*` return the verdict so far, and begin the check if necessary.
+//! This node starts a [check](crate::parts::checks) when another key uses a known name, a *clone*
+//! uses a known key at another address, or a tombstone arrives for a name. The check asks the known
+//! node for a signed answer once a second. An answer ends the check, and the newcomer stays
+//! rejected. The `check_*` methods return the verdict so far, and start the check if necessary.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -19,16 +19,16 @@ use crate::signature::PublicKey;
 use crate::transit::{Lane, NodeId, is_transit};
 use crate::wire::Message;
 
-/// For this time after its start, a node lets the electors decide who has a name: it may have
-/// received forged records before the real ones.
+/// For this long after startup, a node lets the electors decide who owns a name, because it may
+/// have received forged records before the real ones.
 const JOIN_TIME: Duration = Duration::from_secs(60);
 
 impl Machine {
-    /// Returns whether a datagram may be processed: its sender is no clone of a running node. The
-    /// datagram of a clone must not even end the session of the original.
+    /// Returns whether a datagram may be processed, meaning that its sender isn't a clone of a
+    /// running node. A clone's datagram must not even end the original's session.
     pub fn check_source(&mut self, from: SocketAddr, header: Header<'_>, now: Time) -> bool {
-        // Such a source is not among the sender's endpoints, so a comparison would take the node
-        // itself for a clone.
+        // These sources aren't among the sender's endpoints, so comparing addresses would mistake
+        // the real node for a clone.
         if self.is_usual_nat_source(header.sender, from) || is_transit(from) {
             return true;
         }
@@ -46,16 +46,16 @@ impl Machine {
             Reach::Public(public) => public == from.ip(),
             Reach::Hidden => {
                 let verified = self.nat.verified_address(known.address);
-                // A hidden node publishes no source. Until it has answered a ping at one, any
-                // source is expected.
+                // A hidden node doesn't publish its source address, so accept any source until the
+                // node has answered a ping at one.
                 verified.is_none_or(|source| source == from)
             }
         }
     }
 
-    /// Returns whether a process has the name and the key of a node that may still run at another
-    /// address. If so, the process, which has these `endpoints` and is reached at `address`,
-    /// becomes the pretender in a check of that node.
+    /// Returns whether a process has the name and key of a node that may still be running at
+    /// another address. If so, the process becomes the pretender in a check of that node.
+    /// `endpoints` are the process's own addresses, and `address` is where it can be reached.
     fn check_clone(
         &mut self,
         process: Header<'_>,
@@ -68,8 +68,8 @@ impl Machine {
         };
         let is_other_process =
             known.key == process.key && !known.forgotten && known.session != process.session;
-        // The process runs on the known host if it has no other address, or has the one that
-        // receives gossip.
+        // The process is on the known host if all its addresses belong to that host, or if it has
+        // the host's local gossip address.
         let is_same_host = endpoints.iter().all(|ip| known.node.endpoints.contains(ip))
             || endpoints.contains(&known.local_address().ip());
         if !is_other_process || is_same_host || self.swim.is_down(name_hash(process.sender)) {
@@ -80,13 +80,13 @@ impl Machine {
         !is_gone
     }
 
-    /// Returns whether the node with this key may use the name: the name is unused, has this key,
-    /// or its node is gone.
+    /// Returns whether the node with this key may use the name. It may if the name is unused,
+    /// already belongs to this key, or belongs to a node that is gone.
     pub(super) fn check_name(&mut self, name: &str, key: PublicKey, now: Time) -> bool {
         let Some(known) = self.roster.known_record(name) else {
             return true;
         };
-        // A state file of an earlier version has no keys.
+        // State files written by older versions have no keys.
         let lacks_key = known.key == PublicKey::default();
         if known.key == key || lacks_key || known.forgotten {
             return true;
@@ -94,8 +94,8 @@ impl Machine {
         self.check_gone(name, now)
     }
 
-    /// Ends the check of a node whose message proves that it runs, and informs its clone. For
-    /// `pinged`, see `LivenessChecks::note_answer`.
+    /// Ends the check of a node whose message proves that it is running, and notifies its clone.
+    /// See `LivenessChecks::note_answer` for `pinged`.
     pub(super) fn end_check(&mut self, sender: &Sender, pinged: Option<u64>, now: Time) {
         let Some(known) = self.roster.known_record(&sender.name) else {
             return;
@@ -107,10 +107,11 @@ impl Machine {
         }
     }
 
-    /// Whether a node does not answer any more. The first call for a node starts the check. Failure
-    /// detection is not sufficient: other members can report any node as down, or as replaced.
+    /// Whether a node has stopped answering. The first call for a node starts the check. We can't
+    /// rely on failure detection here, because other members can report any node as down or
+    /// replaced.
     fn check_gone(&mut self, name: &str, now: Time) -> bool {
-        // This node knows that it runs.
+        // We know that we're running.
         if name == self.settings.name {
             return false;
         }
@@ -134,14 +135,15 @@ impl Machine {
         }
     }
 
-    /// Requests a signed answer from the node itself: a pong, or from an older version its record.
+    /// Requests a signed answer from the node itself: a pong or, if it runs an older version, its
+    /// record.
     fn request_answer(&mut self, name: &str, now: Time) {
         let Some(known) = self.roster.known_record(name) else {
             return;
         };
         let to = known.address;
         let request = if known.supports_roaming() {
-            // With a transit address in it, a ping only tests whether the node runs.
+            // A ping that carries a transit address only tests whether the node is running.
             let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
             self.ping(known.id(), transit_address, now)
         } else {
@@ -159,7 +161,7 @@ impl Machine {
     /// Whether a record is newer than the known one. If two nodes use one name, the electors decide
     /// for nodes that have just joined.
     pub(super) fn is_newer(&self, record: &Record, sender: &Sender, now: Time) -> bool {
-        // A tombstone from the state file outweighs the older versions that peers may still have.
+        // A tombstone from the state file overrides any older versions that peers may still have.
         if self.roster.has_restored_tombstone_for(record) {
             return false;
         }
@@ -184,8 +186,8 @@ impl Machine {
     fn check_replacement(&mut self, record: &Record, sender: &Sender, now: Time) -> bool {
         let name = &record.node.name;
         if self.removals.contains(record.key) {
-            // Of a removed node only the tombstone is accepted, unless another node has taken the
-            // name.
+            // For a removed node, accept only its tombstone, and only if no other node has taken
+            // the name.
             let is_successor = |known: &Record| known.key != record.key && !known.forgotten;
             return record.forgotten && !self.roster.known_record(name).is_some_and(is_successor);
         }
@@ -210,8 +212,8 @@ impl Machine {
         !may_be_clone
     }
 
-    /// Whether the sender decides for this node which key has a name: the sender is an elector, and
-    /// this node is none and has just started.
+    /// Whether this node defers to the sender on which key owns a name. It does if the sender is an
+    /// elector, and this node isn't one and has only just started.
     fn is_decided_by(&self, sender: &Sender, now: Time) -> bool {
         let list = &self.election.list;
         let id = NodeId::of(sender.key);

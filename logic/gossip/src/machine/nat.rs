@@ -1,15 +1,15 @@
-//! Gossip across NAT. The rest of the machine knows a node by the address in its record. This
-//! module may know a *verified address* of the node, to which its datagrams are sent instead:
+//! Gossip across NAT. The rest of the machine identifies a node by the address in its record. This
+//! module may also know a *verified address* for the node, and sends its datagrams there instead:
 //!
-//! - For a node with a public address, that is its LAN address, if this node is in its *site*
-//!   (behind the same router).
-//! - For a hidden node, it is the source of its datagrams, while they keep its router's mapping
-//!   open.
+//! - For a node with a public address, this is its LAN address, provided that both nodes are in the
+//!   same *site* (behind the same router).
+//! - For a hidden node, it is the source address of its datagrams, for as long as they keep its
+//!   router's NAT mapping open.
 //!
-//! An address is verified only after the node has answered a ping there. Many sites have the same
-//! private addresses, and anybody can replay a datagram with a forged source. The ping also tells
-//! its receiver at which address the sender sees it: a *sighting*, from which a node can discover
-//! its public address.
+//! An address only counts as verified once the node has answered a ping there, because many sites
+//! use the same private addresses and anyone can replay a datagram with a forged source. The ping
+//! also tells its receiver at which address the sender sees it. A node can discover its public
+//! address from such a *sighting*.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -24,19 +24,19 @@ use crate::record::Record;
 use crate::transit::{Lane, NodeId, is_private, is_transit};
 use crate::wire::{Challenge, Message};
 
-/// A later answer to a ping is ignored.
+/// Answers that arrive later than this after the ping are ignored.
 const PING_TIMEOUT_SECONDS: u64 = 10;
 
 impl Machine {
-    /// The address by which a peer has known this node within the last minute, if it is neither a
-    /// local nor the public one.
+    /// The address at which a peer saw this node within the last minute, unless it is one of this
+    /// node's local or public addresses.
     pub fn seen_at(&self, now: Time) -> Option<IpAddr> {
         self.nat
             .recent_sighting(now)
             .filter(|address| !self.record().is_at(*address))
     }
 
-    /// Records that a peer knows this node by an address.
+    /// Records that a peer sees this node at `address`.
     pub fn note_sighting(&mut self, address: IpAddr, now: Time) {
         self.nat.note_sighting(address, now);
     }
@@ -46,7 +46,7 @@ impl Machine {
         let own = self.record();
         let local = own.node.endpoints.iter().copied();
         let transit = own.id().address(Lane::ANY);
-        // A hidden node has no public address, but peers may know it by that of its router.
+        // A hidden node has no public address, but peers may know it by its router's address.
         let router = match own.reach() {
             Reach::Hidden => self.nat.last_sighting(),
             Reach::Local | Reach::Public(_) => None,
@@ -80,8 +80,8 @@ impl Machine {
             return;
         };
         let peer_lan = record.local_address();
-        // The ping is sealed for the LAN address, so that another member at that address can open
-        // it, and reports no wrong key.
+        // Seal the ping for the LAN address, so that a different member at that address can open it
+        // and doesn't report a wrong key.
         let ping = self.ping(record.id(), peer_lan, now);
         self.transmit(peer_lan, peer_lan.ip(), &ping);
         self.nat.count_site_test(name);
@@ -97,7 +97,7 @@ impl Machine {
             let elector = self.locate(seat);
             let digest = self.roster.gossiped().digest();
             if self.settings.discovers_address {
-                // The elector's LAN address is not used: only a datagram that passes the router
+                // Avoid the elector's LAN address: only a datagram that passes through the router
                 // reveals this node's public address.
                 self.transmit(self.route(elector), elector.ip(), &digest);
             } else {
@@ -106,7 +106,7 @@ impl Machine {
         }
     }
 
-    /// Pings the peers of this site that seem to be down at their public addresses, where they may
+    /// For peers in this site that appear to be down, pings their public addresses, where they may
     /// still answer.
     fn test_public_addresses(&mut self, now: Time) {
         let silent = self.roster.member_records().filter(|record| {
@@ -121,16 +121,16 @@ impl Machine {
         }
     }
 
-    /// Drops the LAN addresses of all peers and tests them again, because this node has another
-    /// local address, perhaps in another site.
+    /// Drops all peers' LAN addresses and retests them. Called when this node's local address
+    /// changes, since it may have moved to another site.
     pub(super) fn leave_site(&mut self) {
         self.nat.leave_site();
         self.roster.mark_all_outdated();
     }
 
-    /// Pings the source of a digest, unless that is where the sender is expected. `record` is the
-    /// sender's own, from the digest. A source inside a tunnel needs no test, and a release without
-    /// roaming knows no ping.
+    /// Pings a digest's source address, unless that's where the sender is expected to be. `record`
+    /// is the sender's own record from the digest. Sources inside a tunnel need no test, and
+    /// releases without roaming don't understand pings.
     pub(super) fn test_source(&mut self, record: &Record, sender: &Sender, now: Time) {
         let source = sender.address;
         if self.is_expected_source(record, sender)
@@ -165,26 +165,26 @@ impl Machine {
         }
     }
 
-    /// Answers a ping for this node at its source, and learns from the address to which it was
-    /// sent.
+    /// Answers a ping meant for this node, replying to its source, and learns from the address that
+    /// it was sent to.
     pub(super) fn handle_ping(&mut self, sender: &Sender, challenge: Challenge, now: Time) {
         if challenge.node != self.record().id() {
             return;
         }
         let receiver = NodeId::of(sender.key).address(Lane::ANY);
         self.transmit(sender.address, receiver, &Message::Pong(challenge));
-        // A ping with a transit address only tests whether this node runs.
+        // A ping that carries a transit address only tests whether this node is running.
         if !is_transit(challenge.address) {
             self.learn_own_address(challenge.address.ip(), now);
         }
     }
 
-    /// Notes an unknown address at which a peer has reached this node, and makes it the public one
-    /// if this node discovers its address.
+    /// Records an unfamiliar address at which a peer reached this node. If address discovery is
+    /// enabled, it becomes the public address.
     fn learn_own_address(&mut self, seen: IpAddr, now: Time) {
         let public = self.settings.reach.public();
         let is_known = public == Some(seen) || self.settings.endpoints.contains(&seen);
-        // A router that returns a packet into its own site gives it a private source.
+        // With hairpin NAT, the router gives the packet a private source address.
         let is_hairpin = is_private(seen) && public.is_some_and(|public| !is_private(public));
         if is_known || is_hairpin {
             return;
@@ -199,12 +199,11 @@ impl Machine {
         }
     }
 
-    /// Processes the answer to a ping of this node, which proves that the sender receives at the
+    /// Processes the answer to one of our pings, which proves that the sender can receive at the
     /// pinged address.
     pub(super) fn handle_pong(&mut self, sender: &Sender, challenge: Challenge, now: Time) {
         let pinged = challenge.address;
-        // The answer must return a recent challenge that this process has made for the sender's
-        // key.
+        // The answer must echo a recent challenge that this process created for the sender's key.
         let is_fresh =
             now.monotonic.as_secs().saturating_sub(challenge.sent) <= PING_TIMEOUT_SECONDS;
         if !is_fresh || challenge != self.challenge(NodeId::of(sender.key), pinged, challenge.sent)
@@ -218,14 +217,13 @@ impl Machine {
             return;
         }
         if is_transit(pinged) {
-            // The ping has only tested whether the node runs.
+            // This ping only tested whether the node is running.
             self.end_check(sender, Some(challenge.sent), now);
             return;
         }
         let published = record.address;
         if pinged == published {
-            // The peer answers at its public address. Its LAN address is given up if it has fallen
-            // silent.
+            // The peer answers at its public address. Drop its LAN address if that has gone silent.
             let is_dropped = self.nat.drop_if_silent(published, now);
             if !is_dropped {
                 return;
@@ -239,7 +237,7 @@ impl Machine {
             // address.
             return;
         }
-        // LAN addresses are shown and stored; the addresses of hidden nodes are not.
+        // LAN addresses are displayed and stored, but hidden nodes' addresses aren't.
         if !is_transit(published) {
             self.roster.mark_outdated(&sender.name);
             self.store(now);
@@ -251,8 +249,8 @@ impl Machine {
         Message::Ping(self.challenge(node, address, now.monotonic.as_secs()))
     }
 
-    /// The content of a ping. Its cookie is a hash of the other fields and this process's secret
-    /// seed, so that an answer can be verified without any state.
+    /// Builds a ping's content. The cookie is a hash of the other fields and this process's secret
+    /// seed, so that answers can be verified statelessly.
     fn challenge(&self, node: NodeId, address: SocketAddr, sent: u64) -> Challenge {
         // Encoding numbers and an address into a `Vec` cannot fail.
         let fields = postcard::to_allocvec(&(node, address, sent)).unwrap_or_default();

@@ -18,7 +18,7 @@ impl Machine {
     /// Stores the records that are new to this node, and forwards them with the next updates.
     pub(super) fn handle_updates(&mut self, sender: &Sender, records: Vec<Record>, now: Time) {
         for record in records {
-            // Any record may reveal that this host was a node before, and has lost its state.
+            // Any record may reveal that this host used to be a node and lost its state.
             self.notice_predecessor(&record, now);
             let name = record.node.name.clone();
             let is_new = self.merge_record(record, Liveness::Alive, sender, now);
@@ -37,16 +37,15 @@ impl Machine {
         buckets: &Buckets,
         now: Time,
     ) {
-        // The source is pinged even if the record is then rejected for it: the ping tells a sender
-        // behind NAT at which address it is seen.
+        // Ping the source even if the record is then rejected because of it: the ping tells a
+        // sender behind NAT at which address we see it.
         self.test_source(&record, sender, now);
         if sender.name != record.node.name || !is_accepted(&record, sender, now) {
             self.malformed += 1;
             return;
         }
-        // The answer is larger than the digest. It goes to the authenticated address of the sender,
-        // so that a replayed datagram with a forged source address cannot direct it to another
-        // host.
+        // The answer is larger than the digest, so send it to the sender's authenticated address.
+        // Otherwise a replayed datagram with a forged source could direct it at another host.
         let address = record.address;
         self.merge_record(record, Liveness::Alive, sender, now);
         let differing = self.roster.gossiped().differing(buckets);
@@ -65,7 +64,7 @@ impl Machine {
     ) {
         let mut has_new = false;
         for (record, is_down) in records {
-            // Any record may reveal that this host was a node before, and has lost its state.
+            // Any record may reveal that this host used to be a node and lost its state.
             self.notice_predecessor(&record, now);
             let liveness = if is_down {
                 Liveness::Down
@@ -74,14 +73,13 @@ impl Machine {
             };
             has_new |= self.merge_record(record, liveness, sender, now);
         }
-        // The answer goes to the authenticated address of the sender, because the source address
-        // can be forged.
+        // Reply to the sender's authenticated address, because the source address can be forged.
         let Some(record) = self.roster.gossiped().get(&sender.name) else {
             return;
         };
         let address = record.address;
         self.send_buckets(address, wanted, AnswerKind::Final);
-        // Without a new record, another digest could repeat the same exchange for ever.
+        // If we learned nothing new, another digest could repeat the same exchange forever.
         if has_more && has_new {
             self.send(address, &self.roster.gossiped().digest());
         }
@@ -117,7 +115,7 @@ impl Machine {
             return false;
         }
         if self.is_former_self(&record) {
-            // The record has a former name of this node, which is no member any more.
+            // The record is for one of this node's former names, which is no longer a member.
             let tombstone = record.tombstone();
             let is_new = self.roster.gossiped().is_newer(&tombstone) && record.is_signed();
             if is_new {
@@ -139,15 +137,15 @@ impl Machine {
         true
     }
 
-    /// Replaces the record of a peer by a checked one, and updates all that depends on it: seats,
-    /// addresses behind NAT, grants and failure detection.
+    /// Replaces a peer's record with one that the caller has verified, and updates everything that
+    /// depends on it: seats, addresses behind NAT, grants and failure detection.
     pub(super) fn store_record(&mut self, record: Record, liveness: Liveness, now: Time) {
-        // This compares the record with the known one, so it precedes the replacement.
+        // This compares the new record with the known one, so it must run before the replacement.
         self.follow_holder(&record);
         let name = record.node.name.clone();
         let former_addresses = self.roster.known_record(&name).map(RecordAddresses::of);
         if former_addresses.is_some_and(|former| former != RecordAddresses::of(&record)) {
-            // A running check of whether the node answers concerns its former address.
+            // Any liveness check in progress was for the node's former address.
             self.checks.cancel(&name);
         }
         let is_tombstone = record.forgotten;
@@ -178,7 +176,7 @@ impl Machine {
         };
         let messages = self.swim.add(identity, liveness, now.monotonic);
         self.send_swim(messages);
-        // The first member is needed before the next round.
+        // Don't wait for the next round to pick up the first member.
         if self.swim.is_alone() {
             self.roster.refresh_liveness(&mut self.swim, now);
         }
@@ -191,32 +189,31 @@ impl Machine {
         }
         let own = self.roster.own();
         let is_own_installation = record.key == own.key && record.instance == own.instance;
-        // A different key at the same address is that of an earlier installation of this node.
+        // A different key at the same address belongs to an earlier installation of this node.
         let is_same_host =
             record.local_address() == own.local_address() && record.reach() == own.reach();
         let is_of_other_host = !is_own_installation && !is_same_host;
         if is_of_other_host && !record.forgotten {
-            // The peer that has sent the record takes another host for the owner of this node's
-            // name.
+            // The peer that sent this record believes that another host owns our name.
             self.note_duplicate(record.local_address(), Evidence::AcceptedByPeer, now);
             return;
         }
         let is_newer = record.stamp() > own.stamp();
-        // This node outbids the record with a higher session. Peers would reject that session if it
-        // were far ahead of the clock, so such a record of another installation is ignored.
+        // Outbid the record with a higher session. Peers would reject a session that is far ahead
+        // of the clock, so ignore another installation's record if it would force that.
         if is_newer && (is_own_installation || is_moderately_ahead(record, now)) {
-            // This node was forgotten while it runs, was reinstalled, or its disk was restored from
-            // a backup.
+            // This node was forgotten while running, was reinstalled, or was restored from a
+            // backup.
             self.start_session_after(record, now);
         }
     }
 
-    /// Continues with a session and a SWIM identity that are newer than those of the record, so
-    /// that peers accept this node again.
+    /// Starts a session and a SWIM identity that are newer than the record's, so that peers accept
+    /// this node again.
     fn start_session_after(&mut self, record: &Record, now: Time) {
         let session = record.session.saturating_add(1);
-        // Peers ignore an identity that is older than the one they know. SWIM would increase the
-        // generation in single steps.
+        // Peers ignore an identity older than the one they know, and SWIM would only raise the
+        // generation one step at a time.
         let old = self.swim.identity();
         let known_generation = record.generation.max(old.generation);
         let identity = Identity {
@@ -226,7 +223,7 @@ impl Machine {
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
         self.owner.start_session(session, now.monotonic);
-        // Each session begins with this version, by which peers recognize the release.
+        // Every session starts at this version, which tells peers what release we run.
         let version = self.settings.first_version;
         self.roster.change_own(|own| {
             own.session = session;

@@ -1,9 +1,9 @@
-//! A forced list of electors, for a cluster whose majority is lost. The new electors rebuild the
-//! grants from the records, and all owners assign no address until they have a confirmation under
-//! the new list.
+//! Forces a new list of electors on a cluster that has lost its majority. The new electors rebuild
+//! the grants from the records, and owners stop assigning addresses until their claims are
+//! confirmed under the new list.
 //!
-//! The operator forces a list by a command, or by removing or replacing so many electors that the
-//! others are no majority.
+//! The operator forces a list either with a command, or by removing or replacing so many electors
+//! that the rest no longer form a majority.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -22,8 +22,9 @@ use crate::transit::NodeId;
 /// that can take over.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// An elector that this node has removed or replaced. Only this node checks whether the majority is
-/// lost: of several that learn of it later, each could force a list on its side of a partition.
+/// An elector that this node removed or replaced. Only this node checks whether the majority is
+/// lost. If the nodes that learn of it later did too, each could force a list on its own side of a
+/// partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recovery {
     elector: NodeId,
@@ -31,8 +32,8 @@ pub(super) struct Recovery {
 }
 
 impl Machine {
-    /// Checks that the nodes at these addresses can be a forced list: all of them run, and all
-    /// running members can follow.
+    /// Checks that the nodes at these addresses can form a forced list: they are all running, and
+    /// all running members support the change.
     pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
         self.roster
             .check_members(|record| record.supports_roaming() || !self.roster.is_running(record))?;
@@ -50,7 +51,7 @@ impl Machine {
         self.force_holders(addresses, holders, now);
     }
 
-    /// Notes that this node has removed or replaced a node. If that has a seat, the following
+    /// Records that this node removed or replaced a node. If that node has a seat, the following
     /// rounds check whether the majority is lost.
     pub(super) fn begin_recovery(&mut self, elector: NodeId, now: Time) {
         if self.seats().has_seat(elector) {
@@ -60,12 +61,12 @@ impl Machine {
         }
     }
 
-    /// Forces a list if the electors that remain after a removal or replacement are no majority.
+    /// Forces a list if the electors left after a removal or replacement don't form a majority.
     pub(super) fn advance_recovery(&mut self, now: Time) {
         let Some(Recovery { elector, until }) = self.recovery else {
             return;
         };
-        // Without a seat for the lost elector, another list is in force already.
+        // If the lost elector has no seat, another list has already taken over.
         if now.monotonic > until || !self.seats().has_seat(elector) {
             self.recovery = None;
             return;
@@ -89,19 +90,19 @@ impl Machine {
         self.force_holders(addresses, holders, now);
     }
 
-    /// Adopts a list that overrides the one in force. The other nodes learn of it by the number in
-    /// their digests and claims.
+    /// Adopts a list that overrides the current one. Other nodes find out through the list number
+    /// in digests and claims.
     fn force_holders(&mut self, addresses: Vec<SocketAddr>, holders: Holders, now: Time) {
         let random = self.rng.next_u64();
         let list = self.election.list.overridden_by(addresses, holders, random);
         self.adopt(&list, now);
     }
 
-    /// A grant for each published slot, also of nodes that are down. Of two nodes with one slot, a
-    /// running one keeps it.
+    /// Builds a grant for every published slot, even if its owner is down. If two nodes publish the
+    /// same slot, a running node wins.
     pub(super) fn grants_from_records(&self) -> Vec<Grant> {
         let mut records: Vec<&Record> = self.roster.member_records().collect();
-        // The first record of each slot stays: running nodes come first, and among those the latest
+        // Keep the first record for each slot. Running nodes sort first, and among them the latest
         // session.
         records.sort_by_key(|record| {
             let is_down = !self.roster.is_running(record);
@@ -114,11 +115,11 @@ impl Machine {
                 owner: record.node.name.clone(),
                 instance: record.instance,
                 session: record.session,
-                // Records do not have the attempt. Owners count from 1, so the owner's next claim
-                // is newer than this grant.
+                // Records don't include the attempt. Owners count from 1, so the owner's next claim
+                // will be newer than this grant.
                 attempt: 0,
                 key: record.key,
-                // An absent owner may rely on the promise of the lost electors.
+                // An absent owner may be relying on the lost electors' promise.
                 is_kept: self.settings.keeps_slots && record.is_since_0_3(),
             })
         };

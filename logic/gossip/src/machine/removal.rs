@@ -1,9 +1,9 @@
-//! Removes nodes for good, and spreads the [removals](crate::removals). A node that learns of its
-//! own one falls silent.
+//! Permanently removes nodes and spreads the [removals](crate::removals). A node that learns of its
+//! own removal stops sending.
 //!
-//! A removal names the key of a node. Its author sends it to all members at once. A node that has
-//! missed it finds out by the hash of all removals, which follows each digest, and exchanges the
-//! whole set with that peer.
+//! A removal names a node's key. Its author immediately sends it to all members. Every digest is
+//! followed by a hash of all removals, so a node that missed one notices the mismatch and exchanges
+//! the whole set with that peer.
 
 use std::net::SocketAddr;
 
@@ -33,8 +33,8 @@ impl Machine {
         let Some(record) = self.roster.known_record(name).cloned() else {
             return;
         };
-        // The former name of a renamed node has the key of a member, which must stay. This node
-        // does not remove its own key here either.
+        // A renamed node's former name has the key of a current member, which must not be removed.
+        // Nor do we remove our own key here.
         let is_renamed = record.forgotten
             && self
                 .roster
@@ -43,28 +43,28 @@ impl Machine {
         if record.key != self.record().key && !is_renamed {
             self.remove(record.key, name, record.slot, now);
         }
-        // The tombstone also ends a node of protocol version 1, which has no key that a removal
+        // The tombstone also covers protocol version 1 nodes, which have no key that a removal
         // could name.
         self.forget(name, now);
     }
 
-    /// Creates the removal of the node with this key, spreads it and applies it. `slot` is the one
-    /// that the node loses.
+    /// Creates, spreads and applies a removal for the node with this key. `slot` is the slot that
+    /// the node loses.
     pub(super) fn remove(&mut self, key: PublicKey, name: &str, slot: Option<u32>, now: Time) {
         if self.removals.contains(key) {
             return;
         }
         tracing::info!(node = name, "removed node {name} from the cluster");
         let removal = self.removals.next(key, name, slot);
-        // The removal is sent before it is applied: afterwards, the removed node is no member, and
-        // would not get it.
+        // Send the removal before applying it. Afterwards the removed node is no longer a member
+        // and wouldn't receive it.
         self.send_to_members(removal);
         self.merge_removals(&[removal], now);
-        // If the node was an elector, and the others are no majority, they are replaced.
+        // If the node was an elector and the rest don't form a majority, force a new list.
         self.begin_recovery(NodeId::of(key), now);
     }
 
-    /// Removes this node, which has no pods any more, so that no backup of it can return.
+    /// Removes this node, which has no pods left, so that it can't rejoin from a backup.
     pub(super) fn send_own_removal(&mut self) {
         let own = self.roster.own();
         // Without pods, the slot is simply free: the removal does not have to delay its next grant.
@@ -74,7 +74,7 @@ impl Machine {
         self.removals.merge(&[removal]);
     }
 
-    /// Sends a removal to all peers whose release knows removals.
+    /// Sends a removal to all peers whose release supports removals.
     fn send_to_members(&mut self, removal: Removal) {
         let peers = self
             .roster
@@ -86,8 +86,8 @@ impl Machine {
         }
     }
 
-    /// Adds removals. If any is new, forgets the removed members and frees their grants; if this
-    /// node is among them, it falls silent.
+    /// Merges removals. If any are new, forgets the removed members and frees their grants. If this
+    /// node is among them, it stops sending.
     pub(super) fn merge_removals(&mut self, removals: &[Removal], now: Time) {
         let has_changed = self.removals.merge(removals);
         if !has_changed {
@@ -98,7 +98,7 @@ impl Machine {
             .member_records()
             .filter(|record| self.is_removed(record.key));
         let names: Vec<String> = removed.map(|record| record.node.name.clone()).collect();
-        // Once these members are forgotten, a seat that one holds only by its address would pass to
+        // Bind first: once these members are forgotten, a seat held only by address would pass to
         // the next host at that address.
         self.bind_seats_of(&names);
         for name in names {
@@ -120,8 +120,8 @@ impl Machine {
             .remove(|grant| self.removals.contains(grant.key));
     }
 
-    /// Whether the sender should have the same removals as this node, but has others. A release
-    /// before 0.3.0 knows none, so its hash always differs and is ignored.
+    /// Whether the sender's removals differ from this node's. Releases before 0.3.0 don't support
+    /// removals, so their hash is ignored.
     pub(super) fn has_other_removals(&self, sender: &Sender, summary: Summary) -> bool {
         summary.removals != self.removals.hash()
             && self
@@ -130,7 +130,7 @@ impl Machine {
                 .is_none_or(Record::is_since_0_3)
     }
 
-    /// Sends all removals, and requests those of the sender.
+    /// Sends all our removals and requests the sender's.
     pub(super) fn exchange_removals(&mut self, sender: &Sender) {
         self.reply_with_removals(sender);
         let request = Message::Removals {
@@ -180,8 +180,8 @@ impl Machine {
         }
     }
 
-    /// Gives up the slot and falls silent. Sends this node's tombstone to all peers, twice because
-    /// it cannot be repeated later.
+    /// Gives up the slot and stops sending. This node's tombstone goes out to all peers twice,
+    /// because there is no chance to retry later.
     pub(super) fn retire(&mut self, now: Time) {
         self.owner.lose("the node leaves", now.monotonic);
         self.claim = self.owner.state(now.monotonic);

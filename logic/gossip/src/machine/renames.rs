@@ -8,7 +8,7 @@ use crate::interface::{PersistentState, Settings, Time};
 use crate::record::Record;
 use crate::signature::PublicKey;
 
-/// A process of a node that may have had another name before.
+/// A running node that may previously have had another name.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RenamedProcess<'a> {
     pub name: &'a str,
@@ -42,7 +42,7 @@ impl Machine {
     /// Moves the grants of a node's former name to its current one, and removes the former name
     /// from the cluster.
     pub(super) fn follow_rename(&mut self, process: RenamedProcess<'_>, now: Time) {
-        // If the node is a member under this name already, there is no rename to follow.
+        // If the node is already a member under this name, there is no rename to follow.
         let current = self.roster.known_record(process.name);
         if current.is_some_and(|current| !current.forgotten && current.key == process.key) {
             return;
@@ -68,12 +68,12 @@ impl Machine {
 }
 
 impl PersistentState {
-    /// The name of the process that wrote the state, if it differs.
+    /// The node name in the stored state, if it differs from the configured name.
     pub(super) fn former_name(&self, settings: &Settings) -> Option<&str> {
         self.name.as_deref().filter(|name| *name != settings.name)
     }
 
-    /// Whether the process that wrote the state had an address that this host lacks.
+    /// Whether the address in the stored state is no longer one of this host's endpoints.
     pub(super) fn has_moved(&self, settings: &Settings) -> bool {
         self.address
             .is_some_and(|address| !settings.endpoints.contains(&address.ip()))

@@ -21,8 +21,8 @@ impl Machine {
         )
     }
 
-    /// The current gossip address of the elector in a seat; the seat itself if that is unbound or
-    /// its holder is no member.
+    /// Returns the current gossip address of a seat's holder, or the seat itself if it is unbound
+    /// or its holder isn't a member.
     pub fn locate(&self, seat: SocketAddr) -> SocketAddr {
         if self.election.list.holders.of(seat).is_none() {
             return seat;
@@ -41,8 +41,8 @@ impl Machine {
             .filter(|seat| list.holders.of(*seat).is_none())
     }
 
-    /// Binds an unbound seat to a node that has answered for it: the first key that does so keeps
-    /// the seat.
+    /// Binds an unbound seat to the node that answered for it. The first key to answer keeps the
+    /// seat.
     pub(super) fn bind_seat_if_unbound(&mut self, seat: SocketAddr, node: NodeId, now: Time) {
         let list = &mut self.election.list;
         if list.addresses.contains(&seat) && list.holders.of(seat).is_none() {
@@ -51,10 +51,10 @@ impl Machine {
         }
     }
 
-    /// Takes the seats with this node's addresses that have no holder. Under list 0 no handover
-    /// precedes the first grant, so a seat there is only for a node that was configured for it from
-    /// the start. A node that has joined, or has lost its state, marks such a seat as that of its
-    /// predecessor.
+    /// Takes any unbound seats at this node's addresses. List 0 has no handover before the first
+    /// grant, so only a node that was configured as an elector from the start may take one of its
+    /// seats. A node that joined later or lost its state marks the seat as its predecessor's
+    /// instead.
     pub(super) fn take_own_seats(&mut self) {
         let id = if self.election.list.number > 0 || self.arrival().is_configured() {
             self.roster.own().id()
@@ -68,12 +68,12 @@ impl Machine {
         }
     }
 
-    /// Binds each unbound seat to the peer that has its address; of several, to the one that has
-    /// started last. Called before an address changes hands.
+    /// Binds each unbound seat to the peer that has its address, or to the most recently started
+    /// peer if there are several. Called before an address changes hands.
     pub(super) fn bind_seats(&mut self) {
         let own = self.roster.own().id();
         for seat in self.election.list.addresses.clone() {
-            // A record from the state file of an earlier version has no key, and so the default id.
+            // Records from older versions' state files have no key, and therefore the default ID.
             let peers = self
                 .roster
                 .member_records()
@@ -87,7 +87,7 @@ impl Machine {
         }
     }
 
-    /// Binds the seats if one of the named members holds one only by its address.
+    /// Binds the seats if any of the named members holds a seat by address only.
     pub(super) fn bind_seats_of(&mut self, names: &[String]) {
         let is_named = |record: &Record| names.contains(&record.node.name);
         let has_unbound_seat = self
@@ -116,10 +116,10 @@ impl Machine {
 }
 
 impl PersistentState {
-    /// Applies the configured electors to the stored list, at a start.
+    /// Applies the configured electors to the stored list at startup.
     pub(super) fn configure_electors(&mut self, settings: &Settings) {
-        // An edit that names this node as an elector is a step of a change by hand, after which it
-        // may take that seat.
+        // An edit that names this node as an elector is a step in a manual change, which entitles
+        // the node to take that seat.
         if self.election.written != settings.written_electors {
             self.arrival = Arrival::Configured;
         }
@@ -127,8 +127,8 @@ impl PersistentState {
             .private_key
             .as_ref()
             .map(|key| NodeId::of(key.public()));
-        // The file of an earlier release has no holders. Its grants show that this node held the
-        // seat at its stored address.
+        // State files from older releases have no holders. If there are grants, this node must have
+        // held the seat at its stored address.
         let list = &mut self.election.list;
         if let Some(address) = self.address
             && let Some(own_id) = own_id
@@ -144,8 +144,8 @@ impl PersistentState {
         self.election.configure(&settings.written_electors, &seats);
     }
 
-    /// The seat that a configured address means. The current address of an elector that has moved
-    /// stands for its seat, unless the configuration names that seat too.
+    /// Maps a configured address to a seat. If an elector has moved, its current address maps to
+    /// its original seat, unless the configuration also lists that seat.
     fn seat_for(
         &self,
         address: SocketAddr,

@@ -1,5 +1,4 @@
-//! The start of a session, the lifetime of one process, from the state that the previous one has
-//! stored.
+//! Starts a session (one run of the daemon) from the state that the previous session stored.
 //!
 //! [`Machine::new`] decides which part of that state still applies, builds this node's record, its
 //! claim and its grants from it, and stores the new session number before the first datagram.
@@ -35,8 +34,8 @@ use crate::signature::{PrivateKey, PublicKey, Signature};
 use crate::swim::Swim;
 use crate::transit::NodeId;
 
-/// The minimum distance between two session numbers, in µs: a session may add SWIM generations to
-/// its number.
+/// The minimum gap between two session numbers, in µs. It leaves room for the SWIM generations,
+/// which count up from the session number.
 const SESSION_DISTANCE: u64 = 1_000_000;
 
 impl Machine {
@@ -49,7 +48,7 @@ impl Machine {
         let mut rng = StdRng::from_seed(settings.seed);
         let is_first_start = state.is_none();
         let mut state = initial_state(state, &settings, &mut rng);
-        // This is compared first, because `configure_electors` updates the stored text.
+        // Compare first, because `configure_electors` updates the stored text.
         let are_electors_edited = state.election.written != settings.written_electors;
         state.configure_electors(&settings);
         if settings.discovers_address
@@ -131,8 +130,8 @@ impl Machine {
             wrong_sender: 0,
             settings,
         };
-        // At another address, the stored LAN addresses of peers may be wrong. Seats are bound to
-        // the peers that had their addresses, so that this node takes none of them.
+        // After a move, the peers' stored LAN addresses may be wrong. Also bind the seats to the
+        // peers that had their addresses, so that this node doesn't take one of them.
         if previous_address.is_some() {
             machine.leave_site();
             machine.bind_seats();
@@ -158,8 +157,9 @@ fn initial_state(
     rng: &mut StdRng,
 ) -> PersistentState {
     match stored {
-        // Another name at another address is another node, which has a copy of the disk. It takes
-        // neither key nor claim, but an elector never drops its grants.
+        // A different name at a different address is a new node running on a copy of the disk. It
+        // inherits neither the key nor the claim, but keeps the grants, which an elector must never
+        // drop.
         Some(copy) if copy.former_name(settings).is_some() && copy.has_moved(settings) => {
             PersistentState {
                 instance: rng.next_u64(),
@@ -179,10 +179,10 @@ fn initial_state(
     }
 }
 
-/// The number of the new session: the time in µs since the epoch, but higher than the previous
-/// number.
+/// Returns the new session number: the time in µs since the epoch, but always higher than the
+/// previous number.
 fn next_session(previous: u64, now: Time) -> u64 {
-    // Only a damaged file has an implausible session. Peers would reject any higher one.
+    // An implausible session can only come from a damaged file. Peers would reject anything higher.
     let previous = if is_plausible_session(previous, now.wall) {
         previous
     } else {
@@ -210,7 +210,7 @@ fn first_record(
         address: gossip_address(settings, NodeId::of(key)),
         instance: state.instance,
         session,
-        // Peers recognize the release by the version with which a session begins.
+        // A session's initial version tells peers what release we run.
         version: settings.first_version,
         generation: session,
         slot: state.claim.map(|claim| claim.slot),
@@ -232,8 +232,8 @@ fn stored_claim(
     let age = confirmation_age(state, settings, now);
     let is_promise_valid = match age {
         Err(FenceReason::Renamed) => false,
-        // Without an edit, the electors are the same nodes, and only the name of one resolves to
-        // another address.
+        // Without an edit, the electors are still the same nodes; one of their hostnames just
+        // resolves to a new address.
         Err(FenceReason::ElectorsChanged) => !are_electors_edited,
         // A promise does not depend on the age.
         _ => true,

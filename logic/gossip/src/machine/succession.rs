@@ -1,16 +1,17 @@
-//! A new installation replaces a member, its *predecessor*. It has another key and none of the
-//! predecessor's grants, so it gets a seat only by a change of the list.
+//! Handles a new installation replacing a member, its *predecessor*. The new installation has a
+//! different key and none of the predecessor's grants, so it can only get a seat through a list
+//! change.
 //!
-//! What becomes of the predecessor depends on what the new installation has:
+//! What happens to the predecessor depends on what the new installation has:
 //!
-//! - Its name and its address, or a token and the name from the operator: the predecessor is
-//!   removed as soon as it has failed to answer.
-//! - A token, and only its host name: the predecessor stays, and the host needs another name.
-//! - Only its name: the predecessor loses the name, and is removed after the quarantine.
-//! - Only its address: the predecessor stays a member, because it may return at another address,
-//!   but loses its seat.
+//! - The predecessor's name and address, or a token and a name chosen by the operator: the
+//!   predecessor is removed as soon as it fails to answer.
+//! - A token, and merely the same hostname: the predecessor stays, and the host needs another name.
+//! - Only the name: the predecessor loses the name and is removed after the quarantine.
+//! - Only the address: the predecessor loses its seat but stays a member, because it may return at
+//!   another address.
 //!
-//! For a host with a token, the daemon calls `examine`, polls `predecessor` until that has a
+//! For a host with a token, the daemon calls `examine`, polls `predecessor` until it returns a
 //! result, and then calls `admit`.
 
 use super::Machine;
@@ -21,13 +22,12 @@ use crate::record::Record;
 use crate::signature::PublicKey;
 
 impl Machine {
-    /// How this installation has come to the cluster.
     pub fn arrival(&self) -> Arrival {
         self.installation.arrival()
     }
 
-    /// The state of the member with the newcomer's name, as the result of
-    /// [`crate::Input::Examine`]. `None` while any examined member can still answer in time.
+    /// The result of [`crate::Input::Examine`]: the status of the member with the newcomer's name.
+    /// `None` while any examined member still has time to answer.
     pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
         if self
             .roster
@@ -59,8 +59,9 @@ impl Machine {
         }
     }
 
-    /// Makes room for a newcomer among the examined members that are silent: the one with its name
-    /// is removed, and an elector at its address counts as lost.
+    /// Makes room for a newcomer by dealing with the examined members that stayed silent. The
+    /// member with the newcomer's name is removed, and an elector at its address is treated as
+    /// lost.
     pub(super) fn admit(&mut self, newcomer: &Newcomer, now: Time) {
         let records = self.replaceable_by(newcomer);
         let silent =
@@ -84,12 +85,12 @@ impl Machine {
         })
     }
 
-    /// Removes the predecessor of a sender that has just taken over its name at its address. The
-    /// caller has accepted the name for the sender's key, which for another key means that the
-    /// known node has failed to answer.
+    /// Removes the predecessor of a sender that has just taken over both its name and its address.
+    /// The caller has already accepted the name for the sender's key, so if the key differs, the
+    /// known node must have failed to answer.
     pub(super) fn follow_reinstallation(&mut self, sender: &Sender, now: Time) {
         let is_replaced = self.roster.known_record(&sender.name).is_some_and(|known| {
-            // A record from the state file of an earlier version has the default key.
+            // Records from older versions' state files have the default key.
             let has_other_key = known.key != sender.key && known.key != PublicKey::default();
             has_other_key
                 && !known.forgotten
@@ -101,8 +102,9 @@ impl Machine {
         }
     }
 
-    /// Removes the silent owners whose names belong to other nodes. No list shows them, so the
-    /// operator could not forget them. Only kept grants need this, because the others expire.
+    /// Removes silent owners whose names have been taken by other nodes. They don't appear in any
+    /// listing, so the operator couldn't forget them. Only kept grants need this; the others
+    /// expire.
     pub(super) fn remove_nameless_owners(&mut self, now: Time) {
         let silent = self.elector.silent(now.monotonic);
         let nameless = silent.filter(|grant| grant.is_kept && self.roster.has_lost_name(grant));
@@ -121,8 +123,8 @@ impl Machine {
         }
         tracing::warn!("this host was a node of the cluster before, and has lost that state");
         let own_id = own.id();
-        // Only in list 0 can this node have taken a seat without a handover of the grants. That
-        // seat goes back to the predecessor.
+        // List 0 is the only list in which this node could have taken a seat without a handover.
+        // Give that seat back to the predecessor.
         if self.election.list.number == 0 {
             let holders = self.election.list.holders.by_seat.values_mut();
             for holder in holders.filter(|holder| **holder == own_id) {

@@ -1,5 +1,5 @@
-//! The electors' answers to this node's current attempt to claim a slot. From them, the owner
-//! learns whether and since when a majority reserves the slot.
+//! The electors' answers to this node's current attempt to claim a slot. They tell the owner
+//! whether, and as of when, a majority has reserved the slot.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ impl Answers {
         self.0.clear();
     }
 
-    /// Drops the answers of all other addresses.
+    /// Keeps only the answers from `addresses`.
     pub fn retain(&mut self, addresses: &[SocketAddr]) {
         self.0.retain(|address, _| addresses.contains(address));
     }
@@ -45,8 +45,8 @@ impl Answers {
         self.0.insert(address, answer);
     }
 
-    /// Marks the stored answer to the claim sent at `sent` as a promise. Called after `insert`,
-    /// which may have kept a newer answer; that one is not marked.
+    /// Marks the stored answer to the claim sent at `sent` as a promise. Call this after `insert`.
+    /// If `insert` kept a newer answer, nothing is marked.
     pub fn mark_promise(&mut self, address: SocketAddr, sent: Duration) {
         if let Some(answer) = self.0.get_mut(&address) {
             answer.is_promise |= answer.granted && answer.sent == sent;
@@ -61,8 +61,8 @@ impl Answers {
         electors.len()
     }
 
-    /// Whether an elector has granted a claim without a promise. With `after`, only the claims that
-    /// were sent after that time count.
+    /// Whether any elector granted a claim without a promise. If `after` is set, only claims sent
+    /// after that time count.
     pub fn lacks_promise(&self, after: Option<Duration>) -> bool {
         self.0.values().any(|answer| {
             let counts = after.is_none_or(|after| answer.sent > after);
@@ -79,8 +79,8 @@ impl Answers {
         self.0.values().any(|answer| answer.granted)
     }
 
-    /// When the `k`-th newest of the granted claims was sent: since then at least `k` electors
-    /// reserve the slot. Two addresses of one elector count once.
+    /// Returns the send time of the `k`-th newest granted claim. At least `k` electors have
+    /// reserved the slot since then. An elector with two addresses counts once.
     pub fn confirmed_by(&self, k: usize) -> Option<Duration> {
         let mut newest: BTreeMap<&str, Duration> = BTreeMap::new();
         for answer in self.0.values().filter(|answer| answer.granted) {

@@ -3,7 +3,7 @@
 
 use crate::record::name_hash;
 
-/// A permutation of all slots: start and step width derive from a hash of the name.
+/// A permutation of all slots, whose start and stride are derived from a hash of the node name.
 #[derive(Debug)]
 pub struct SlotOrder {
     first: u64,

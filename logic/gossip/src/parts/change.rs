@@ -1,5 +1,5 @@
-//! The part of a change of the electors that is not stored: this node's proposal, its handover, and
-//! what it knows about the progress of the new electors.
+//! The in-memory state of an elector change: this node's proposal, its handover, and what it knows
+//! about the new electors' progress.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,12 +14,12 @@ use crate::election::proposer::{self, Proposer};
 use crate::election::{Election, ElectorList, Page, Proposal, Reply, Request};
 use crate::interface::Time;
 
-/// The pauses between two requests for the progress of a handover.
+/// Backoff for polling a handover's progress.
 const INQUIRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
-/// A node that has resigned takes no seat for this time, in which it leaves.
+/// After resigning, a node refuses seats for this long, which gives it time to leave.
 const RESIGNATION_TIME: Duration = Duration::from_secs(60);
 
-/// Requests with the electors that they are for.
+/// Requests paired with their destination electors.
 pub type Requests = Vec<(SocketAddr, Request)>;
 
 #[derive(Debug)]
@@ -31,7 +31,8 @@ pub struct ElectorChange {
     next_inquiry: Duration,
     inquiry_pauses: Backoff,
     resigned_until: Duration,
-    /// Until then, a proposer that has found this node present may give it a seat.
+    /// Until this time, a proposer that got a `Present` reply from this node may still give it a
+    /// seat.
     nominated_until: Duration,
 }
 
@@ -54,7 +55,7 @@ impl ElectorChange {
         }
     }
 
-    /// Starts afresh under another list. A resignation outlasts it.
+    /// Resets the state for a new list. A resignation stays in effect.
     pub fn restart(&mut self) {
         *self = Self {
             resigned_until: self.resigned_until,
@@ -88,7 +89,7 @@ impl ElectorChange {
         now.monotonic < self.resigned_until
     }
 
-    /// Replaces any running proposal of this node.
+    /// Replaces any proposal that this node has in progress.
     pub fn propose(&mut self, proposer: Proposer) {
         self.proposer = Some(proposer);
     }
@@ -97,7 +98,7 @@ impl ElectorChange {
         self.proposer.is_some()
     }
 
-    /// Repeats the requests of the proposal, or gives it up after its time limit.
+    /// Returns the proposal's requests that are due, or abandons the proposal if it has timed out.
     pub fn advance_proposal(&mut self, now: Time) -> Requests {
         let Some(proposer) = &mut self.proposer else {
             return Requests::new();
@@ -109,7 +110,7 @@ impl ElectorChange {
         proposer.tick(now.monotonic)
     }
 
-    /// Returns the next list once it is chosen.
+    /// Passes a reply to the proposer. Returns the next list once it is chosen.
     pub fn count_vote(
         &mut self,
         seat: SocketAddr,
@@ -122,7 +123,7 @@ impl ElectorChange {
         proposer.handle_reply(seat, voter, vote, rng, now.monotonic)
     }
 
-    /// Begins or continues to copy the grants for the list in force.
+    /// Starts or continues copying the grants for the current list.
     pub fn advance_handover(&mut self, list: &ElectorList, now: Time) -> HandoverProgress {
         let start = || Handover::new(list.clone(), now.monotonic);
         let handover = self.handover.get_or_insert_with(start);
@@ -132,7 +133,7 @@ impl ElectorChange {
         }
     }
 
-    /// Returns the request for the next page.
+    /// Passes a page to the handover. Returns the request for the next page.
     pub fn add_page(
         &mut self,
         seat: SocketAddr,
@@ -148,7 +149,7 @@ impl ElectorChange {
         self.handover = None;
     }
 
-    /// During a handover, asks the electors with growing pauses whether they have the grants.
+    /// During a handover, polls the electors, with backoff, to see whether they have the grants.
     pub fn inquire_progress(&mut self, election: &Election, now: Time) -> Requests {
         if !election.is_handing_over || now.monotonic < self.next_inquiry {
             return Requests::new();

@@ -1,5 +1,5 @@
-//! Tests whether nodes still answer, because another node uses their name or removes them. An
-//! answer ends the check of a node. After [`RELEASE_TIME`] without one, the node counts as *gone*.
+//! Checks whether a node still answers when another node uses its name or removes it. An answer
+//! ends the check. After [`RELEASE_TIME`] without an answer, the node counts as *gone*.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,8 @@ use crate::record::Record;
 
 /// If a node has not answered for this time, it may be removed, or another key may use its name.
 const RELEASE_TIME: Duration = Duration::from_secs(5);
-/// The time to answer for a node that is known to be down, and that a host with a token replaces.
+/// How long to wait for an answer from a node that is already known to be down, when a host with a
+/// token wants to replace it.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// How long a [`LivenessCheck`] and its result last.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,9 +51,9 @@ impl LivenessChecks {
         }
     }
 
-    /// Ends the check of the `known` node if the sender's message proves that it runs. Returns the
-    /// address of the pretender that has thereby turned out to be a clone. If the message answers a
-    /// ping, `pinged` is the second in which that was sent, by the monotonic clock.
+    /// Ends the check of the `known` node if the sender's message proves that it is running.
+    /// Returns the address of the pretender, if any, which is thereby shown to be a clone. If the
+    /// message answers a ping, `pinged` is the ping's send time in seconds on the monotonic clock.
     pub fn note_answer(
         &mut self,
         known: &Record,
@@ -64,14 +65,14 @@ impl LivenessChecks {
             return None;
         }
         if let Some(pretender) = pretender {
-            // The known process must run beside the pretender. Its late datagram must not make a
-            // clone of a host that has moved.
+            // The known process must be running at the same time as the pretender. Otherwise a
+            // delayed datagram could make a host that merely moved look like a clone.
             let runs_beside = if known.supports_roaming() {
                 let is_fresh_pong = pinged.is_some_and(|second| second >= since.as_secs());
                 known.session == sender.session && is_fresh_pong
             } else {
-                // An older release answers no ping, so any datagram from another address than the
-                // pretender's counts.
+                // Older releases don't answer pings, so accept any datagram that isn't from the
+                // pretender's address.
                 pretender != sender.address
             };
             if !runs_beside {
@@ -105,8 +106,8 @@ impl LivenessChecks {
             .is_some_and(|check| check.is_over(now))
     }
 
-    /// Whether a member whose check has begun is down or has failed to answer; `None` while that is
-    /// open.
+    /// Whether a member that is being checked is down or has failed to answer. `None` while that is
+    /// still undecided.
     pub fn is_silent(&self, record: &Record, roster: &Roster, now: Time) -> Option<bool> {
         match self.by_name.get(&record.node.name) {
             // An answer has ended the check.
@@ -121,8 +122,8 @@ impl LivenessChecks {
 }
 
 impl LivenessCheck {
-    /// Whether the node has had `RELEASE_TIME` to answer. An answer removes the check, so the node
-    /// is then gone.
+    /// Whether the node has had `RELEASE_TIME` to answer. An answer would have removed the check,
+    /// so this means that the node is gone.
     fn is_over(&self, now: Time) -> bool {
         now.monotonic.saturating_sub(self.since) >= RELEASE_TIME
     }

@@ -7,9 +7,9 @@ use crate::interface::{NameConflict, Time};
 use crate::owner::Owner;
 use crate::swim::Swim;
 
-/// The original is contacted three times within this time.
+/// Long enough to try contacting the original three times.
 const PROBATION_TIME: Duration = Duration::from_secs(5);
-/// How long another node with this node's name is reported.
+/// How long a duplicate is still reported after it was last seen.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ struct Duplicate {
     is_member: bool,
 }
 
-/// The state of a node that has started at another address than its previous process.
+/// The state of a node whose address changed across a restart.
 #[derive(Clone, Copy, Debug)]
 struct Probation {
     previous_address: SocketAddr,
     until: Duration,
-    /// The node of which this one has turned out to be a clone.
+    /// The original's address, once this node has turned out to be a clone.
     original: Option<SocketAddr>,
 }
 
@@ -70,7 +70,7 @@ impl NameConflicts {
         self.probation.is_some()
     }
 
-    /// During the probation, the address at which the original would run.
+    /// While on probation, the address at which the original would be running.
     pub fn previous_address(&self) -> Option<SocketAddr> {
         self.probation.map(|probation| probation.previous_address)
     }

@@ -1,4 +1,4 @@
-//! Decides what the node that drives a rotation of the key does next.
+//! Decides the next action for the node that coordinates a key rotation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::seal::Key;
 
 /// Interval between two rounds of requests.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// Requests in one round. Their replies must fit into the socket's buffer.
+/// Limit on the requests per round, so that their replies fit in the socket buffer.
 const MAX_REQUESTS: usize = 64;
-/// Datagrams that are encrypted with the old key arrive within this time.
+/// How long to wait for in-flight datagrams encrypted with the old key.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
-/// The rotation stops if no further node confirms its step for this time.
+/// The rotation stalls if this much time passes without a new confirmation.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Coordinator {
 
 #[derive(Debug)]
 struct RunningRotation {
-    /// The key for a rotation that this node begins.
+    /// The new key, used if this node starts a rotation rather than continuing one.
     key: Key,
     absent: AbsentNodes,
     step: Option<Step>,
@@ -63,8 +63,8 @@ impl Coordinator {
             .map_or(Duration::MAX, |running| running.due)
     }
 
-    /// Makes this node the coordinator of a rotation. If it is one already, only the treatment of
-    /// absent nodes changes.
+    /// Makes this node the coordinator of a rotation. If it already is, this only changes how
+    /// absent nodes are treated.
     pub fn start(&mut self, key: Key, absent: AbsentNodes, now: Time) {
         self.progress = RotationProgress::Running;
         if let Some(running) = &mut self.running {
@@ -81,9 +81,9 @@ impl Coordinator {
         });
     }
 
-    /// Sets the step to spread, given the highest one of the keyring. An unfinished rotation is
-    /// continued, whoever began it. If the highest one was complete before this coordinator took
-    /// part, the coordinator begins another one, and returns its first step and its key for the
+    /// Chooses the step to spread, given the keyring's highest step. An unfinished rotation is
+    /// continued, no matter who started it. If the last rotation completed without this
+    /// coordinator's involvement, starts a new one and returns its first step and key for the
     /// keyring.
     pub fn follow(&mut self, highest: Option<Step>, now: Time) -> Option<(Step, Key)> {
         let running = self.running.as_mut()?;
@@ -105,8 +105,8 @@ impl Coordinator {
         Some((first, running.key.clone()))
     }
 
-    /// Asks the members that have not confirmed the step, or advances if all have. Ends the
-    /// rotation when it is done or has stalled. [`Self::follow`] precedes each round.
+    /// Sends the step to the members that haven't confirmed it, or advances if all have. Ends the
+    /// rotation when it is done or has stalled. Call [`Self::follow`] before each round.
     pub fn run_round(&mut self, roster: &Roster, now: Time) -> Option<RotationAction> {
         let running = self.running.as_mut()?;
         running.due = now.monotonic + ROUND_INTERVAL;
@@ -139,7 +139,7 @@ impl Coordinator {
         Some(RotationAction::Advance(Step { phase, ..step }, dropped))
     }
 
-    /// Notes that the named member has stored a step. Only the one that is being spread counts.
+    /// Records that the named member has stored `step`. Ignored unless it is the step being spread.
     pub fn confirm(&mut self, name: &str, step: Step, now: Time) {
         if let Some(running) = &mut self.running
             && running.step == Some(step)

@@ -1,4 +1,4 @@
-//! When this node contacts the absent nodes. A node without peers begins with short pauses.
+//! Schedules attempts to contact absent nodes. A node without peers starts with short intervals.
 
 use std::time::Duration;
 

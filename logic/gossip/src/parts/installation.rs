@@ -1,8 +1,8 @@
-//! How this installation has come to its cluster, which decides whether it may take a configured
-//! seat.
+//! Tracks how this installation entered its cluster, which determines whether it may take a
+//! configured seat.
 //!
-//! A *founder* has taken such a seat without any state, as the electors of a new cluster do. If the
-//! cluster turns out not to be new, the founder lacks the grants of that seat.
+//! A *founder* took a configured seat without having any state, as the electors of a new cluster
+//! do. If the cluster turns out not to be new, the founder is missing that seat's grants.
 
 use crate::interface::Arrival;
 use crate::node::Reach;
@@ -30,9 +30,9 @@ impl Installation {
         self.is_founder = true;
     }
 
-    /// Returns whether the record shows a founder that its cluster is not new: the record is of an
-    /// older installation that had a slot at this node's address. The arrival is then
-    /// [`Arrival::Lost`].
+    /// Returns whether the record proves to a founder that its cluster isn't new, because it comes
+    /// from an older installation that owned a slot at this node's address. If so, sets the arrival
+    /// to [`Arrival::Lost`].
     pub fn detect_lost_state(&mut self, own: &Record, record: &Record) -> bool {
         let is_predecessor = self.is_founder
             && record.key != own.key

@@ -12,28 +12,28 @@ use crate::transit::{is_private, is_transit};
 
 /// Interval at which a hidden node sends a digest to each elector.
 const GREETING_INTERVAL: Duration = Duration::from_secs(4);
-/// Routers keep an unused mapping for 30 s or more. A local address that is silent for this time
-/// may be given up.
+/// A verified address that is silent for this long may be dropped. Routers keep an idle NAT mapping
+/// for 30 s or more.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A local address is tested this often in a row, then once in [`RETEST_INTERVAL`]: it may belong
-/// to a stranger.
+/// A LAN address is pinged this many times in a row and then left alone for [`RETEST_INTERVAL`],
+/// because it may belong to an unrelated host.
 const SITE_TESTS: u8 = 3;
 const RETEST_INTERVAL: Duration = Duration::from_secs(600);
 pub const MAX_PINGS_PER_ROUND: usize = 32;
-/// How long the address at which a peer has seen this node is reported.
+/// How long a sighting is reported.
 const SIGHTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time between two changes of a discovered address, in case peers see different ones.
 const DISCOVERY_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct Nat {
-    /// The verified addresses of peers, by the address in their record.
+    /// Peers' verified addresses, keyed by the address in their record.
     verified: BTreeMap<SocketAddr, VerifiedAddress>,
-    /// The remaining tests of local addresses, by node name.
+    /// The number of LAN address tests remaining, by node name.
     site_tests: BTreeMap<String, u8>,
     next_retest: Duration,
     next_greeting: Duration,
-    /// From when on the discovered public address may change again.
+    /// The earliest time at which the discovered public address may change again.
     next_discovery: Duration,
     sighting: Option<Sighting>,
 }
@@ -42,12 +42,12 @@ pub struct Nat {
 #[derive(Clone, Copy, Debug)]
 struct VerifiedAddress {
     address: SocketAddr,
-    /// When the last datagram came from there.
+    /// When the last datagram arrived from this address.
     heard: Duration,
 }
 
-/// The last address at which a peer has seen this node, and which this node did not know as its
-/// own.
+/// The most recent address at which a peer saw this node, and which this node didn't recognize as
+/// its own.
 #[derive(Clone, Copy, Debug)]
 struct Sighting {
     address: IpAddr,
@@ -75,9 +75,9 @@ impl VerifiedAddress {
         self.heard + SILENCE_TIMEOUT < now
     }
 
-    /// Whether the address still reaches a peer whose record had the `former` addresses, and is now
-    /// `record`. The LAN address of a public peer must still be its local one; a hidden peer must
-    /// have kept its transit address.
+    /// Whether this address still reaches a peer whose addresses changed from `former` to those in
+    /// `record`. For a public peer, the LAN address must be unchanged. A hidden peer must have kept
+    /// its transit address.
     fn applies_to(&self, record: &Record, former: RecordAddresses) -> bool {
         if record.forgotten {
             return false;
@@ -93,8 +93,8 @@ impl VerifiedAddress {
 }
 
 impl Nat {
-    /// Starts with the stored LAN addresses of the peers in this site, by their public ones. They
-    /// count as heard at this time.
+    /// Creates the state from `site`, the stored map from public to LAN addresses for peers in this
+    /// site. Each address is treated as last heard from at `heard`.
     pub fn new(site: BTreeMap<SocketAddr, SocketAddr>, heard: Duration) -> Self {
         let verified = site
             .into_iter()
@@ -105,9 +105,9 @@ impl Nat {
         }
     }
 
-    /// The LAN addresses of the peers in this site, by their public ones, to be stored.
+    /// Returns the map from public to LAN addresses for peers in this site, to be stored.
     pub fn site(&self) -> BTreeMap<SocketAddr, SocketAddr> {
-        // The entries under a transit address are those of hidden nodes.
+        // Entries keyed by a transit address belong to hidden nodes.
         let in_site = self
             .verified
             .iter()
@@ -136,7 +136,7 @@ impl Nat {
             .insert(published, VerifiedAddress { address, heard });
     }
 
-    /// Notes the time if a datagram has come from its sender's verified address.
+    /// Refreshes the sender's verified address if the datagram came from it.
     pub fn note_datagram(&mut self, published: SocketAddr, source: SocketAddr, now: Time) {
         if let Some(verified) = self.verified.get_mut(&published)
             && verified.address == source
@@ -145,7 +145,7 @@ impl Nat {
         }
     }
 
-    /// Gives up a peer's verified address if that has fallen silent; returns whether it did.
+    /// Drops a peer's verified address if it has gone silent, and returns whether it did.
     pub fn drop_if_silent(&mut self, published: SocketAddr, now: Time) -> bool {
         let verified = self.verified.get(&published);
         let is_silent = verified.is_some_and(|verified| verified.is_silent(now.monotonic));
@@ -202,14 +202,14 @@ impl Nat {
         }
         let peer_lan = peer.local_address();
         let own_lan = own.local_address();
-        // Hosting providers take packets from a public host to private addresses for a scan.
+        // Hosting providers treat packets from a public host to private addresses as a scan.
         let looks_like_scan = is_private(peer_lan.ip()) && !is_private(own_lan.ip());
         // A peer with this node's own LAN address is in another site, and the ping would return to
         // this node.
         peer_lan != own_lan && !looks_like_scan
     }
 
-    /// The following rounds repeat the test until it has been made [`SITE_TESTS`] times.
+    /// Counts one test. Later rounds repeat it until it has run [`SITE_TESTS`] times.
     pub fn count_site_test(&mut self, name: &str) {
         let remaining = self.site_tests.remove(name).unwrap_or(SITE_TESTS);
         if remaining > 1 {
@@ -230,7 +230,7 @@ impl Nat {
         is_due
     }
 
-    /// Returns whether the discovered address may change, and if so, begins the pause after that.
+    /// Returns whether the discovered address may change now and, if so, starts the next cooldown.
     pub fn admit_address_change(&mut self, now: Time) -> bool {
         let is_due = self.next_discovery <= now.monotonic;
         if is_due {

@@ -1,4 +1,4 @@
-//! Collects the outputs of the current input, and limits the rate of those that are not urgent.
+//! Collects the outputs for the current input, and rate-limits the non-urgent ones.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::interface::{Output, PersistentState, Time};
 use crate::wire::{Message, Summary};
 
-/// Changes of records and outages within this time are stored together.
+/// Changes to records and outages within this window are batched into one write.
 const STORE_DELAY: Duration = Duration::from_secs(10);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,8 +43,9 @@ impl Outbox {
         self.to_self.pop_front()
     }
 
-    /// Returns whether a notice may be sent to a removed node or to a duplicate, and if so, counts
-    /// it as sent. A dropped notice is caused again by the receiver's next datagram.
+    /// Rate-limits notices to removed nodes and duplicates. Returns whether one may be sent and, if
+    /// so, counts it as sent. Dropping a notice is harmless: the node's next datagram triggers
+    /// another.
     pub fn admit_notice(&mut self, now: Time) -> bool {
         let is_due = self.next_notice <= now.monotonic;
         if is_due {
@@ -53,13 +54,13 @@ impl Outbox {
         is_due
     }
 
-    /// Queues a write, which also serves a scheduled one.
+    /// Queues a write, which replaces any scheduled write.
     pub fn store(&mut self, state: PersistentState) {
         self.store_due = None;
         self.outputs.push(Output::Store(Box::new(state)));
     }
 
-    /// Makes a write due within [`STORE_DELAY`], for a change that a crash may lose.
+    /// Schedules a write within [`STORE_DELAY`]. For changes that are safe to lose in a crash.
     pub fn schedule_store(&mut self, now: Time) {
         self.store_due.get_or_insert(now.monotonic + STORE_DELAY);
     }

@@ -1,7 +1,7 @@
-//! All known nodes: their records, and the list of [`Member`]s that follows from these and from
+//! All known nodes: their records, and the list of [`Member`]s derived from the records and from
 //! failure detection.
 //!
-//! A change only marks an entry of that list as outdated. [`Roster::refresh`] rebuilds these
+//! A change merely marks a member's entry as outdated. [`Roster::refresh`] rebuilds the outdated
 //! entries at the end of each input.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -45,7 +45,7 @@ impl Roster {
         &self.records
     }
 
-    /// The record of the named node, also if it is from before the restart.
+    /// The named node's record, even if it was only restored from the state file.
     pub fn known_record(&self, name: &str) -> Option<&Record> {
         self.records.get(name).or_else(|| self.restored.get(name))
     }
@@ -65,7 +65,7 @@ impl Roster {
         self.other_records().filter(|record| !record.forgotten)
     }
 
-    /// As of the last refresh, sorted by name.
+    /// All members as of the last refresh, sorted by name.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.members.values()
     }
@@ -89,8 +89,9 @@ impl Roster {
         })
     }
 
-    /// The member that can be dialed at this address. A running member may have the address of one
-    /// that is gone, so running members come first, then those for which it is the gossip address.
+    /// The member that can be dialed at this address. A running member may have taken over the
+    /// address of one that is gone, so this prefers running members, and then members that use it
+    /// as their gossip address.
     pub fn member_at(&self, address: SocketAddr) -> Option<&Record> {
         let members = self
             .member_records()
@@ -111,14 +112,14 @@ impl Roster {
         }
     }
 
-    /// Where answers go: to the authenticated address of the sender, if it is known.
+    /// The address to reply to: the sender's authenticated address if known, otherwise the source.
     pub fn address_of(&self, sender: &Sender) -> SocketAddr {
         let record = self.records.get(&sender.name);
         record.map_or(sender.address, |record| record.address)
     }
 
-    /// Whether another installation has taken the name of the grant's owner. The key alone does not
-    /// tell, because a grant of an earlier version has none.
+    /// Whether another installation has taken the grant owner's name. Comparing keys isn't enough,
+    /// because grants from older versions have no key.
     pub fn has_lost_name(&self, grant: &Grant) -> bool {
         self.known_record(&grant.owner)
             .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
@@ -130,14 +131,14 @@ impl Roster {
         restored.is_some_and(|stored| stored.forgotten && stored.stamp() > record.stamp())
     }
 
-    /// Checks that the release of each member, also of an absent one, can follow a change of the
-    /// electors or of the key.
+    /// Checks that every member, even an absent one, runs a release that supports changing the
+    /// electors and the key.
     pub fn check_versions(&self) -> Result<(), Refusal> {
         self.check_members(Record::follows_commands)
     }
 
-    /// Checks that the release of each member is recent enough; the refusal names the other
-    /// members.
+    /// Checks that every member's release is recent enough. The refusal names the members that are
+    /// too old.
     pub fn check_members(&self, is_recent: impl Fn(&Record) -> bool) -> Result<(), Refusal> {
         let older = self.member_records().filter(|record| !is_recent(record));
         let older: Vec<String> = older.map(|record| record.node.name.clone()).collect();
@@ -193,7 +194,7 @@ impl Roster {
         }
     }
 
-    /// Replaces the record of a peer by one that the caller has checked.
+    /// Replaces a peer's record. The caller must have verified the new one.
     pub fn insert(&mut self, record: Record) {
         let name = record.node.name.clone();
         self.restored.remove(&name);
@@ -202,8 +203,8 @@ impl Roster {
         self.outdated.insert(name);
     }
 
-    /// Keeps the restored records that no peer has confirmed: these nodes are down, but not
-    /// forgotten.
+    /// Moves the restored records that no peer has confirmed into the record store. These nodes are
+    /// down, but not forgotten.
     pub fn adopt_restored(&mut self) {
         for record in std::mem::take(&mut self.restored).into_values() {
             self.insert(record);
@@ -271,13 +272,12 @@ impl Roster {
             is_in_site: nat.is_in_site(record.address),
             supports_roaming: record.supports_roaming(),
             session: record.session,
-            // A record from the state file of an earlier version has the default key, which stands
-            // for none.
+            // Records from older versions' state files have the default key, which means no key.
             key: Some(record.key).filter(|key| *key != PublicKey::default()),
         })
     }
 
-    /// The liveness of a known node, and its start by the monotonic clock.
+    /// A known node's liveness, and when it entered that state on the monotonic clock.
     fn liveness_since(&self, name: &str, swim: &Swim, now: Time) -> (Liveness, Duration) {
         if name == self.own().node.name {
             return (Liveness::Alive, Duration::ZERO);
@@ -290,8 +290,8 @@ impl Roster {
         detected.unwrap_or((Liveness::Down, now.monotonic))
     }
 
-    /// Notes since when a member is down, and returns whether that has changed. A restored member
-    /// is a suspect at first, which does not end its outage.
+    /// Tracks when a member went down, and returns whether that time changed. A restored member
+    /// starts out as a suspect, which doesn't end its outage.
     fn track_outage(&mut self, name: &str, member: Option<&mut Member>, now: Time) -> bool {
         let before = self.down_since.get(name).copied();
         match member {

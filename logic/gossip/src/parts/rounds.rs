@@ -1,7 +1,7 @@
-//! When the rounds and the updates are due.
+//! Schedules rounds and updates.
 //!
-//! An idle node *rests*: it gossips ten times less often. The overlay's probes, which are much
-//! smaller than a signed datagram, then watch the members.
+//! An idle node *rests*: it gossips at a tenth of the usual rate, and relies on the overlay's
+//! probes to watch the members. Those probes are much smaller than a signed datagram.
 //!
 //! ```text
 //! ┌──────┐  no change for ten seconds, and the probes confirm exactly the running peers ┌──────┐
@@ -9,7 +9,8 @@
 //! └──────┘◀────────── any change; SWIM first probes a member that is in doubt ──────────┴──────┘
 //! ```
 //!
-//! A resting node answers at once, so no other node, of whatever version, takes it for dead.
+//! A resting node still answers immediately, so no other node, whatever its version, mistakes it
+//! for dead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,12 +26,12 @@ use crate::swim::{PROBE_TIMEOUT, Swim, SwimMessages};
 /// Interval between two digests, and between two refreshes of the members.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
-/// The time after a change in which digests repair what its updates have missed.
+/// How long to stay busy after a change, so that digests can repair whatever the updates missed.
 const BUSY_TIME: Duration = Duration::from_secs(10);
-/// The interval of rounds. The greetings of a hidden node must follow each other within 15 s, see
-/// `nat.rs`.
+/// The interval between rounds while resting. A hidden node's greetings must be at most 15 s apart;
+/// see `nat.rs`.
 const REST_TIME: Duration = Duration::from_secs(10);
-/// A digest is sent in one of so many rounds.
+/// While resting, only one round in this many sends a digest.
 const ROUNDS_PER_DIGEST: u64 = 3;
 
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub struct Rounds {
     /// See [`crate::Input::SetConfirmed`]; `None` if the driver has no probes.
     confirmed: Option<BTreeSet<String>>,
     busy_until: Duration,
-    /// The number of rests since the node was busy.
+    /// The number of consecutive rests since the node was last busy.
     rests: u64,
 }
 
@@ -86,8 +87,8 @@ impl Rounds {
         self.rests.is_multiple_of(ROUNDS_PER_DIGEST)
     }
 
-    /// Takes the names of the peers that the overlay's probes confirm, and ends the rest. If this
-    /// node was resting, SWIM at once probes a live peer that is missing among the names.
+    /// Stores the names of the peers that the overlay's probes confirm, and ends the rest. If this
+    /// node was resting, SWIM immediately probes a live peer that is missing from `confirmed`.
     pub fn set_confirmed(
         &mut self,
         confirmed: BTreeSet<String>,
@@ -103,7 +104,7 @@ impl Rounds {
         self.confirmed = Some(confirmed);
         self.end_rest(swim, now);
         if was_resting && let Some(id) = doubted {
-            // The round publishes the result.
+            // Run the next round once the probe times out, to publish its result.
             self.next_round = now.monotonic + PROBE_TIMEOUT;
             return swim.probe(id, now.monotonic);
         }

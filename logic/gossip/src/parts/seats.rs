@@ -1,4 +1,4 @@
-//! Who holds the seats of the list in force, and where.
+//! Who holds the seats in the current list, and at which addresses.
 //!
 //! A seat is *bound* once the key of its holder is known; from then on, the holder keeps it at any
 //! address. An unbound seat, as in list 0, belongs to whoever has the address. A seat is *vacant*
@@ -18,7 +18,7 @@ use crate::record::{Record, name_hash};
 use crate::removals::Removals;
 use crate::transit::NodeId;
 
-/// A read-only view of the list, together with all that tells about its holders.
+/// A read-only view of the list, together with all sources of information about its holders.
 #[derive(Debug)]
 pub struct Seats<'a> {
     list: &'a ElectorList,
@@ -45,7 +45,6 @@ impl<'a> Seats<'a> {
         }
     }
 
-    /// Whether a node has a seat in the list in force.
     pub fn has_seat(&self, node: NodeId) -> bool {
         let list = self.list;
         list.addresses
@@ -53,7 +52,7 @@ impl<'a> Seats<'a> {
             .any(|seat| list.holders.of(*seat) == Some(node))
     }
 
-    /// The member in a seat. Until its key is known, that is the one with the address.
+    /// The member that holds a seat. For an unbound seat, this is the member at the seat's address.
     pub fn holder(&self, seat: SocketAddr) -> Option<&'a Record> {
         match self.list.holders.of(seat) {
             Some(id) => self
@@ -88,8 +87,8 @@ impl<'a> Seats<'a> {
     }
 
     /// Whether a configured seat at this node's address belongs to an earlier installation. If that
-    /// seat has never had a holder, the other nodes cannot tell that it is vacant, so this node has
-    /// to propose the change.
+    /// seat was never bound, the other nodes can't tell that it is vacant, so this node has to
+    /// propose the change.
     pub fn awaits_seat_of_predecessor(&self) -> bool {
         let list = self.list;
         let mut holders = list.holders.by_seat.values();
@@ -105,7 +104,7 @@ impl<'a> Seats<'a> {
         remaining.count() >= list.majority()
     }
 
-    /// Whether owners may rely on promises, which an elector of release 0.2.0 would break.
+    /// Whether any owner may be relying on a promise, which a 0.2.0 elector would break.
     pub fn has_kept_slots(&self) -> bool {
         self.owner.is_kept() || self.elector.grants().any(|grant| grant.is_kept)
     }
@@ -121,7 +120,8 @@ impl<'a> Seats<'a> {
                     && self.roster.is_running(record)
             })
         };
-        // A holder that is still a member has its name, so only its address can have changed hands.
+        // A holder that is still a member still owns its name, so only its address can have changed
+        // hands.
         if let Some(holder) = self.holder(seat) {
             return candidates().find(|record| record.address == holder.address);
         }
@@ -131,7 +131,7 @@ impl<'a> Seats<'a> {
             .or_else(|| candidates().find(|record| record.is_at(seat.ip())))
     }
 
-    /// The hash of the name of a node that is no member any more.
+    /// The name hash of a former member.
     fn former_name(&self, id: NodeId) -> Option<u64> {
         if id == Holders::PREDECESSOR {
             return Some(name_hash(&self.roster.own().node.name));
@@ -143,7 +143,7 @@ impl<'a> Seats<'a> {
         if let Some(tombstone) = records.find(|record| record.forgotten && record.id() == id) {
             return Some(name_hash(&tombstone.node.name));
         }
-        // If another node has taken the name, only the grant still has it.
+        // If another node has taken the name, the grant is the only place that still records it.
         let mut grants = self.elector.grants();
         let grant =
             grants.find(|grant| NodeId::of(grant.key) == id && self.roster.has_lost_name(grant))?;

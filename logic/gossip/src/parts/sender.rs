@@ -1,4 +1,4 @@
-//! The sender of a message, and the checks of a received record that need no state.
+//! A message's sender, and the stateless checks on a received record.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -39,15 +39,15 @@ pub fn is_accepted(record: &Record, sender: &Sender, now: Time) -> bool {
     is_accepted
 }
 
-/// Whether session and generation are not in the future: they would prevent the node from ever
-/// publishing a newer record.
+/// Whether the record's session and generation aren't too far in the future. If they were, the node
+/// could never publish a newer record.
 pub fn is_plausible(record: &Record, now: Time) -> bool {
     is_plausible_session(record.session, now.wall)
         && is_plausible_session(record.generation, now.wall)
 }
 
-/// Whether this node may continue with a session after that of a record that another key has
-/// signed. Without this limit, a member could advance this node's session so far that peers reject
+/// Whether this node can safely start a session later than the one in a record signed by another
+/// key. Without this limit, a member could push this node's session so far ahead that peers reject
 /// it.
 pub fn is_moderately_ahead(record: &Record, now: Time) -> bool {
     let latest = now.wall.saturating_add(MAX_CLOCK_SKEW / 2);

@@ -1,8 +1,8 @@
 //! The encoding of SWIM messages, which rejects identities with an impossible generation.
 //!
-//! SWIM is the protocol of failure detection. The *generation* orders the identities of one node,
-//! and is close to the start of its process in µs since the epoch. One from the far future would
-//! make peers reject all real identities of that node.
+//! SWIM is the failure detection protocol. The *generation* orders a node's identities, and is
+//! roughly its process's start time in µs since the epoch. A generation from the far future would
+//! make peers reject all of that node's real identities.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use crate::record::Identity;
 
 type Result<T> = std::result::Result<T, postcard::Error>;
 
-/// The codec that foca uses. Clones share their content, because foca does not return its codec.
+/// The codec that foca uses. Clones share their state, because foca gives us no access to its copy.
 #[derive(Clone, Debug)]
 pub(super) struct Codec {
     /// [`Identity::id`] of this node.
@@ -36,7 +36,7 @@ impl Codec {
         }
     }
 
-    /// Sets the time to which the next messages are compared.
+    /// Sets the current time, against which subsequent messages are validated.
     pub(super) fn set_time(&self, wall: Duration) {
         // Saturates after 584,000 years.
         let now = u64::try_from(wall.as_micros()).unwrap_or(u64::MAX);
@@ -52,8 +52,8 @@ impl Codec {
     fn inspect(&self, identity: &Identity) -> Result<()> {
         let now = Duration::from_micros(self.now.load(Ordering::Relaxed));
         if !is_plausible_session(identity.generation, now) {
-            // Postcard has no error for an invalid value. Foca treats this one like any malformed
-            // message.
+            // Postcard has no error variant for an invalid value. Foca treats this error like any
+            // other malformed message.
             return Err(postcard::Error::SerdeDeCustom);
         }
         if identity.id == self.own {

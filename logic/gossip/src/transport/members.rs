@@ -27,9 +27,9 @@ impl Gossip {
         self.machine.predecessor(newcomer, now)
     }
 
-    /// Answers a datagram with a [former key](crate::keyring::Rotation::former), which has no other
-    /// effect. The answer is encrypted with that key, because the sender has no other. `None` for
-    /// other datagrams.
+    /// Answers a datagram encrypted with a [former key](crate::keyring::Rotation::former), without
+    /// processing it any further. The answer uses the same key, because the sender has no other.
+    /// Returns `None` for all other datagrams.
     pub(super) fn answer_former_key(
         &mut self,
         from: SocketAddr,
@@ -61,8 +61,8 @@ impl Gossip {
             let result = self.seal.open(bytes, receiver, now.wall, |header| {
                 machine.is_present_or_former_member(header)
             });
-            // A rejection is not counted here: the datagram is then tried with the keys in force,
-            // which counts it.
+            // Don't count rejections here. The datagram is tried with the active keys next, and is
+            // counted then.
             if let Ok(opened) = result {
                 return Some(opened);
             }

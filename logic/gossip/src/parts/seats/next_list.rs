@@ -13,8 +13,8 @@ use crate::transit::{NodeId, is_private};
 const WANTED_ELECTORS: usize = 3;
 
 impl Seats<'_> {
-    /// An automatic list of three electors. `None` if three seats are taken already, or if there
-    /// are too few candidates.
+    /// Builds an automatic list of three electors. Returns `None` if three seats are already taken
+    /// or there are too few candidates.
     pub fn completed_list(&self) -> Option<(Vec<SocketAddr>, Holders)> {
         // A new elector may not know all holders yet.
         let is_known = |seat: &SocketAddr| self.holder(*seat).is_some() || self.is_vacant(*seat);
@@ -26,8 +26,8 @@ impl Seats<'_> {
         (addresses.len() == WANTED_ELECTORS).then_some((addresses, holders))
     }
 
-    /// The list in which a candidate has the seat of an elector that has been down for the grace
-    /// time.
+    /// Builds a list in which a candidate replaces an elector that has been down for the `grace`
+    /// period.
     ///
     /// That seat is not vacant: its holder may only be cut off, so the change needs the ordinary
     /// vote.
@@ -39,7 +39,8 @@ impl Seats<'_> {
         let absentee = self
             .seated()
             .find(|record| self.roster.has_been_down_for(record, grace, now))?;
-        // Electors are the relays, also of the hosts that have only one address family.
+        // Electors also act as relays for single-stack hosts, so the replacement needs all of the
+        // absentee's address families.
         let has_its_families = |record: &Record| {
             let own = &record.node.endpoints;
             let mut needed = absentee.node.endpoints.iter();
@@ -53,8 +54,8 @@ impl Seats<'_> {
         (knows_all && addresses.len() == WANTED_ELECTORS).then_some((addresses, holders))
     }
 
-    /// The operator's list, in which successors have the vacant seats; `None` if there is no
-    /// successor.
+    /// Returns the operator's list with its vacant seats given to successors, or `None` if there is
+    /// no successor.
     pub fn list_with_successors(&self) -> Option<(Vec<SocketAddr>, Holders)> {
         let list = self.list;
         if list.addresses.iter().all(|seat| self.heir(*seat).is_none()) {
@@ -74,7 +75,8 @@ impl Seats<'_> {
         Some((addresses, holders))
     }
 
-    /// The successor that may take a seat: the seat is vacant, and the successor has no other one.
+    /// The successor that may take a seat, provided that the seat is vacant and the successor
+    /// doesn't already have one.
     fn heir(&self, seat: SocketAddr) -> Option<&Record> {
         if !self.is_vacant(seat) {
             return None;
@@ -83,8 +85,8 @@ impl Seats<'_> {
             .filter(|record| !self.has_seat(record.id()))
     }
 
-    /// The addresses for a forced list: the other electors that run, or else one running member, if
-    /// there is any.
+    /// The addresses for a forced list: the remaining electors that are running or, failing that,
+    /// one running member, if there is any.
     pub fn electors_after_loss(&self, lost: NodeId) -> Vec<SocketAddr> {
         let survivors = self
             .seated()
@@ -101,9 +103,9 @@ impl Seats<'_> {
         addresses
     }
 
-    /// The addresses for an automatic list: the current electors, then the best candidates
-    /// that own a slot. Three if that many are available, otherwise at most one, because two
-    /// electors tolerate no failure either.
+    /// The addresses for an automatic list: the current electors, followed by the best candidates
+    /// that own a slot. Returns three if that many are available and otherwise at most one, because
+    /// two electors can't tolerate a failure any more than one can.
     pub fn best_electors(&self, is_available: impl Fn(&Record) -> bool) -> Vec<SocketAddr> {
         let candidates = self.candidates().filter(|record| record.slot.is_some());
         let best = self
@@ -120,9 +122,9 @@ impl Seats<'_> {
         addresses
     }
 
-    /// The running members that could take a seat, in the order in which they have started. The
-    /// electors of the previous list come first, or rolling maintenance would move all seats away
-    /// from the servers.
+    /// The running members that could take a seat, ordered by start time. Electors from the
+    /// previous list come first; otherwise rolling maintenance would move all the seats off the
+    /// servers.
     fn candidates(&self) -> impl Iterator<Item = &Record> {
         // If a member is behind NAT, the cluster has several sites, and a private address is of no
         // use to the other sites.
@@ -160,7 +162,7 @@ impl Seats<'_> {
         }
     }
 
-    /// Checks that these nodes can be a list. Returns those that do not run.
+    /// Checks that these nodes can form a list. Returns the ones that aren't running.
     pub fn check_candidates(&self, addresses: &[SocketAddr]) -> Result<Vec<SocketAddr>, Refusal> {
         if !is_valid_list(addresses) {
             return Err(Refusal::Count);
@@ -187,10 +189,10 @@ impl Seats<'_> {
         Ok(absent)
     }
 
-    /// Whether a proposal gives a seat to a node of release 0.2.0, or to an unknown one.
+    /// Whether a proposal gives a seat to a 0.2.0 node or to an unknown node.
     pub fn adds_older_elector(&self, proposal: &Proposal) -> bool {
         proposal.addresses.iter().any(|seat| {
-            // Without a holder in the proposal, the member at the seat's address counts.
+            // If the proposal names no holder, check the member at the seat's address.
             let Some(id) = proposal.holders.of(*seat) else {
                 return !self
                     .roster
