@@ -1,9 +1,8 @@
 //! Classes of isolated pods and their chains.
 //!
-//! Local pods that the same policies select form a [`Class`] and share one chain. [`Chains`] counts
-//! the uses of each chain: the first use builds the chain and acquires its sets, and the end of the
-//! last use releases them. Each change of a chain is written to [`Output`]. if the API server has
-//! not reported it.
+//! Local pods that are selected by the same policies form a [`Class`] and share one chain.
+//! [`Chains`] reference-counts each chain: the first use builds it and acquires its sets, and
+//! releasing the last use releases the sets. Every change to a chain is written to [`Output`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::sets::Sets;
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Class {
     direction: Direction,
-    /// Numbers of the policies that isolate the pods.
+    /// The [`Policy::number`] of each policy that isolates the pods.
     policies: Vec<u64>,
     /// Named ports of ingress rules, resolved for these pods.
     ports: Vec<(PortName, u16)>,
@@ -36,23 +35,23 @@ struct Class {
 /// The policies of a tier that select a pod.
 pub struct SelectingPolicies<'a> {
     pub direction: Direction,
-    /// In the order of their keys.
+    /// Sorted by key.
     pub policies: Vec<Arc<Policy>>,
     pub pod_ports: &'a [NamedPort],
     /// Whether the pod's labels are unknown. `policies` then includes all policies that may select
     /// the pod.
     pub has_unknown_labels: bool,
-    /// The chain of the next tier. The caller has acquired it, and hands that use over to the chain
-    /// of this tier.
+    /// The next tier's chain. The caller has already acquired it, and transfers that use to this
+    /// tier's chain.
     pub next: Option<ChainName>,
 }
 
-/// The chains in use, each with the number of its uses.
+/// The chains in use, with their reference counts.
 #[derive(Debug, Default)]
 pub struct Chains {
     names: HashMap<Arc<Class>, ChainName>,
     chains: HashMap<ChainName, UsedChain>,
-    /// The address range of pods that the compiler has not been given yet.
+    /// The address range of pods that haven't been passed to the compiler yet.
     unlisted: Option<Arc<Definition>>,
     /// Whether `unlisted` has changed since the chains were built.
     is_outdated: bool,
@@ -62,15 +61,15 @@ pub struct Chains {
 struct UsedChain {
     class: Arc<Class>,
     policies: Vec<Arc<Policy>>,
-    /// The set of each rule that uses one.
+    /// The sets that the chain's rules have acquired.
     sets: Vec<Arc<Definition>>,
-    /// Number of addresses in the class, and of chains that continue with this one.
+    /// Number of addresses in the class, plus the number of chains that continue to this one.
     uses: usize,
 }
 
 impl Chains {
-    /// Adds a use of the chain for the pods that these policies select. With the first use, the
-    /// chain becomes part of the rule set.
+    /// Acquires the chain for the pods that these policies select. The first use adds the chain to
+    /// the rule set.
     pub fn acquire(
         &mut self,
         selecting: SelectingPolicies<'_>,
@@ -106,15 +105,15 @@ impl Chains {
         name
     }
 
-    /// A name for the chain of a new class that no other chain has.
+    /// Picks an unused name for a new class's chain.
     fn free_name(&self, class: &Class, policies: &[Arc<Policy>]) -> ChainName {
         let name_with = |hash| ChainName::new(class.direction.chain_prefix(), hash);
         let is_used = |hash| self.chains.contains_key(&name_with(hash));
         name_with(free_hash(class.stable_hash(policies), is_used))
     }
 
-    /// Removes a use of a chain. With the last use, the chain is removed from the rule set, and
-    /// releases its sets and the chain of the next tier.
+    /// Releases one use of a chain. Releasing the last use removes the chain from the rule set, and
+    /// releases its sets and the next tier's chain.
     pub fn release(&mut self, name: &ChainName, sets: &mut Sets, output: &mut Output) {
         let Some(chain) = self.chains.get_mut(name) else {
             return;
@@ -135,7 +134,7 @@ impl Chains {
         }
     }
 
-    /// Sets the address range of unlisted pods. The chains get it with the next
+    /// Sets the address range of unlisted pods. Takes effect at the next
     /// [`update_policies`](Self::update_policies).
     pub fn set_unlisted(&mut self, unlisted: Option<Definition>) {
         if self.unlisted.as_deref() != unlisted.as_ref() {
@@ -144,8 +143,8 @@ impl Chains {
         }
     }
 
-    /// Puts new versions of policies into the chains that contain the previous ones, and builds
-    /// these chains again. If the range of unlisted pods has changed, all chains are built again.
+    /// Swaps new policy versions into the chains that contain the old versions, and rebuilds those
+    /// chains. If the range of unlisted pods has changed, rebuilds all chains.
     pub fn update_policies(
         &mut self,
         policies: &BTreeMap<Arc<str>, Arc<Policy>>,
@@ -165,8 +164,8 @@ impl Chains {
                 }
             }
             if is_changed {
-                // The previous sets are released last, so that sets which both versions use stay as
-                // they are.
+                // Release the previous sets last, so that sets used by both versions are left
+                // untouched.
                 let previous_sets = std::mem::take(&mut chain.sets);
                 let rules = chain.build(self.unlisted.as_ref(), sets, cluster, output);
                 output.set_chain(name, Some(rules));
@@ -178,8 +177,8 @@ impl Chains {
     }
 }
 
-/// Converts a definition to a peer. `acquire` returns the sets of a definition. Blocks of addresses
-/// need two more sets, for the overlay addresses of nodes: see [`Peer::Blocks`].
+/// Converts a definition to a peer. `acquire` returns a definition's sets. Address blocks need two
+/// extra sets for the nodes' overlay addresses; see [`Peer::Blocks`].
 fn peer_of(
     definition: &Arc<Definition>,
     mut acquire: impl FnMut(&Arc<Definition>) -> SetBase,
@@ -195,8 +194,8 @@ fn peer_of(
 }
 
 impl Class {
-    /// The class of the selected pods. It has only the named ports that a rule uses, so that pods
-    /// which differ in others share the chain.
+    /// Computes the selected pods' class. It only includes named ports that some rule uses, so that
+    /// pods that differ only in other ports share a chain.
     fn new(selecting: &SelectingPolicies<'_>) -> Self {
         let SelectingPolicies {
             direction,
@@ -210,7 +209,7 @@ impl Class {
                 .iter()
                 .flat_map(|policy| &policy.ingress_ports)
                 .collect(),
-            // The named ports of egress rules are those of the peers, not of these pods.
+            // Named ports in egress rules belong to the peers, not to these pods.
             Direction::Egress => Vec::new(),
         };
         names.sort();
@@ -227,8 +226,8 @@ impl Class {
         }
     }
 
-    /// The hash in the name of the chain. It uses the keys of `policies`, because their numbers
-    /// differ after a restart. The order of the parts determines the names in the kernel.
+    /// The hash used in the chain's name. It is based on the policies' keys, because their numbers
+    /// change across restarts. Reordering the inputs would change the names in the kernel.
     fn stable_hash(&self, policies: &[Arc<Policy>]) -> u64 {
         let mut hash = StableHash::new(self.direction.chain_prefix());
         hash.add_number(policies.len() as u64);
@@ -252,8 +251,8 @@ impl Class {
     /// The verdict for a rule of `policy` with this action; `None` if the rule is left out of the
     /// chain.
     fn verdict_of(&self, policy: &Policy, action: Action) -> Option<Verdict> {
-        // A policy that perhaps does not select the pod allows nothing. Its `Pass` could skip a
-        // `Deny` or an `Accept`, so it denies.
+        // A policy that might not select the pod must not allow anything. Its `Pass` could skip a
+        // `Deny` or an `Accept`, so it denies instead.
         let is_uncertain = self.has_unknown_labels && policy.selects_by_labels();
         match action {
             Action::Accept if is_uncertain => None,
@@ -270,7 +269,7 @@ impl Class {
         self.next.clone().map_or(Verdict::Allow, Verdict::Continue)
     }
 
-    /// The numeric ports of a rule; `None` if it has only names that these pods lack.
+    /// A rule's numeric ports, or `None` if it only has named ports that these pods don't define.
     fn ports_of(&self, rule: &PolicyRule) -> Option<Ports> {
         let Some(ports) = &rule.ports else {
             return Some(Ports::All);
@@ -287,7 +286,7 @@ impl Class {
         Some(Ports::Ranges(ports::merge(ranges)))
     }
 
-    /// The port to which the pods of the class give this name.
+    /// Resolves a named port for the pods in this class.
     fn resolve(&self, name: &PortName) -> Option<PortRange> {
         let (_, number) = self.ports.iter().find(|(port, _)| port == name)?;
         Some(PortRange {
@@ -314,8 +313,8 @@ impl UsedChain {
             used_sets.push(definition.clone());
             sets.acquire(definition, cluster, output)
         };
-        // A pod that NetworkPolicies select accepts only what they allow. The other tiers leave the
-        // rest to the next one.
+        // A pod selected by NetworkPolicies only accepts what they allow. The other tiers pass
+        // unmatched connections on to the next tier.
         let is_isolating = self
             .policies
             .iter()
@@ -332,13 +331,13 @@ impl UsedChain {
                 if let Some(unlisted) = unlisted
                     && let Some(pending_ports) = pending_ports(rule, ports.as_ref())
                 {
-                    // The rules of NetworkPolicies only allow, so the rules with a final result can
-                    // go first. In other tiers, the order matters.
+                    // NetworkPolicy rules can only allow, so rules with a definite result can go
+                    // first. In the other tiers, order matters.
                     if is_isolating {
                         destination = &mut deferred_rules;
                     }
-                    // The pending rule precedes the sets, because the address of a listed pod can
-                    // belong to a newer one that is still missing.
+                    // The pending rule goes before the sets, because a listed pod's address may
+                    // already belong to a newer pod that is still missing.
                     destination.push(ChainRule {
                         peer: peer_of(unlisted, &mut acquire),
                         ports: pending_ports,
@@ -375,8 +374,8 @@ impl UsedChain {
     }
 }
 
-/// The combinations of a peer and ports that express a policy's rule; each becomes one rule of the
-/// chain. `acquire` returns the sets of a definition.
+/// Expands a policy rule into (peer, ports) pairs, each of which becomes one chain rule. `acquire`
+/// returns a definition's sets.
 fn matches_of(
     rule: &PolicyRule,
     numeric_ports: Option<&Ports>,
@@ -395,7 +394,7 @@ fn matches_of(
             matches.push((peer, ports.clone()));
         }
     }
-    // The sets of named egress ports contain the addresses of the peers too.
+    // The sets for named egress ports already include the peers' addresses.
     for services in rule.services() {
         matches.push((Peer::Any, Ports::Services(acquire(services))));
     }

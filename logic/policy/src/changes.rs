@@ -1,4 +1,4 @@
-//! Changes of a rule set since the last call of
+//! Changes to a rule set since the last call to
 //! [`Compiler::take_changes`](crate::Compiler::take_changes).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,21 +8,21 @@ use crate::elements::Elements;
 use crate::names::{ChainName, SetName};
 use crate::rules::{RuleSet, Verdict};
 
-/// The difference between two rule sets. Sets, chains and entries that were changed and restored
-/// are not part of it.
+/// The difference between two rule sets. It omits sets, chains and entries that were changed and
+/// then changed back.
 ///
-/// The content of added sets and chains, and of replaced chains, is in
-/// [`Compiler::rules`](crate::Compiler::rules). An order in which all names exist when they are
-/// used: add sets, change elements, add and replace chains, change entries, remove chains, remove
-/// sets.
+/// The contents of added sets, and of added or replaced chains, are in
+/// [`Compiler::rules`](crate::Compiler::rules). To ensure that every name exists when it is used,
+/// apply the changes in this order: add sets, change elements, add and replace chains, change
+/// entries, remove chains, remove sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub added_sets: BTreeSet<SetName>,
     pub removed_sets: BTreeSet<SetName>,
-    /// Changed elements of the other sets.
+    /// Element changes in sets that were neither added nor removed.
     pub elements: BTreeMap<SetName, ElementChanges>,
     pub added_chains: BTreeSet<ChainName>,
-    /// Chains with other rules than before.
+    /// Chains whose rules changed.
     pub replaced_chains: BTreeSet<ChainName>,
     pub removed_chains: BTreeSet<ChainName>,
     /// Addresses added to [`RuleSet::known`].
@@ -40,7 +40,7 @@ pub struct ElementChanges {
     pub removed: Elements,
 }
 
-/// Changes of a map from addresses to chains. An address that has another chain than before is in
+/// Changes to a map from addresses to chains. An address that moved to another chain appears in
 /// both fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntryChanges {
@@ -50,8 +50,8 @@ pub struct EntryChanges {
 }
 
 impl Changes {
-    /// Whether an existing connection may have become forbidden, or the pod at one of its ends may
-    /// have ended. `rules` is the new rule set.
+    /// Whether an existing connection may now be forbidden, or a pod at either end may have
+    /// terminated. `rules` is the new rule set.
     pub fn may_end_connections(&self, rules: &RuleSet) -> bool {
         let has_ended_pods = !self.removed_known.is_empty();
         let has_changed_rules = !self.replaced_chains.is_empty();
@@ -59,14 +59,13 @@ impl Changes {
         if has_ended_pods || has_changed_rules || has_smaller_sets {
             return true;
         }
-        // A larger set allows more, except in a rule of a ClusterNetworkPolicy that denies or
-        // passes.
+        // A larger set allows more, except in a ClusterNetworkPolicy rule that denies or passes.
         let has_larger_sets = self.elements.values().any(|set| !set.added.is_empty());
         let mut all_rules = rules.chains.values().flat_map(|chain| &chain.rules);
         if has_larger_sets && all_rules.any(|rule| rule.verdict != Verdict::Allow) {
             return true;
         }
-        // Another chain can forbid a pod's connections, but a new pod has none yet.
+        // A different chain can forbid a pod's connections, but a new pod has none yet.
         let mut with_new_chain = self.ingress.added.keys().chain(self.egress.added.keys());
         with_new_chain.any(|address| !self.added_known.contains(address))
     }

@@ -16,21 +16,21 @@ use crate::selection::{SelectedAddress, ServiceSelector};
 #[derive(Debug, Default)]
 pub struct Cluster {
     namespaces: HashMap<String, Labels>,
-    /// By UID. Pods without an address are not stored.
+    /// Keyed by UID. Pods without an address aren't stored.
     pods: HashMap<Arc<str>, Arc<StoredPod>>,
     /// The pods that claim each address, from the oldest to the newest, which is the owner.
     claims: HashMap<IpAddr, Vec<Arc<StoredPod>>>,
-    /// By namespace: the templates of pods that own an address, with these addresses.
+    /// For each namespace, the templates of the pods that own addresses, and those addresses.
     templates: HashMap<Arc<str>, HashMap<Arc<Template>, BTreeSet<IpAddr>>>,
     nodes: NodeAddresses,
     pub labeled_nodes: LabeledNodes,
 }
 
-/// Overlay addresses of the other nodes, each with the node's other addresses of the same family.
-/// An overlay address without such an address is left out.
+/// Maps each remote node's overlay addresses to its other addresses in the same family. An overlay
+/// address with no such counterpart is omitted.
 pub type NodeAddresses = BTreeMap<IpAddr, Vec<IpAddr>>;
 
-/// What the compiler keeps of a pod that has an address.
+/// The parts of a pod that the compiler keeps, for pods that have an address.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StoredPod {
     uid: Arc<str>,
@@ -40,8 +40,7 @@ pub struct StoredPod {
     pub template: Arc<Template>,
 }
 
-/// What the replicas of a workload have in common. They share it to save memory and evaluations of
-/// selectors.
+/// What a workload's replicas have in common. Sharing it saves memory and selector evaluations.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Template {
     pub namespace: Arc<str>,
@@ -119,7 +118,7 @@ impl Cluster {
         selected
     }
 
-    /// What has to be stored of a pod; `None` if it has no address of its own.
+    /// Converts a pod to its stored form. Returns `None` if it has no address of its own.
     pub fn stored_form(&self, pod: Pod) -> Option<StoredPod> {
         let mut addresses = pod.addresses;
         addresses.sort();
@@ -151,9 +150,8 @@ impl Cluster {
         }
     }
 
-    /// Replaces the pod with this UID, or removes it. This can change the owners of its addresses,
-    /// so the caller withdraws these addresses with [`Self::set_member`] before, and adds them
-    /// again afterwards.
+    /// Replaces or removes the pod with this UID. This can change who owns its addresses, so the
+    /// caller must withdraw them with [`Self::set_member`] first and add them back afterwards.
     pub fn replace_pod(&mut self, uid: &str, pod: Option<StoredPod>) {
         self.remove_pod(uid);
         if let Some(pod) = pod {
@@ -189,7 +187,7 @@ impl Cluster {
         self.pods.insert(pod.uid.clone(), pod);
     }
 
-    /// Records that a pod of the template owns the address, or does not own it any more.
+    /// Records that a pod with this template owns the address, or no longer owns it.
     pub fn set_member(&mut self, template: &Arc<Template>, address: IpAddr, presence: Presence) {
         let templates = self
             .templates
@@ -229,7 +227,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The addresses of the nodes that a definition selects, by their addresses or by their labels.
+    /// The addresses of the nodes that a definition selects, either by address or by label.
     fn elements_of_nodes(&self, definition: &Definition) -> Vec<Element> {
         let selected_by_address = self
             .nodes
@@ -243,7 +241,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The elements that the pods of a namespace add to a set if the set's definition selects the
+    /// The elements that a namespace's pods add to a set, assuming that the definition selects the
     /// namespace.
     pub fn elements_of_namespace(&self, definition: &Definition, name: &str) -> Vec<Element> {
         let Some(selector) = definition.pods() else {
@@ -265,7 +263,7 @@ impl StoredPod {
         &self.addresses
     }
 
-    /// A key that is greater for newer pods. The UID orders pods of the same second.
+    /// A sort key that is greater for newer pods. The UID breaks ties within the same second.
     fn creation_order(&self) -> (u64, &str) {
         (self.created, &self.uid)
     }

@@ -1,7 +1,7 @@
 //! Validates the rules of a ClusterNetworkPolicy.
 //!
-//! Peers and ports are translated to those of a NetworkPolicy, which the module `rule` validates
-//! and converts. Only `nodes` and `domainNames` have no such equivalent.
+//! Peers and ports are translated to their NetworkPolicy equivalents, which the `rule` module
+//! validates and converts. Only `nodes` and `domainNames` have no equivalent.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::rule::{self, Action, Invalid, PolicyRule};
 use crate::selector::Selector;
 use crate::spec::{IpBlock, PolicyPeer, PolicyPort, PortValue};
 
-/// Converts the rules for a direction, and adds their impossible parts to `invalid`. A rule with
-/// such a part fails closed, as the API requires: `Accept` applies to nothing, and any other action
+/// Converts the rules for one direction, and adds any invalid parts to `invalid`. A rule with an
+/// invalid part fails closed, as the API requires: `Accept` matches nothing, and any other action
 /// denies everything.
 pub fn rules(
     direction: Direction,
@@ -75,7 +75,7 @@ fn convert(
         .iter()
         .flatten()
         .any(|protocol| protocol.destination_named_port.is_some());
-    // The API allows `domainNames` only in such a rule (NPEP-133).
+    // The API only allows `domainNames` in rules that meet all these conditions (NPEP-133).
     let may_have_domains = is_admin_tier
         && direction == Direction::Egress
         && action == Action::Accept
@@ -83,7 +83,7 @@ fn convert(
     if domains.is_some() && !may_have_domains {
         return Err(Reason::MisplacedDomainNames);
     }
-    // `definitions` rejects an empty list of peers, which is valid beside domain names.
+    // `definitions` rejects an empty peer list, but that's valid if there are domain names.
     let has_only_domains = other_peers.is_empty() && domains.is_some();
     let peers = if has_only_domains {
         Vec::new()
@@ -118,9 +118,9 @@ fn domains(peers: &[&ClusterPeer]) -> Result<Arc<Domains>, Reason> {
     Domains::new(patterns).map(Arc::new)
 }
 
-/// The definitions of the sets for peers without `domainNames`: first pods and networks, then
-/// nodes. A peer must have exactly one field, and there must be at least one peer. The result is
-/// for `PolicyRule::peers`, in which `None` stands for all addresses; it has no such element.
+/// Builds the set definitions for peers without `domainNames`: pods and networks first, then nodes.
+/// There must be at least one peer, and each must have exactly one field. The `Option` is only
+/// there to match `PolicyRule::peers`; no element is `None` (all addresses).
 fn definitions(
     direction: Direction,
     peers: &[&ClusterPeer],
@@ -140,13 +140,13 @@ fn definitions(
     if nodes.is_empty() && others.is_empty() {
         return Err(Reason::EmptyClusterPeer);
     }
-    // No namespace is needed, because each pod peer of a ClusterNetworkPolicy has a selector of
-    // namespaces.
+    // No namespace is needed, because every pod peer in a ClusterNetworkPolicy has a namespace
+    // selector.
     let others = rule::definitions(direction, "", &others).map_err(|error| error.reason)?;
     Ok([others, nodes].concat())
 }
 
-/// Translates pods or networks to peers of a NetworkPolicy: one for the pods, or one for each CIDR.
+/// Translates pods or networks to NetworkPolicy peers: one for the pods, or one per CIDR.
 fn peers_of(peer: &ClusterPeer) -> Result<Vec<PolicyPeer>, Reason> {
     match &peer.networks {
         None => Ok(vec![pods_of(&peer.pods)?]),
@@ -164,7 +164,7 @@ fn peers_of(peer: &ClusterPeer) -> Result<Vec<PolicyPeer>, Reason> {
     }
 }
 
-/// Translates a selection of pods to the peer of a NetworkPolicy that selects the same pods.
+/// Translates a pod selection to the equivalent NetworkPolicy peer.
 pub fn pods_of(peer: &PodPeer) -> Result<PolicyPeer, Reason> {
     let (namespaces, pods) = match (&peer.namespaces, &peer.pods) {
         (Some(namespaces), None) => (namespaces, None),
@@ -178,7 +178,7 @@ pub fn pods_of(peer: &PodPeer) -> Result<PolicyPeer, Reason> {
     })
 }
 
-/// Translates an element of `protocols` to ports of a NetworkPolicy.
+/// Translates an element of `protocols` to NetworkPolicy ports.
 fn ports_of(element: &ClusterProtocol) -> Result<Vec<PolicyPort>, Reason> {
     if let Some(name) = &element.destination_named_port {
         // The pod chooses the protocol of a named port, so the name is looked up for each protocol.
@@ -205,7 +205,7 @@ fn ports_of(element: &ClusterProtocol) -> Result<Vec<PolicyPort>, Reason> {
     Ok(ports)
 }
 
-/// Translates all ports of a protocol, one port or a range.
+/// Translates a match on a single port, a port range, or all ports of a protocol.
 fn numeric_port(protocol: Protocol, field: &ProtocolMatch) -> Result<PolicyPort, Reason> {
     let mut port = PolicyPort {
         protocol: Some(protocol.name().to_owned()),

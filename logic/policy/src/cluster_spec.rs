@@ -1,7 +1,8 @@
 //! ClusterNetworkPolicy objects as the API server sends them (`policy.networking.k8s.io/v1alpha2`).
 //!
-//! As in `spec`, values that the API restricts are plain text and numbers. Unknown fields are
-//! ignored: a peer or protocol that has only such fields is empty, see [`ClusterRule::action`].
+//! As in `spec`, values that the API restricts are kept as plain strings and numbers. Unknown
+//! fields are ignored, so a peer or protocol with only unknown fields is empty; see
+//! [`ClusterRule::action`].
 
 use serde::{Deserialize, Serialize};
 
@@ -71,8 +72,8 @@ pub struct ClusterPolicySpec {
     /// `Admin`: before all NetworkPolicies. `Baseline`: for the pods that no NetworkPolicy
     /// isolates.
     pub tier: String,
-    /// Policies with lower values are evaluated first. The API leaves the order of equal ones
-    /// undefined; Heddle uses that of their names.
+    /// Policies with lower values are evaluated first. The API leaves ties undefined; Heddle breaks
+    /// them by name.
     pub priority: i64,
     /// The pods to which the policy applies.
     pub subject: PodPeer,
@@ -86,8 +87,8 @@ pub struct ClusterPolicySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterRule {
-    /// `Accept` or `Deny` the connection, or `Pass` it to the next tier. If a part of the rule is
-    /// impossible, `Accept` applies to nothing, and the others deny everything.
+    /// `Accept` or `Deny` the connection, or `Pass` it to the next tier. If part of the rule is
+    /// invalid, `Accept` matches nothing and the other actions deny everything.
     pub action: String,
     /// The sources in an ingress rule.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -128,7 +129,7 @@ pub struct ClusterPeer {
     pub networks: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<LabelSelector>,
-    /// Names and wildcards whose addresses the pod has resolved.
+    /// Domain names and wildcards. They match the addresses that the pod has resolved them to.
     #[serde(rename = "domainNames", skip_serializing_if = "Option::is_none")]
     pub domain_names: Option<Vec<String>>,
 }
@@ -140,11 +141,11 @@ pub struct ClusterProtocol {
     pub tcp: Option<ProtocolMatch>,
     pub udp: Option<ProtocolMatch>,
     pub sctp: Option<ProtocolMatch>,
-    /// The port of the destination pod that has this name, with its protocol.
+    /// A named port on the destination pod, which also determines the protocol.
     pub destination_named_port: Option<String>,
 }
 
-/// `ClusterNetworkPolicyProtocolTCP` and the same for the other protocols.
+/// `ClusterNetworkPolicyProtocolTCP` and its equivalents for the other protocols.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProtocolMatch {

@@ -29,7 +29,7 @@ use crate::sets::Sets;
 use crate::spec::NetworkPolicy;
 use crate::unlisted::UnlistedPods;
 
-/// Stands for the namespace of ClusterNetworkPolicies.
+/// The pseudo-namespace under which ClusterNetworkPolicies are stored.
 const CLUSTER: &str = "";
 
 /// Compiles the objects of a cluster to the rule set of one node.
@@ -40,7 +40,7 @@ const CLUSTER: &str = "";
 #[derive(Debug, Default)]
 pub struct Compiler {
     cluster: Cluster,
-    /// By namespace and [`Policy::key`].
+    /// Keyed by namespace, then by [`Policy::key`].
     policies: BTreeMap<String, BTreeMap<Arc<str>, Arc<Policy>>>,
     /// The number of policies for which [`Policy::needs_remote_pods`] is true.
     policies_with_pod_peers: usize,
@@ -58,8 +58,8 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// A compiler for a node with pod addresses of one family only. It leaves out the sets for the
-    /// other family, which nothing would use.
+    /// Creates a compiler for a single-stack node. It omits the sets for the other family, which
+    /// nothing would use.
     pub fn for_family(family: IpFamily) -> Self {
         Self {
             sets: Sets::for_family(family),
@@ -75,13 +75,14 @@ impl Compiler {
         }
     }
 
-    /// The rule set of the last call of [`take_changes`](Self::take_changes). Only the elements of
-    /// its sets may be newer.
+    /// The rule set as of the last call to [`take_changes`](Self::take_changes). Only the set
+    /// elements may be more recent.
     pub fn rules(&self) -> &RuleSet {
         self.output.rules()
     }
 
-    /// Updates the rule set. Returns the difference since the last call; at first, all of it.
+    /// Updates the rule set and returns the changes since the last call. The first call returns
+    /// everything.
     pub fn take_changes(&mut self) -> Changes {
         let policies = mem::take(&mut self.changed_policies);
         self.chains
@@ -93,8 +94,8 @@ impl Compiler {
         self.output.take_changes()
     }
 
-    /// Parts of the current policies that are not in force because they are impossible, in the
-    /// order of the policies' names.
+    /// The parts of the current policies that aren't applied because they are invalid, ordered by
+    /// policy.
     pub fn problems(&self) -> impl Iterator<Item = &PolicyProblem> {
         let policies = self.policies.values().flat_map(BTreeMap::values);
         policies.flat_map(|policy| &policy.problems)
@@ -116,15 +117,15 @@ impl Compiler {
         self.cluster.select(selector)
     }
 
-    /// Declares that pods of other nodes are missing, or with `None` that all have been added,
-    /// which is the default.
+    /// Declares that pods on other nodes are still missing. `None`, the default, means that all
+    /// pods have been added.
     pub fn set_unlisted_pods(&mut self, unlisted: Option<UnlistedPods<'_>>) {
         self.chains
             .set_unlisted(unlisted.map(UnlistedPods::definition));
     }
 
-    /// Adds a namespace or changes its labels. Until then, only an empty `namespaceSelector`
-    /// selects its pods.
+    /// Adds a namespace or changes its labels. Until a namespace is added, only an empty
+    /// `namespaceSelector` selects its pods.
     pub fn set_namespace(&mut self, namespace: Namespace) {
         let name = namespace.name.clone();
         let previous = self.cluster.set_namespace(namespace);
@@ -141,8 +142,8 @@ impl Compiler {
         self.mark_pods_of_namespace(name);
     }
 
-    /// Replaces the other nodes of the cluster. The sets contain their overlay addresses, each of
-    /// which an `ipBlock` matches if it contains another address of the same node.
+    /// Replaces the cluster's other nodes. Their overlay addresses go into the sets: an `ipBlock`
+    /// matches a node's overlay address if it contains another of that node's addresses.
     pub fn set_nodes(&mut self, nodes: &[Node]) {
         let previous = self.cluster.set_nodes(nodes);
         let current = self.cluster.nodes();
@@ -180,7 +181,7 @@ impl Compiler {
     pub fn set_cluster_policy(&mut self, policy: &ClusterNetworkPolicy) {
         let key = cluster_policy_key(policy);
         let previous = self.key_of_cluster_policy(&policy.name);
-        // Another tier or priority changes the key, and with it the policy's position in the
+        // Changing the tier or priority changes the key, and therefore the policy's position in the
         // chains.
         if let Some(previous) = previous.filter(|previous| *previous != key) {
             self.remove_policy_with_key(CLUSTER, &previous);
@@ -190,8 +191,8 @@ impl Compiler {
         });
     }
 
-    /// Stores a policy, and marks the pods that its new and its previous version select. `validate`
-    /// builds the policy with the number that it is given.
+    /// Stores a policy, and marks the pods selected by its old and new versions. `validate` builds
+    /// the policy, given its number.
     fn replace_policy(&mut self, namespace: &str, key: &str, validate: impl FnOnce(u64) -> Policy) {
         let policies = self.policies.entry(namespace.to_owned()).or_default();
         let previous = policies.get(key).cloned();
@@ -237,7 +238,7 @@ impl Compiler {
         Some(policy.key.clone())
     }
 
-    /// Removes a policy, and marks the pods that it has selected.
+    /// Removes a policy and marks the pods that it selected.
     fn remove_policy_with_key(&mut self, namespace: &str, key: &str) {
         let Some(policies) = self.policies.get_mut(namespace) else {
             return;
@@ -270,8 +271,9 @@ impl Compiler {
         self.replace_pod(uid, None);
     }
 
-    /// Replaces or removes a pod. Each of its previous and new addresses may get another owner, so
-    /// it leaves the sets of its owner first, and joins those of its new owner afterwards.
+    /// Replaces or removes a pod. Any of its old and new addresses may change owner, so each
+    /// address is first removed from its current owner's sets, and afterwards added to its new
+    /// owner's sets.
     fn replace_pod(&mut self, uid: &str, pod: Option<StoredPod>) {
         let both_versions = self.cluster.pod(uid).into_iter().chain(&pod);
         let addresses: BTreeSet<IpAddr> = both_versions
@@ -320,7 +322,7 @@ impl Compiler {
     /// Records the addresses of the affected local pods, so that the next [`Self::take_changes`]
     /// chooses their chains again.
     fn mark_local_pods(&mut self, is_affected: impl Fn(&Template, &Cluster) -> bool) {
-        // Pods that are not in `known` yet have been marked when they were added.
+        // Pods that aren't in `known` yet were already marked when they were added.
         for address in &self.output.rules().known {
             if let Some(owner) = self.cluster.owner(*address)
                 && is_affected(&owner.template, &self.cluster)
@@ -330,7 +332,7 @@ impl Compiler {
         }
     }
 
-    /// Updates the entries of an address that belongs or has belonged to a local pod.
+    /// Updates the entries for an address that belongs, or used to belong, to a local pod.
     fn update_entries(&mut self, address: IpAddr) {
         let owner = self.cluster.owner(address).filter(|pod| pod.is_local);
         let template = owner.map(|pod| pod.template.clone());
@@ -341,8 +343,8 @@ impl Compiler {
                 None => None,
             };
             let previous = self.output.set_entry(direction, address, chain);
-            // The previous chain is released after the new one exists, so that sets which both use
-            // stay as they are.
+            // Release the previous chain only once the new one exists, so that sets used by both
+            // are left untouched.
             if let Some(previous) = previous {
                 self.chains
                     .release(&previous, &mut self.sets, &mut self.output);
@@ -355,15 +357,15 @@ impl Compiler {
     fn acquire_chain(&mut self, template: &Template, direction: Direction) -> Option<ChainName> {
         let admin_tier = self.policies_for(template, direction, Tier::Admin);
         let network_policies = self.policies_for(template, direction, Tier::Namespace);
-        // NetworkPolicies decide about all connections of the pods that they select, so these pods
-        // have no baseline tier.
+        // NetworkPolicies decide all connections for the pods that they select, so those pods have
+        // no baseline tier.
         let last_tier = if network_policies.is_empty() {
             self.policies_for(template, direction, Tier::Baseline)
         } else {
             network_policies
         };
-        // The last tier comes first, because a chain needs the name of the chain with which it
-        // continues.
+        // Acquire the last tier first, because a chain needs the name of the chain that it
+        // continues to.
         let mut next = None;
         for policies in [last_tier, admin_tier] {
             if policies.is_empty() {

@@ -10,24 +10,23 @@ use crate::names::SetBase;
 use crate::object::Protocol;
 use crate::rules::{ChainRule, Peer, Ports, RuleSet, Verdict};
 
-/// Whether a connection is allowed, as far as the node of the rule set decides.
+/// Whether a connection is allowed, as far as this rule set's node is concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Both directions allow the connection.
     Allowed {
-        /// The deciding rule for the source; `None` if it is no local pod or no policy restricts
-        /// this connection.
-        egress: Option<ChainRule>,
-        /// The deciding rule for the destination; `None` if it is no local pod or no policy
+        /// The deciding rule for the source. `None` if the source isn't a local pod or no policy
         /// restricts this connection.
+        egress: Option<ChainRule>,
+        /// The deciding rule for the destination. `None` if the destination isn't a local pod or no
+        /// policy restricts this connection.
         ingress: Option<ChainRule>,
     },
-    /// A rule denies the connection, or a NetworkPolicy isolates the pod and none allows the
-    /// connection.
+    /// Either a rule denies the connection, or the pod is isolated and no NetworkPolicy allows it.
     Refused {
         /// `Egress` if the source is refused, `Ingress` if the destination is.
         direction: Direction,
-        /// The rule of a ClusterNetworkPolicy that denies the connection.
+        /// The ClusterNetworkPolicy rule that denies the connection, if any.
         rule: Option<ChainRule>,
         /// The policies that select the pod, as `namespace/name`. Without `rule`, they are the
         /// reason for the refusal.
@@ -54,7 +53,7 @@ impl Decision {
     }
 }
 
-/// A new connection, as [`RuleSet::decide_named`] is asked about it.
+/// The new connection that [`RuleSet::decide_named`] is evaluating.
 struct Connection<'a> {
     source: IpAddr,
     destination: IpAddr,
@@ -65,8 +64,8 @@ struct Connection<'a> {
 }
 
 impl RuleSet {
-    /// Decides about a new connection between two addresses. For a connection between nodes, both
-    /// nodes must allow it.
+    /// Evaluates a new connection between two addresses. A connection between nodes must be allowed
+    /// by both nodes.
     ///
     /// `protocol` is `None` for protocols without ports, such as ICMP. Without a port, only rules
     /// for all ports match.
@@ -83,8 +82,7 @@ impl RuleSet {
         self.decide_named(source, destination, &[], protocol, port)
     }
 
-    /// Decides as [`Self::decide`] does, for a source that has resolved these domain names to the
-    /// destination.
+    /// Like [`Self::decide`], but for a source that resolved these domain names to the destination.
     pub fn decide_named(
         &self,
         source: IpAddr,
@@ -111,9 +109,8 @@ impl RuleSet {
         Decision::Allowed { egress, ingress }
     }
 
-    /// Follows the chains of one direction. Breaks with the decision if the connection is refused
-    /// or pending. Continues if the direction allows it, with the rule that does so, if there is
-    /// one.
+    /// Follows the chains for one direction. Returns `Break` with the decision if the connection is
+    /// refused or pending. Otherwise returns `Continue` with the rule that allowed it, if any.
     fn follow_chains(
         &self,
         direction: Direction,
@@ -173,7 +170,8 @@ impl RuleSet {
                 nodes,
                 all_nodes,
             } => {
-                // The overlay address of a node is in a block if another address of that node is.
+                // A node's overlay address matches a block if any of the node's other addresses
+                // does.
                 if self.contains(all_nodes, address) {
                     self.contains(nodes, address)
                 } else {
@@ -206,7 +204,7 @@ impl RuleSet {
         }
     }
 
-    /// Whether the selector's set for the family of the element contains it.
+    /// Whether the selector's set for the element's family contains the element.
     fn has_element(&self, base: &SetBase, element: Element) -> bool {
         let name = base.for_address(element.address());
         let set = name.and_then(|name| self.sets.get(name));

@@ -17,7 +17,7 @@ use crate::object::{LabeledNode, Labels, NamedPort};
 use crate::ports::PortName;
 use crate::selector::Selector;
 
-/// The description of the content of a set. Policies with equal definitions share the set.
+/// Describes a set's contents. Policies with equal definitions share the set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Definition {
     /// Addresses of pods.
@@ -54,8 +54,8 @@ pub enum NamespaceSelector {
 }
 
 impl Definition {
-    /// The definition for the named ports of a peer, or of all pods if `peer` is `None`. Nodes have
-    /// no named ports, so the result for them is `None`.
+    /// Builds the definition for a peer's named ports, or for all pods' named ports if `peer` is
+    /// `None`. Returns `None` for nodes, which have no named ports.
     pub fn services(peer: Option<&Self>, ports: Vec<PortName>) -> Option<Self> {
         let pods = match peer {
             Some(Self::Pods(pods) | Self::Services { pods, .. }) => pods.clone(),
@@ -73,7 +73,7 @@ impl Definition {
         })
     }
 
-    /// The pods on which the content depends.
+    /// The selector for the pods that the set's contents depend on, if any.
     pub fn pods(&self) -> Option<&PodSelector> {
         match self {
             Self::Pods(pods) | Self::Services { pods, .. } => Some(pods),
@@ -81,7 +81,8 @@ impl Definition {
         }
     }
 
-    /// Whether the content includes the overlay addresses of a node with these other addresses.
+    /// Whether the set includes the overlay addresses of a node whose other addresses are
+    /// `addresses`.
     pub fn contains_node(&self, addresses: &[IpAddr]) -> bool {
         match self {
             Self::Nodes(None) => true,
@@ -92,7 +93,7 @@ impl Definition {
         }
     }
 
-    /// The addresses that these nodes add by their labels.
+    /// The addresses of the `nodes` that this definition selects by label.
     pub fn labeled_addresses(&self, nodes: &[Arc<LabeledNode>]) -> BTreeSet<IpAddr> {
         let Self::LabeledNodes(selector) = self else {
             return BTreeSet::new();
@@ -101,7 +102,7 @@ impl Definition {
         selected.flat_map(|node| &node.addresses).copied().collect()
     }
 
-    /// The elements that an address of a selected pod adds.
+    /// The elements that one address of a selected pod contributes.
     pub fn elements(&self, address: IpAddr, pod_ports: &[NamedPort]) -> Vec<Element> {
         match self {
             Self::Pods(_) => vec![Element::Address(address)],
@@ -124,8 +125,8 @@ impl Definition {
         }
     }
 
-    /// The content with which the set for a family begins, before pods and nodes are added. `None`
-    /// if that set could never have an element.
+    /// The initial contents of the set for `family`, before pods and nodes are added. `None` if
+    /// that set could never have any elements.
     pub fn fixed_elements(&self, family: IpFamily) -> Option<Elements> {
         match self {
             Self::Pods(_) | Self::Nodes(None) | Self::LabeledNodes(_) => {
@@ -153,7 +154,7 @@ impl Definition {
         }
     }
 
-    /// The first part of the names of the sets, which tells the kind of the definition.
+    /// The prefix for set names, which identifies the kind of definition.
     pub fn prefix(&self) -> &'static str {
         match self {
             Self::Pods(_) => "s",
@@ -164,8 +165,7 @@ impl Definition {
         }
     }
 
-    /// The hash in the names of the sets. The order of its parts determines the names in the
-    /// kernel.
+    /// The hash used in set names. Reordering the inputs would change the names in the kernel.
     pub fn stable_hash(&self) -> u64 {
         let mut hash = StableHash::new(self.prefix());
         let add_networks = |hash: &mut StableHash, networks: &[IpNetwork]| {
@@ -206,8 +206,8 @@ impl PodSelector {
         }
     }
 
-    /// Whether pods with these labels are selected. The labels of their namespace are `None` while
-    /// it is unknown.
+    /// Whether pods with these labels are selected. `namespace_labels` is `None` while the
+    /// namespace is unknown.
     pub fn matches(
         &self,
         namespace: &str,
@@ -234,7 +234,7 @@ impl PodSelector {
 }
 
 impl NamespaceSelector {
-    /// Whether the namespace is selected. Its labels are `None` while it is unknown.
+    /// Whether the namespace is selected. `labels` is `None` while the namespace is unknown.
     pub fn matches(&self, name: &str, labels: Option<&Labels>) -> bool {
         match self {
             Self::All => true,

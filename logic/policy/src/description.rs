@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::RuleSet;
 
-/// What is in force on this node.
+/// The rules that are applied on this node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Description {
     /// The pods of this node, as `namespace/name`, with their addresses.
@@ -15,7 +15,7 @@ pub struct Description {
     pub rules: RuleSet,
     /// The newest versions of the objects that the rules reflect.
     pub versions: Versions,
-    /// The pods that `versions.pods` follows. Other pods have no effect on the rules.
+    /// Which pods `versions.pods` covers. Other pods have no effect on the rules.
     #[serde(default)]
     pub pod_scope: PodScope,
 }
@@ -29,15 +29,15 @@ pub enum PodScope {
     Cluster,
 }
 
-/// The newest `metadata.resourceVersion` by kind of object. Since Kubernetes 1.35, the API
-/// guarantees that they are numbers and increase. 0 before the first change.
+/// The newest `metadata.resourceVersion` for each kind of object, or 0 before the first change.
+/// Since Kubernetes 1.35, the API guarantees that these are increasing numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Versions {
     pub namespaces: u64,
     pub network_policies: u64,
-    /// The version of ClusterNetworkPolicies; 0 without their CustomResourceDefinition.
+    /// 0 if the ClusterNetworkPolicy CRD isn't installed.
     pub cluster_network_policies: u64,
-    /// The version of Pods; 0 while a policy waits for the list of all pods.
+    /// 0 while a policy is waiting for the list of all pods.
     pub pods: u64,
 }

@@ -23,7 +23,7 @@ impl Direction {
         }
     }
 
-    /// The first part of the names of chains.
+    /// The prefix for chain names.
     pub(crate) fn chain_prefix(self) -> &'static str {
         match self {
             Self::Ingress => "in",

@@ -15,11 +15,11 @@ const MAX_LABEL: usize = 63;
 /// The bit of a [number](Domains::expired_number) that is set for an expired answer.
 const EXPIRED_BIT: u64 = 1;
 
-/// The names and wildcards of one rule. They are in hash sets, because a pod's DNS answer waits for
-/// a search in each of its rules, and a tree would cost a cache miss for each comparison.
+/// One rule's names and wildcards. They are kept in hash sets because a pod's DNS answer is held up
+/// while each of its rules is searched, and a tree would cost a cache miss per comparison.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domains {
-    /// An even number that stands for the list in the kernel.
+    /// An even number that identifies this list in the kernel.
     #[serde(skip)]
     number: u64,
     #[serde(serialize_with = "sorted")]
@@ -33,7 +33,7 @@ impl Domains {
     /// Validates patterns like `example.com` and `*.example.com`. Ignores case and a final dot.
     ///
     /// # Errors
-    /// If a pattern is not one that the API allows.
+    /// Fails if the API doesn't allow one of the patterns.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, Reason> {
         let mut names = HashSet::new();
         let mut below = HashSet::new();
@@ -66,14 +66,14 @@ impl Domains {
         })
     }
 
-    /// The number that stands for this list in the kernel's grants, while their DNS answers are
+    /// The number that identifies this list in the kernel's grants while their DNS answers are
     /// valid.
     pub fn valid_number(&self) -> u64 {
         self.number
     }
 
-    /// The number in a grant whose DNS answer has expired. It is another one, because only open
-    /// connections may use it.
+    /// The number used in a grant whose DNS answer has expired. It differs from the valid number
+    /// because only established connections may use such a grant.
     pub fn expired_number(&self) -> u64 {
         self.number | EXPIRED_BIT
     }
@@ -89,7 +89,8 @@ fn sorted<S: Serializer>(names: &HashSet<String>, serializer: S) -> Result<S::Ok
     BTreeSet::from_iter(names).serialize(serializer)
 }
 
-/// The text in lower case and without a final dot, if a rule can have it as a name.
+/// Lowercases a domain name and strips its trailing dot. Returns `None` if it isn't valid in a
+/// rule.
 pub fn domain_name(text: &str) -> Option<String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_label = |label: &str| {

@@ -1,4 +1,4 @@
-//! The content of sets, and operations on it.
+//! Set contents, and operations on them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::object::Protocol;
 
-/// The content of a set. All elements have the family of the set.
+/// A set's contents. All elements belong to the set's address family.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Elements {
     /// Addresses of pods.
     Addresses(BTreeSet<IpAddr>),
-    /// Addresses of pods, with the numbers of the selectors that share the set.
+    /// Pod addresses, each tagged with the number of one of the selectors that share the set.
     SharedAddresses(BTreeSet<(u32, IpAddr)>),
-    /// Disjoint CIDRs. They change only together with the name of the set.
+    /// Disjoint CIDRs. These never change: different CIDRs mean a differently named set.
     Networks(BTreeSet<IpNetwork>),
     /// Named ports of pods.
     Services(BTreeSet<PodPort>),
-    /// Named ports of pods, with the numbers of the selectors that share the set.
+    /// Pods' named ports, each tagged with the number of one of the selectors that share the set.
     SharedServices(BTreeSet<(u32, PodPort)>),
 }
 
@@ -87,8 +87,8 @@ impl Elements {
         }
     }
 
-    /// Adds or removes an element, with the number of its selector in a shared set. Returns whether
-    /// this changed the set.
+    /// Adds or removes an element. `number` identifies the selector in a shared set. Returns
+    /// whether the set changed.
     pub(crate) fn set(
         &mut self,
         number: Option<u32>,
@@ -102,8 +102,8 @@ impl Elements {
                 elements.remove(&element)
             }
         }
-        // A set of networks never changes, and no caller passes an element of another type than the
-        // set's.
+        // A set of networks never changes, and no caller passes an element of the wrong type for
+        // the set.
         match (self, element, number) {
             (Self::Addresses(elements), Element::Address(address), None) => {
                 set(elements, address, presence)
@@ -121,7 +121,7 @@ impl Elements {
         }
     }
 
-    /// Adds an element that the set lacks, and removes one that it has.
+    /// Adds the element if it is missing, and removes it otherwise.
     pub(crate) fn toggle(&mut self, number: Option<u32>, element: Element) {
         let was_added = self.set(number, element, Presence::Present);
         if !was_added {
@@ -129,7 +129,7 @@ impl Elements {
         }
     }
 
-    /// Whether the set contains an element, with the number of its selector in a shared set.
+    /// Whether the set contains an element. `number` identifies the selector in a shared set.
     pub(crate) fn contains(&self, number: Option<u32>, element: Element) -> bool {
         match (self, element, number) {
             (Self::Addresses(elements), Element::Address(address), None) => {
@@ -151,8 +151,8 @@ impl Elements {
         }
     }
 
-    /// Applies a set operation to two sets of the same type. Sets of different types have no
-    /// result; `self` is returned then.
+    /// Applies a set operation to two sets of the same type. If the types differ, returns a copy of
+    /// `self`.
     pub(crate) fn combine(&self, operation: Operation, other: &Self) -> Self {
         fn combine<T: Ord + Copy>(
             operation: Operation,
@@ -195,7 +195,7 @@ impl Element {
     }
 }
 
-/// Whether an element belongs into a set.
+/// Whether an element belongs in a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Present,
@@ -212,7 +212,6 @@ impl Presence {
     }
 }
 
-/// An operation of [`Elements::combine`].
 #[derive(Clone, Copy)]
 pub enum Operation {
     Intersection,

@@ -1,8 +1,8 @@
 //! Finds the selectors that may select a pod, without evaluating all of them.
 //!
-//! Most selectors require a certain value of a label. Such a selector is stored under this value,
-//! and a pod is looked up with each of its labels. Selectors of namespaces are treated in the same
-//! way, and a key of the index combines one value of each kind.
+//! Most selectors require a particular label value. They are indexed by that value, and a pod is
+//! looked up by each of its labels. Namespace selectors work the same way, and each index key
+//! combines one namespace value with one pod value.
 
 use std::collections::HashMap;
 
@@ -11,12 +11,12 @@ use crate::names::StableHash;
 use crate::object::Labels;
 use crate::selector::Selector;
 
-/// Selectors with longer lists of values are stored as if they required no value, to bound the
-/// memory.
+/// To bound memory use, selectors with more values than this are indexed as if they required no
+/// value.
 const MAX_VALUES: usize = 16;
 
-/// Numbers of selectors, by the hash of the required values. Different values with the same hash
-/// only cost time, since the caller evaluates the selectors.
+/// Selector numbers, keyed by the hash of the required values. Hash collisions only cost time,
+/// since the caller evaluates the selectors anyway.
 #[derive(Debug, Default)]
 pub struct Index(HashMap<u64, Vec<u64>>);
 
@@ -38,8 +38,8 @@ impl Index {
         }
     }
 
-    /// The numbers of the selectors that may select pods with these labels. The labels of the
-    /// namespace are `None` while it is unknown.
+    /// The numbers of the selectors that may select pods with these labels. `namespace_labels` is
+    /// `None` while the namespace is unknown.
     pub fn candidates(
         &self,
         namespace: &str,
@@ -82,7 +82,7 @@ fn keys(selector: &PodSelector) -> Vec<u64> {
     keys.collect()
 }
 
-/// The hashes of the labels of which a selected object has one, or only [`ANY`].
+/// Hashes of the labels that the selector requires (any one of them), or just [`ANY`].
 fn required_labels(selector: &Selector) -> Vec<u64> {
     match selector.required_values() {
         Some((key, values)) if values.len() <= MAX_VALUES => {
@@ -108,8 +108,8 @@ fn hash(kind: &str, key: &str, value: &str) -> u64 {
     hash.finish()
 }
 
-/// One key for a hash of the namespace and one of the pod. Without the rotation, equal hashes would
-/// cancel each other.
+/// Combines a namespace hash and a pod hash into one key. Without the rotation, equal hashes would
+/// cancel out.
 fn combine(namespace: u64, pod: u64) -> u64 {
     namespace.rotate_left(32) ^ pod
 }

@@ -1,13 +1,14 @@
 //! Expresses "containers reach each other only if they share a network" as pods and
 //! ClusterNetworkPolicies for the [`Compiler`].
 //!
-//! Only the addresses of containers with another network than the default one are pods. All others
-//! in the cluster CIDRs are in the default network, also those that no daemon has seen. Pods of
-//! other nodes share one chain, which keeps such local addresses from them. So both nodes of a
-//! connection check it, and the number of chains depends on the local containers only.
+//! An address only becomes a pod if its container is in a non-default network. All other addresses
+//! in the cluster CIDRs are in the default network, even those that no daemon has seen. Pods on
+//! other nodes share one chain, which stops local default-network addresses from reaching them.
+//! Both nodes therefore check each connection, and the number of chains depends only on the local
+//! containers.
 //!
-//! A *member* is such an address. The *topology* has the address ranges of the cluster and the
-//! addresses of its nodes.
+//! A *member* is an address that becomes a pod. The *topology* holds the cluster's address ranges
+//! and its nodes' addresses.
 
 pub(crate) mod objects;
 
@@ -33,16 +34,16 @@ pub struct Isolation {
     compiler: Compiler,
     /// The members on this node.
     local: BTreeMap<IpAddr, Member>,
-    /// Whether the policies were made for other local members or another topology.
+    /// Whether the local members or the topology changed since the policies were derived.
     is_outdated: bool,
-    /// By the name that their rules have.
+    /// Keyed by the policy name that appears in their rules.
     policies: BTreeMap<Arc<str>, ClusterNetworkPolicy>,
     topology: Topology,
 }
 
 impl Isolation {
-    /// Adds, replaces or removes the member with an address, which is also the UID of its pod. The
-    /// policies depend only on the local members, and are derived again by the next `take_changes`.
+    /// Adds, replaces or removes the member at `address`, which doubles as its pod's UID. The
+    /// policies depend only on the local members, and are rederived by the next `take_changes`.
     pub fn set_member(&mut self, address: IpAddr, member: Option<Member>) {
         match &member {
             Some(member) => self.compiler.set_pod(objects::pod(address, member)),
@@ -61,7 +62,7 @@ impl Isolation {
     /// Updates the rules. Returns the difference since the last call.
     pub fn take_changes(&mut self, topology: Topology) -> Changes {
         if self.topology != topology {
-            // One node without labels stands for all hosts, which the policies select by an empty
+            // A single unlabeled node represents all hosts. The policies select it with an empty
             // `nodes` selector.
             let hosts = LabeledNode {
                 addresses: topology.hosts.clone().into(),
@@ -103,7 +104,7 @@ impl Isolation {
     /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`INTERNAL_NETWORK`] or
     /// [`UNACKNOWLEDGED`].
     pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
-        // The rules of networks depend on neither protocol nor port.
+        // Network isolation rules don't depend on protocol or port.
         let decision = self.rules().decide(source, destination, None, None);
         let Decision::Refused { rule, .. } = decision else {
             return None;

@@ -1,48 +1,48 @@
-//! Compiles NetworkPolicies, ClusterNetworkPolicies, namespaces and pods to the rule set of one
-//! node.
+//! Compiles NetworkPolicies, ClusterNetworkPolicies, namespaces and pods into one node's rule set.
 //!
 //! This crate is pure: it accesses neither the API nor the kernel. The caller passes each changed
-//! object to the [`Compiler`] and applies the [`Changes`] of the [`RuleSet`].
+//! object to the [`Compiler`] and applies the resulting [`Changes`] to the [`RuleSet`].
 //!
 //! # Terms
-//! - *tier*: policies decide in the order `Admin`, NetworkPolicies, `Baseline`
-//! - *entry*: the element of a local pod's address in [`RuleSet::ingress`] or [`RuleSet::egress`]
-//! - *owner* of an address: the newest pod that has it
-//! - *template*: the namespace, labels and named ports that the replicas of a workload share
-//! - *service*: a named port of a pod, as address, protocol and number; no Kubernetes Service
-//! - *shared* set: one with the elements of several selectors
-//! - *overlay addresses* of a node: those that it has in the pod network
-//! - *unlisted* pods: those of other nodes that the compiler has not been given yet
-//! - *unknown labels*: those of a pod that the API server has not reported
+//! - *tier*: policies are evaluated in the order `Admin`, NetworkPolicies, `Baseline`
+//! - *entry*: the element for a local pod's address in [`RuleSet::ingress`] or [`RuleSet::egress`]
+//! - *owner* of an address: the newest pod with that address
+//! - *template*: the namespace, labels and named ports that a workload's replicas share
+//! - *service*: a pod's named port, resolved to address, protocol and port number. Unrelated to
+//!   Kubernetes Services.
+//! - *shared* set: a set that holds the elements of several selectors
+//! - *overlay addresses*: a node's own addresses in the pod network
+//! - *unlisted* pods: pods on other nodes that haven't been passed to the compiler yet
+//! - *unknown labels*: the placeholder labels of a pod that the API server hasn't reported
 //!
 //! # Algorithm
 //! - A policy is validated once. Each selector in it becomes the definition of a set, independent
 //!   of the current pods. Equal definitions have the same name and share a set.
-//! - With many sets, further selectors of pods share one. The elements then contain the number of
-//!   their selector.
+//! - Once there are many sets, additional pod selectors go into a shared set, where each element is
+//!   tagged with its selector's number.
 //! - Local pods that are isolated by the same policies, and resolve named ports to the same
 //!   numbers, form a class. Each class has a chain, and only sets that a chain uses exist.
-//!   ClusterNetworkPolicies of the tier `Admin` have a chain of their own, which continues with
-//!   that of the next tier.
+//!   ClusterNetworkPolicies in the `Admin` tier get their own chain, which continues to the next
+//!   tier's chain.
 //! - When a pod changes, an index by label finds the selectors that may select it, so the cost
 //!   depends on the sets that the pod belongs to. A policy affects only the classes that it
 //!   isolates, a namespace only the sets that select it.
-//! - While pods of other nodes are missing ([`UnlistedPods`]), each rule that selects pods follows
-//!   one with the verdict [`Verdict::Pending`] for their address range. All other verdicts are the
-//!   same as with the complete list.
+//! - While pods on other nodes are still missing ([`UnlistedPods`]), each rule that selects pods is
+//!   preceded by a rule that returns [`Verdict::Pending`] for their address range. All other
+//!   verdicts are the same as they would be with the complete list.
 //!
 //! # Layout
 //! In reading order; each module uses only those listed after it.
 //!
-//! - [`isolation`]: the networks of plain hosts, as objects for the compiler
-//! - `compiler`: [`Compiler`], the entry
+//! - [`isolation`]: translates the networks on plain hosts into objects for the compiler
+//! - `compiler`: [`Compiler`], the entry point
 //! - `chains`: classes of pods and their chains
 //! - `sets`: sets in use and their members; `index` finds the sets for a pod
 //! - `cluster`: namespaces, pods and the owners of addresses
 //! - `output`: the rule set and what has changed in it; `changes`: [`Changes`]
 //! - `unlisted`: [`UnlistedPods`]
 //! - `policy`, `cluster_rule`, `rule`: validation of policies; `definition`: what a set contains
-//! - `selector`, `network`: selectors of pods and of addresses; `selection`: those of Services
+//! - `selector`, `network`: pod and address selectors; `selection`: Service selectors
 //! - `cluster_spec`, `spec`: [`ClusterNetworkPolicy`] and [`NetworkPolicy`], as the API server
 //!   sends them
 //! - `decide`: evaluates a [`RuleSet`] for a connection
@@ -50,8 +50,8 @@
 //! - `problem`: [`PolicyProblem`], the result of a failed validation
 //! - `ports`, `object`, `direction`: types that the others share
 //!
-//! [`description`] and `lookup` have what the daemon reports about its rules and about the DNS
-//! answers of pods.
+//! [`description`] and `lookup` define what the daemon reports about its rules and about the DNS
+//! answers that pods receive.
 
 mod chains;
 mod changes;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum length of each list of a [`Lookup`] in the history of flows, so that an address with
-/// countless names does not fill it.
+/// Limit on each list in a [`Lookup`] in the flow history, so that an address with countless names
+/// can't fill it.
 const MAX_NAMES: usize = 16;
 
 /// The names under which a pod knows an address outside of the cluster.
@@ -28,14 +28,14 @@ pub struct Lookup {
 /// The response to `GET /policy/lookups/ADDRESS`: what a pod has resolved.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Lookups {
-    /// By the address in the answer.
+    /// Keyed by the address in the DNS answer.
     pub addresses: BTreeMap<IpAddr, Lookup>,
     /// See [`Lookup::untrusted_resolver`].
     pub untrusted_resolver: Option<IpAddr>,
 }
 
 impl Lookup {
-    /// The names and their aliases, which rules are compared with.
+    /// The names and their aliases, which is what rules are matched against.
     pub fn all_names(&self) -> Vec<Arc<str>> {
         [&self.names[..], &self.aliases].concat()
     }
@@ -49,7 +49,7 @@ impl Lookup {
         }
     }
 
-    /// Why a rule with domain names may not have allowed the connection.
+    /// A possible reason why a rule with domain names didn't allow the connection.
     pub fn remark(&self) -> Option<String> {
         if let Some(address) = self.untrusted_resolver {
             Some(format!(
@@ -62,8 +62,8 @@ impl Lookup {
         }
     }
 
-    /// Adds the names and aliases of earlier connections to the lookup of a later one, which is
-    /// created if necessary.
+    /// Merges the names and aliases from earlier connections into a later connection's lookup,
+    /// creating it if necessary.
     pub fn add_earlier(later: &mut Option<Arc<Self>>, earlier: Option<&Self>) {
         let Some(earlier) = earlier.filter(|earlier| !earlier.names.is_empty()) else {
             return;

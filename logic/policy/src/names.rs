@@ -1,5 +1,5 @@
-//! Names of sets and chains. A name depends only on what the set or chain is for, so a restarted
-//! daemon finds those that it created before.
+//! Set and chain names. A name depends only on what the set or chain is for, so a restarted daemon
+//! finds the ones that it created before.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,13 +20,12 @@ pub struct SetName(Arc<str>);
 #[serde(transparent)]
 pub struct ChainName(Arc<str>);
 
-/// The sets of a selector. An address of a family without a set does not match.
+/// A selector's sets, one per family. An address never matches if its family has no set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetBase {
     pub ipv4: Option<SetName>,
     pub ipv6: Option<SetName>,
-    /// If several selectors share the sets: the number of this one, which is a part of its
-    /// elements.
+    /// If the sets are shared, the number that tags this selector's elements.
     pub number: Option<u32>,
 }
 
@@ -51,7 +50,7 @@ impl SetName {
         Self(format!("{prefix}-shared-{family}").into())
     }
 
-    /// The family of the set's addresses, whose IP version ends the name.
+    /// The set's address family, taken from the IP version at the end of its name.
     pub fn family(&self) -> IpFamily {
         if self.0.ends_with('4') {
             IpFamily::Ipv4
@@ -70,7 +69,7 @@ impl ChainName {
         Self(format!("{prefix}-{hash:016x}").into())
     }
 
-    /// Whether the chain decides about connections to pods or from pods.
+    /// Whether the chain handles connections to pods or from pods.
     pub fn direction(&self) -> Direction {
         if self.0.starts_with(Direction::Ingress.chain_prefix()) {
             Direction::Ingress
@@ -96,8 +95,8 @@ impl fmt::Display for ChainName {
     }
 }
 
-/// FNV-1a. Unlike the hashes of the standard library, it is the same in each version. Users can
-/// construct collisions, so a name is only taken after a comparison of the definitions.
+/// FNV-1a. Unlike the standard library's hashers, it is stable across versions. Users can construct
+/// collisions, so definitions are compared before a name is reused.
 #[derive(Clone, Copy)]
 pub struct StableHash(u64);
 
@@ -133,7 +132,7 @@ impl StableHash {
     }
 }
 
-/// The first free value from `hash` on.
+/// The first unused value at or after `hash`.
 pub fn free_hash(hash: u64, is_used: impl Fn(u64) -> bool) -> u64 {
     let mut free = hash;
     while is_used(free) {

@@ -1,5 +1,4 @@
-//! Arithmetic with blocks of addresses: a union of CIDRs, each without some parts, as disjoint
-//! CIDRs.
+//! Address block arithmetic: turns a union of CIDRs, each with its exceptions, into disjoint CIDRs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,8 +13,8 @@ struct AddressRange {
     last: u128,
 }
 
-/// Reads a CIDR like the API server: bits after the prefix are ignored, and leading zeros do not
-/// make a number octal. `None` if the text is no CIDR; the caller reports the text.
+/// Parses a CIDR the way the API server does: host bits are ignored, and leading zeros don't make a
+/// number octal. Returns `None` if the text isn't a CIDR; the caller reports the error.
 pub fn parse(cidr: &str) -> Option<IpNetwork> {
     let (address, prefix) = cidr.split_once('/')?;
     let address: IpAddr = if address.contains(':') {
@@ -96,8 +95,8 @@ fn without(range: AddressRange, except: &[IpNetwork]) -> Vec<AddressRange> {
         .collect();
     except.sort();
     let mut parts = Vec::new();
-    // The first address behind the holes so far; `None` after a hole that reaches the last possible
-    // address.
+    // The first address after the holes seen so far, or `None` once a hole reaches the highest
+    // possible address.
     let mut next = Some(range.first);
     for hole in except {
         let Some(first) = next else { break };
@@ -148,7 +147,7 @@ impl AddressRange {
                 IpFamily::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
             };
             let prefix = (bits - host_bits) as u8;
-            // Only a prefix that is longer than the address is an error, and this one never is.
+            // This only fails if the prefix is longer than the address, which it never is.
             if let Ok(network) = IpNetwork::new(address, prefix) {
                 networks.push(network);
             }
@@ -158,7 +157,7 @@ impl AddressRange {
     }
 }
 
-/// The number whose lowest `host_bits` bits are set, up to all 128.
+/// A mask with the lowest `host_bits` bits set. Works for up to 128 bits.
 fn host_mask(host_bits: u32) -> u128 {
     1u128
         .checked_shl(host_bits)

@@ -1,4 +1,4 @@
-//! Namespaces, pods and nodes, as far as policies depend on them.
+//! Namespaces, pods and nodes, reduced to the fields that policies depend on.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,9 +12,9 @@ pub type Labels = BTreeMap<String, String>;
 /// No object has this label: keys cannot contain spaces.
 const UNKNOWN: &str = "labels unknown";
 
-/// Stands for the labels of a pod that the API server has not reported. Each policy that may select
-/// the pod isolates it, but only those that select all pods allow anything. As a peer, it matches
-/// only selectors without a requirement for pods.
+/// Placeholder labels for a pod that the API server hasn't reported. Every policy that might select
+/// the pod isolates it, but only policies that select all pods allow anything. As a peer, the pod
+/// only matches selectors that have no pod requirements.
 pub fn unknown_labels() -> Labels {
     Labels::from([(UNKNOWN.to_owned(), String::new())])
 }
@@ -31,11 +31,11 @@ pub struct Namespace {
     pub labels: Labels,
 }
 
-/// A pod of any node. Clones share the text: there may be thousands of pods, and the replicas of a
-/// workload have the same labels.
+/// A pod on any node. Clones share their strings, because there may be thousands of pods and a
+/// workload's replicas have the same labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pod {
-    /// Identifies the pod: names and addresses are used again.
+    /// Identifies the pod, since names and addresses get reused.
     pub uid: Arc<str>,
     pub namespace: Arc<str>,
     pub name: Arc<str>,
@@ -47,32 +47,32 @@ pub struct Pod {
     pub is_host_network: bool,
     /// Whether the pod runs on the node that the rules are for.
     pub is_local: bool,
-    /// Whether the phase is `Succeeded` or `Failed`. Such a pod has no address any more; a pod that
-    /// is being deleted keeps its address until then.
+    /// Whether the phase is `Succeeded` or `Failed`, in which case the pod no longer has an
+    /// address. A pod that is being deleted keeps its address until it reaches one of these phases.
     pub has_ended: bool,
     /// `metadata.creationTimestamp` in seconds since 1970. If several pods have the same address,
-    /// it belongs to the newest one; of two that are equally old, to the one with the greater UID.
+    /// it belongs to the newest; ties go to the greater UID.
     pub created: u64,
-    /// Ports with a name, in the order of the containers.
+    /// The named ports, in container order.
     pub ports: Arc<[NamedPort]>,
 }
 
-/// Another node of the cluster. Its packets to pods have other source addresses if they pass the
-/// overlay.
+/// Another node in the cluster. Its packets to pods have a different source address when they go
+/// through the overlay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// The node's addresses outside of the pod network.
     pub addresses: Vec<IpAddr>,
-    /// The node's addresses in the pod network. An `ipBlock` contains them if it contains one of
-    /// `addresses` of the same family.
+    /// The node's addresses in the pod network. An `ipBlock` matches one of these if it contains
+    /// any of `addresses` in the same family.
     pub overlay_addresses: Vec<IpAddr>,
 }
 
 /// A node as the `nodes` peers of ClusterNetworkPolicies see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabeledNode {
-    /// The node's labels as `key=value`. Nodes can share the text: there may be thousands, each
-    /// with dozens of labels.
+    /// The node's labels as `key=value`. Nodes can share these strings, because there may be
+    /// thousands of nodes with dozens of labels each.
     pub labels: Box<[Arc<str>]>,
     /// The addresses in `status.addresses`, and the node's addresses in the pod network.
     pub addresses: Box<[IpAddr]>,
@@ -88,10 +88,10 @@ impl LabeledNode {
     }
 }
 
-/// A port of a container that has a name.
+/// A named container port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedPort {
-    /// The name of the port. If a pod uses it twice for a protocol, the first port counts, as for
+    /// If a pod uses a name twice for the same protocol, the first port wins, as it does for
     /// Services.
     pub name: String,
     pub protocol: Protocol,

@@ -1,8 +1,8 @@
 //! The current rule set together with what has changed since the last [`Changes`].
 //!
-//! Each change goes to the rule set at once. The first change of a set, chain or entry also records
-//! its previous state. [`Output::take_changes`] compares these records with the rule set, so
-//! whatever was changed and restored is not reported.
+//! Every change is applied to the rule set immediately. The first change to a set, chain or entry
+//! also saves its previous state. [`Output::take_changes`] compares the saved states with the rule
+//! set, so anything that was changed and then changed back isn't reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -14,8 +14,7 @@ use crate::elements::{Element, Elements, Operation, Presence};
 use crate::names::{ChainName, SetBase, SetName};
 use crate::rules::{Chain, RuleSet};
 
-/// The rule set. The other fields have what was changed at least once, with its state at the last
-/// [`Changes`].
+/// The rule set, plus the previous state of everything that was touched since the last [`Changes`].
 #[derive(Debug, Default)]
 pub struct Output {
     rules: RuleSet,
@@ -84,7 +83,7 @@ impl Output {
         }
         match self.sets_before.get_mut(name) {
             Some(SetBefore::Except(changed)) => changed.toggle(base.number, element),
-            // These records describe the whole previous state, so they need no update.
+            // These variants describe the entire previous state, so they need no update.
             Some(SetBefore::Absent | SetBefore::Content(_)) => {}
             None => {
                 let mut changed = elements.emptied();
@@ -200,7 +199,7 @@ impl Output {
     fn take_set_changes(&mut self, changes: &mut Changes) {
         for (name, before) in mem::take(&mut self.sets_before) {
             let Some(now) = self.rules.sets.get(&name) else {
-                // `remove_set` leaves this record for each set that has been reported.
+                // `remove_set` leaves a `Content` entry for every set that was previously reported.
                 if matches!(before, SetBefore::Content(_)) {
                     changes.removed_sets.insert(name);
                 }

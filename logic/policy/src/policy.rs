@@ -1,7 +1,7 @@
 //! Validates NetworkPolicies and ClusterNetworkPolicies, and converts both to a [`Policy`].
 //!
-//! Validation never fails as a whole: each impossible part becomes a [`PolicyProblem`], and the
-//! rest of the policy stays in force.
+//! Validation never fails as a whole: each invalid part becomes a [`PolicyProblem`], and the rest
+//! of the policy still applies.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::rule::{self, Invalid, PolicyRule};
 use crate::selector::Selector;
 use crate::spec::{NetworkPolicy, PolicyPeer, PolicyPort, PolicySpec};
 
-/// The tiers in the order in which they decide.
+/// The tiers, in evaluation order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Tier {
     Admin,
@@ -32,16 +32,17 @@ pub struct Policy {
     /// Identifies the policy and its precedence: within a tier, policies are evaluated in the order
     /// of their keys.
     pub key: Arc<str>,
-    /// `namespace/name`, or `ClusterNetworkPolicy/name`. No namespace contains capital letters.
+    /// `namespace/name` or `ClusterNetworkPolicy/name`. These can't collide, because namespaces
+    /// have no capital letters.
     pub name: Arc<str>,
-    /// Identifies the policies with this key. Comparing numbers is faster than comparing keys.
+    /// A numeric alias for `key`, which is faster to compare.
     pub number: u64,
     /// `None` if the selector is invalid: the policy then selects no pod.
     selector: Option<PodSelector>,
     /// `None` if the policy does not affect pods in this direction.
     ingress: Option<Vec<PolicyRule>>,
     egress: Option<Vec<PolicyRule>>,
-    /// The names of ports in ingress rules, sorted.
+    /// The port names used in ingress rules, sorted.
     pub ingress_ports: Vec<PortName>,
     pub problems: Vec<PolicyProblem>,
 }
@@ -146,8 +147,8 @@ impl Policy {
         }
     }
 
-    /// Whether the policy selects pods with these labels, or may select them if the labels are
-    /// unknown. The labels of their namespace are `None` while it is unknown.
+    /// Whether the policy selects pods with these labels, or might select them if the labels are
+    /// unknown. `namespace_labels` is `None` while the namespace is unknown.
     pub fn selects(
         &self,
         namespace: &str,
@@ -167,7 +168,7 @@ impl Policy {
         selector.is_some_and(|selector| !selector.pods.is_empty())
     }
 
-    /// Whether a rule depends on the labels or named ports of its peers, which can be pods of any
+    /// Whether any rule depends on its peers' labels or named ports. The peers can be pods on any
     /// node.
     pub fn needs_remote_pods(&self) -> bool {
         let mut rules = self.ingress.iter().chain(&self.egress).flatten();
@@ -187,7 +188,7 @@ impl Policy {
 /// The selector for the subject of a ClusterNetworkPolicy.
 fn subject_selector(subject: &PodPeer) -> Result<PodSelector, Reason> {
     let peer = cluster_rule::pods_of(subject)?;
-    // No namespace is needed, because a subject always has a selector of namespaces.
+    // No namespace is needed, because a subject always has a namespace selector.
     rule::pod_selector(
         "",
         peer.namespace_selector.as_ref(),
@@ -205,8 +206,8 @@ pub fn cluster_policy_name(name: &str) -> Arc<str> {
 /// then by name.
 pub fn cluster_policy_key(object: &ClusterNetworkPolicy) -> Arc<str> {
     const SIGN_BIT: u64 = 1 << 63;
-    // Flipping the sign bit keeps the order: as unsigned numbers, negative values would be greater
-    // than the others.
+    // Flip the sign bit to preserve the order. Otherwise negative values would sort last as
+    // unsigned numbers.
     let priority = object.spec.priority.cast_unsigned() ^ SIGN_BIT;
     format!("{}/{priority:016x}/{}", object.spec.tier, object.name).into()
 }
@@ -223,7 +224,7 @@ fn problems(policy: &PolicyName, invalid: Vec<Invalid>) -> Vec<PolicyProblem> {
         .collect()
 }
 
-/// The names of ports in rules, sorted.
+/// The port names used in `rules`, sorted.
 fn port_names(rules: &[PolicyRule]) -> Vec<PortName> {
     let ports = rules.iter().filter_map(|rule| rule.ports.as_ref());
     let mut names: Vec<_> = ports.flat_map(|ports| &ports.names).cloned().collect();

@@ -14,8 +14,8 @@ pub struct PortRange {
 }
 
 impl PortRange {
-    /// Whether the range contains a port. A packet without a port, such as a later fragment, is
-    /// only part of a whole protocol.
+    /// Whether the range contains a port. A packet without a port, such as a non-initial fragment,
+    /// only matches a range that covers the whole protocol.
     pub fn contains(&self, protocol: Protocol, port: Option<u16>) -> bool {
         let has_port = match port {
             Some(port) => (self.first..=self.last).contains(&port),
@@ -25,7 +25,7 @@ impl PortRange {
     }
 }
 
-/// The name of a port, which each pod may resolve to another number.
+/// A port name, which each pod may resolve to a different number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PortName {
     pub protocol: Protocol,
@@ -33,7 +33,7 @@ pub struct PortName {
 }
 
 impl PortName {
-    /// The number of the first of a pod's ports with this name and protocol.
+    /// Returns the number of the pod's first port with this name and protocol.
     pub fn resolve(&self, ports: &[NamedPort]) -> Option<u16> {
         ports
             .iter()

@@ -1,10 +1,10 @@
-//! Objects that the API server accepted, although a part of them is impossible.
+//! Objects that the API server accepted even though part of them is invalid.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// An impossible part of a policy. The ingress or egress rule that contains it allows nothing; all
-/// other rules stay in force.
+/// An invalid part of a policy. The ingress or egress rule that contains it allows nothing; all
+/// other rules still apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyProblem {
     pub policy: PolicyName,
@@ -35,7 +35,7 @@ impl fmt::Display for PolicyName {
     }
 }
 
-/// Why a value is impossible.
+/// Why a value is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// An unknown element of `policyTypes`, which is ignored.
@@ -55,8 +55,8 @@ pub enum Reason {
     EmptyPeer,
     #[error("a peer must not contain an ipBlock and a selector; use two peers")]
     MixedPeer,
-    /// A subject or peer of a ClusterNetworkPolicy without exactly one known field, or a list
-    /// without any peer.
+    /// A ClusterNetworkPolicy subject or peer that doesn't have exactly one known field, or an
+    /// empty peer list.
     #[error(
         "a peer must have one of the supported fields \"namespaces\", \"pods\", \"nodes\", \"networks\" and \"domainNames\""
     )]

@@ -1,5 +1,5 @@
-//! Validates a rule of a policy, and converts its peers to definitions of sets and its ports to
-//! ranges and names.
+//! Validates a policy rule, converting its peers to set definitions and its ports to ranges and
+//! names.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub enum Action {
     Pass,
 }
 
-/// Matches connections with one of the peers to one of the ports.
+/// Matches connections that involve any of the peers and go to any of the ports.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PolicyRule {
     pub action: Action,
@@ -60,7 +60,7 @@ impl Invalid {
         }
     }
 
-    /// Extends the path by the object that contains the field.
+    /// Prefixes the path with the object that contains the field.
     pub fn within(self, object: &str) -> Self {
         Self::new(format!("{object}.{}", self.field), self.reason)
     }
@@ -101,13 +101,13 @@ impl PolicyRule {
         })
     }
 
-    /// Whether a peer is a selector of pods or namespaces.
+    /// Whether any peer is a pod or namespace selector.
     pub fn selects_pods(&self) -> bool {
         let mut peers = self.peers.iter().flatten();
         peers.any(|peer| peer.pods().is_some())
     }
 
-    /// The named ports of the peers of an egress rule.
+    /// For an egress rule, the peers' named ports.
     pub fn services(&self) -> &[Arc<Definition>] {
         self.ports.as_ref().map_or(&[], |ports| &ports.services)
     }
@@ -174,8 +174,8 @@ fn parse_block(block: &IpBlock) -> Result<(IpNetwork, Vec<IpNetwork>), Invalid> 
     Ok((cidr, exceptions))
 }
 
-/// Validates the two selectors of a peer. Without a selector of namespaces, the pods are those of
-/// `namespace`; without a selector of pods, all pods of the namespaces are selected.
+/// Validates a peer's two selectors. Without a namespace selector, only pods in `namespace` are
+/// selected. Without a pod selector, all pods in the selected namespaces are.
 pub fn pod_selector(
     namespace: &str,
     namespaces: Option<&LabelSelector>,
@@ -215,7 +215,8 @@ impl PolicyPorts {
         names.dedup();
         let mut services = Vec::new();
         if direction == Direction::Egress && !names.is_empty() {
-            // In an egress rule, the peers resolve the names, and not the selected pod.
+            // In an egress rule, the names are resolved by the peers rather than by the selected
+            // pod.
             let names = std::mem::take(&mut names);
             let definitions = peers
                 .iter()
@@ -236,8 +237,7 @@ enum ParsedPort {
     Name(PortName),
 }
 
-/// Validates an element of `ports`. The default protocol is TCP, and the default range has all
-/// ports.
+/// Validates an element of `ports`. Defaults to TCP and to all ports.
 fn parse_port(port: &PolicyPort) -> Result<ParsedPort, Reason> {
     let protocol = match &port.protocol {
         None => Protocol::Tcp,

@@ -20,21 +20,21 @@ pub struct RuleSet {
     pub ingress: BTreeMap<IpAddr, ChainName>,
     /// The chain for connections from each local pod that is isolated for egress.
     pub egress: BTreeMap<IpAddr, ChainName>,
-    /// All chains that `ingress`, `egress` and other chains contain. Pods share a chain if the same
-    /// policies select them and resolve named ports to the same numbers.
+    /// All chains that `ingress`, `egress` or other chains refer to. Pods share a chain if the same
+    /// policies select them and they resolve named ports to the same numbers.
     pub chains: BTreeMap<ChainName, Chain>,
     /// All sets that a rule uses. Policies share a set if they contain the same selector.
     pub sets: BTreeMap<SetName, Elements>,
 }
 
 impl RuleSet {
-    /// The lists of domain names in the egress rules of a local pod. Only the tier `Admin` has such
-    /// rules, and its chain is the pod's first.
+    /// The domain name lists in a local pod's egress rules. Only the `Admin` tier has such rules,
+    /// and its chain is always the pod's first.
     pub fn domains_of(&self, pod: IpAddr) -> Vec<Arc<Domains>> {
         let Some(chain) = self.egress.get(&pod).and_then(|name| self.chains.get(name)) else {
             return Vec::new();
         };
-        // Only a chain of NetworkPolicies refuses the rest, so its rules need no search.
+        // A chain that refuses by default comes from NetworkPolicies, which have no domain names.
         if chain.otherwise == Verdict::Refuse {
             return Vec::new();
         }
@@ -64,11 +64,11 @@ pub struct Chain {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// The connection is allowed, as far as this direction decides.
+    /// The connection is allowed, as far as this direction is concerned.
     Allow,
     /// The connection is rejected: no NetworkPolicy allows it.
     Refuse,
-    /// The connection is dropped without a response, as the API of ClusterNetworkPolicies defines.
+    /// The connection is silently dropped, as the ClusterNetworkPolicy API specifies.
     Deny,
     /// The peer may be a pod that has not been listed yet. An existing connection continues; a new
     /// one is dropped without a response, so that the client retransmits.
@@ -95,7 +95,7 @@ pub enum Peer {
     Any,
     /// The addresses in the sets.
     Set(SetBase),
-    /// The addresses that the pod has received for these names.
+    /// The addresses that the pod received in DNS answers for these names.
     Domains(Arc<Domains>),
     Blocks {
         /// The blocks. They do not apply to the addresses in `all_nodes`.
@@ -111,11 +111,11 @@ pub enum Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ports {
-    /// Each port and each protocol, also those without ports.
+    /// All ports and all protocols, including protocols without ports.
     All,
     /// Disjoint ranges in ascending order; at least one.
     Ranges(Vec<PortRange>),
-    /// The combinations of destination address, protocol and port in the sets. These are the named
-    /// ports of the allowed peers, so the peer of the rule is [`Peer::Any`].
+    /// The (destination address, protocol, port) tuples in the sets. These are the allowed peers'
+    /// named ports, so the rule's peer is [`Peer::Any`].
     Services(SetBase),
 }

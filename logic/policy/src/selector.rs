@@ -15,7 +15,7 @@ struct Requirement {
     condition: Condition,
 }
 
-/// What a requirement demands of the value of its label. The values are sorted.
+/// The condition that a label's value must meet. The value lists are sorted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Condition {
     In(Vec<String>),
@@ -25,8 +25,8 @@ enum Condition {
 }
 
 impl LabelSelector {
-    /// Whether the selector selects an object with these labels. An invalid selector selects
-    /// nothing; the validation of its policy reports the reason.
+    /// Whether the selector matches an object with these labels. An invalid selector matches
+    /// nothing; policy validation reports why.
     pub fn matches(&self, labels: &Labels) -> bool {
         Selector::new(self).is_ok_and(|selector| selector.matches(labels))
     }
@@ -52,8 +52,8 @@ impl Selector {
         Ok(Self(requirements))
     }
 
-    /// Whether the labels meet all requirements. A pod that the API server has not reported has a
-    /// placeholder for its unknown labels, which meets none, not even `NotIn` or `DoesNotExist`.
+    /// Whether the labels meet all requirements. The placeholder labels of a pod that the API
+    /// server hasn't reported meet no requirement, not even `NotIn` or `DoesNotExist`.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|Requirement { key, condition }| {
             let value = labels.get(key).map(String::as_str);
@@ -71,8 +71,8 @@ impl Selector {
         self.0.is_empty()
     }
 
-    /// A label that each selected object must have, with its allowed values, if there is such a
-    /// requirement. Of several, the one with the fewest values is the best key for the index.
+    /// Returns a label that every selected object must have, and its allowed values. If there are
+    /// several, picks the one with the fewest values, which makes the best index key.
     pub fn required_values(&self) -> Option<(&str, &[String])> {
         let lists = self
             .0
@@ -84,7 +84,7 @@ impl Selector {
         lists.min_by_key(|(_, values)| values.len())
     }
 
-    /// Adds the requirements to a hash. The order of the parts determines the names of sets in the
+    /// Adds the requirements to a hash. Reordering the inputs would change the set names in the
     /// kernel.
     pub fn add_to_hash(&self, hash: &mut StableHash) {
         hash.add_number(self.0.len() as u64);

@@ -2,9 +2,9 @@
 //!
 //! Chains acquire and release sets by their [`Definition`]. The first use creates a set for each
 //! family and fills it from the [`Cluster`]. Afterwards, each changed pod, namespace or node
-//! updates the sets that select it. Beyond [`MAX_SETS`], selectors of pods get no sets of their
-//! own: they share one for each kind and family, whose elements contain the number of their
-//! selector. All changes are written to [`Output`].
+//! updates the sets that select it. Once there are [`MAX_SETS`] sets, pod selectors no longer get
+//! their own. Instead they share one set per kind and family, in which each element is tagged with
+//! its selector's number. All changes are written to [`Output`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -20,23 +20,24 @@ use crate::names::{SetBase, SetName, free_hash};
 use crate::object::{LabeledNodes, Labels};
 use crate::output::Output;
 
-/// The kernel searches a set among all of the table for each change: with 1,000 sets, a change
-/// takes four times as long as with 100. Measured on Linux 6.18.
+/// For each change, the kernel searches all of the table's sets for the right one. With 1,000 sets,
+/// a change takes four times as long as with 100 (measured on Linux 6.18).
 const MAX_SETS: usize = 480;
 
-/// The sets in use, each with the number of its uses.
+/// The sets in use, with their reference counts.
 #[derive(Debug)]
 pub struct Sets {
-    /// The number of each definition in use, which is part of the names.
+    /// Each active definition's number, which is used in its set names.
     numbers: HashMap<Arc<Definition>, u64>,
-    /// By the number of the definition.
+    /// Keyed by definition number.
     sets: HashMap<u64, UsedSet>,
     index: Index,
-    /// The only family with sets, if not both have them.
+    /// If set, only this family gets sets.
     family: Option<IpFamily>,
-    /// With this number of sets, further selectors of pods share them.
+    /// Once there are this many sets, additional pod selectors use shared sets.
     max_sets: usize,
-    /// The selectors that share sets: [`Definition::prefix`], and the number in the elements.
+    /// The selectors in shared sets, as [`Definition::prefix`] and the number that tags their
+    /// elements.
     shared: BTreeSet<(&'static str, u32)>,
 }
 
@@ -77,8 +78,8 @@ impl Sets {
         }
     }
 
-    /// Adds a use of the sets for a definition, and returns their names. With the first use, they
-    /// become part of the rule set.
+    /// Acquires the sets for a definition and returns their names. The first use adds them to the
+    /// rule set.
     pub fn acquire(
         &mut self,
         definition: &Arc<Definition>,
@@ -109,9 +110,8 @@ impl Sets {
         names
     }
 
-    /// Removes a use of the sets for a definition. With the last use, they are removed from the
-    /// rule set; shared sets only lose the elements of this definition while other selectors use
-    /// them.
+    /// Releases one use of a definition's sets. Releasing the last use removes them from the rule
+    /// set. Shared sets that other selectors still use only lose this definition's elements.
     pub fn release(&mut self, definition: &Definition, output: &mut Output) {
         let Some(number) = self.numbers.get(definition).copied() else {
             return;
@@ -143,8 +143,8 @@ impl Sets {
         self.numbers.remove(definition);
     }
 
-    /// Adds the sets of a new definition, without its pods and nodes. If there are too many sets, a
-    /// selector of pods gets a number in the shared ones instead.
+    /// Adds the sets for a new definition, without any pods or nodes yet. If there are too many
+    /// sets, a pod selector gets a number in the shared sets instead.
     fn add_sets(&mut self, definition: &Definition, number: u64, output: &mut Output) -> SetBase {
         let is_full = output.rules().sets.len() >= self.max_sets;
         if is_full && definition.pods().is_some() {
@@ -226,8 +226,8 @@ impl Sets {
         }
     }
 
-    /// Updates the overlay address of a node in all sets. `node` has the node's other addresses, or
-    /// is `None` if the node was removed.
+    /// Updates a node's overlay address in all sets. `node` holds the node's other addresses, or is
+    /// `None` if the node was removed.
     pub fn update_node(&self, address: IpAddr, node: Option<&[IpAddr]>, output: &mut Output) {
         let sets = self.sets.values();
         for set in sets.filter(|set| matches!(*set.definition, Definition::Nodes(_))) {
@@ -240,8 +240,8 @@ impl Sets {
         }
     }
 
-    /// Updates the sets that select nodes by their labels. Nodes can have an address in common, so
-    /// whole sets are compared.
+    /// Updates the sets that select nodes by label. Several nodes can share an address, so this
+    /// compares whole sets.
     pub fn update_labeled_nodes(
         &self,
         previous: &LabeledNodes,
@@ -262,8 +262,7 @@ impl Sets {
     }
 
     /// Updates the sets that select the namespace by either its previous or its current labels.
-    /// `cluster` must already have the current ones. Other selectors of namespaces do not depend on
-    /// labels.
+    /// `cluster` must already have the current labels. Only `Matching` selectors depend on labels.
     pub fn update_namespace(
         &self,
         name: &str,

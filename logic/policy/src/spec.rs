@@ -1,7 +1,7 @@
 //! NetworkPolicy objects as the API server sends them (`networking.k8s.io/v1`).
 //!
-//! Values that the API restricts are plain text and numbers here: an impossible value then affects
-//! one rule only, see [`PolicyProblem`](crate::PolicyProblem).
+//! Values that the API restricts are kept as plain strings and numbers, so that an invalid value
+//! only affects one rule. See [`PolicyProblem`](crate::PolicyProblem).
 
 use serde::{Deserialize, Serialize};
 
@@ -58,8 +58,8 @@ impl From<NetworkPolicy> for ApiObject {
 pub struct PolicySpec {
     /// The pods that the policy isolates; all pods of the namespace if absent or empty.
     pub pod_selector: Option<LabelSelector>,
-    /// `Ingress`, `Egress` or both. If absent or empty: `Ingress`, and `Egress` if there is an
-    /// egress rule.
+    /// `Ingress`, `Egress` or both. If absent or empty, defaults to `Ingress`, plus `Egress` if
+    /// there is an egress rule.
     pub policy_types: Option<Vec<String>>,
     /// Allowed connections to the pods.
     pub ingress: Option<Vec<IngressRule>>,
@@ -85,16 +85,16 @@ pub struct EgressRule {
     pub ports: Option<Vec<PolicyPort>>,
 }
 
-/// `NetworkPolicyPeer`: either a block of addresses or pods. An empty selector selects everything,
-/// an absent one restricts the other selector to the policy's namespace (`namespaceSelector`) or
-/// not at all (`podSelector`).
+/// `NetworkPolicyPeer`: either an address block or pods. An empty selector selects everything. An
+/// absent `namespaceSelector` means the policy's own namespace, and an absent `podSelector` means
+/// all pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyPeer {
     pub pod_selector: Option<LabelSelector>,
-    /// Selects the pods of namespaces.
+    /// Selects the namespaces whose pods match.
     pub namespace_selector: Option<LabelSelector>,
-    /// Selects addresses, also those of pods.
+    /// Selects addresses, including pod addresses.
     pub ip_block: Option<IpBlock>,
 }
 
@@ -119,7 +119,7 @@ pub struct PolicyPort {
     pub end_port: Option<i64>,
 }
 
-/// A port, or the name that a pod gives to one.
+/// A port number, or the name that a pod gives to a port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum PortValue {
@@ -133,7 +133,7 @@ pub enum PortValue {
 #[serde(rename_all = "camelCase")]
 pub struct LabelSelector {
     pub match_labels: Option<Labels>,
-    /// Requirements that are not equality.
+    /// Set-based requirements.
     pub match_expressions: Option<Vec<LabelRequirement>>,
 }
 

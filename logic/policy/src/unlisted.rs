@@ -1,11 +1,11 @@
-//! The address range of pods that the compiler has not been given.
+//! The address range of pods that haven't been passed to the compiler yet.
 
 use ipnetwork::IpNetwork;
 
 use crate::definition::Definition;
 use crate::network;
 
-/// Where pods of other nodes can be, while the list of these pods is incomplete.
+/// Where other nodes' pods might be, while the pod list is incomplete.
 #[derive(Clone, Copy, Debug)]
 pub struct UnlistedPods<'a> {
     /// The pod network. If it is empty, any address can belong to a pod.

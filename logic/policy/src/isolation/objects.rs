@@ -1,8 +1,8 @@
 //! The pods and policies for the members of networks.
 //!
-//! Each [`Member`] becomes a pod whose labels say where it runs and in which networks it is. The
-//! policies of the tier `Admin` select these labels. The priority of a denying policy determines
-//! the reason that a refusal reports.
+//! Each [`Member`] becomes a pod whose labels say where it runs and which networks it is in.
+//! Policies in the `Admin` tier select on these labels. A denying policy's priority determines the
+//! reason that is reported for a refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,15 +19,14 @@ use crate::policy::cluster_policy_name;
 use crate::rules::ChainRule;
 use crate::spec::LabelSelector;
 
-/// The reason for a refusal between containers, or of a client outside the cluster.
+/// Refusal reason for traffic between containers, or from a client outside the cluster.
 pub const NO_COMMON_NETWORK: &str = "no common network";
-/// The reason for a refusal of a client whose networks are all internal.
+/// Refusal reason for a client whose networks are all internal.
 pub const INTERNAL_NETWORK: &str = "internal network";
-/// The reason for a refusal because of [`Member::unaware_nodes`].
+/// Refusal reason for traffic blocked by [`Member::unaware_nodes`].
 pub const UNACKNOWLEDGED: &str = "networks not acknowledged";
 
-// The fixed labels. The labels of networks and nodes contain a space, so they never equal one of
-// these.
+// The fixed labels. Network and node labels contain a space, so they can't collide with these.
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
 const INTERNAL: &str = "internal";
@@ -35,7 +34,7 @@ const WITH_DEFAULT: &str = "with-default";
 const WITHOUT_DEFAULT: &str = "without-default";
 const WITH_UNAWARE_NODES: &str = "with-unaware-nodes";
 
-/// An address of a container that has another network than the default one.
+/// An address of a container that is in a non-default network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// The container's networks, except for the default one.
@@ -46,9 +45,9 @@ pub struct Member {
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
-    /// The nodes that have not acknowledged the networks of this local address. This node's records
-    /// of their addresses may be just as old. Of two containers without a common network, one is
-    /// outside the default network, so only such an address is closed to these nodes.
+    /// The nodes that haven't acknowledged this local address's networks. Our information about
+    /// their addresses may be equally stale. If two containers share no network, at least one is
+    /// outside the default network, so only addresses outside it need to be closed to these nodes.
     pub unaware_nodes: BTreeSet<String>,
 }
 
@@ -57,14 +56,14 @@ pub struct Member {
 pub struct Topology {
     /// The ranges of all containers.
     pub cluster_cidrs: Vec<IpNetwork>,
-    /// The addresses of the nodes themselves, in these ranges and outside.
+    /// The nodes' own addresses, both inside and outside these ranges.
     pub hosts: Vec<IpAddr>,
-    /// The pod CIDRs by the name of their node.
+    /// Pod CIDRs by node name.
     pub node_cidrs: BTreeMap<String, Vec<IpNetwork>>,
 }
 
-/// The priorities of the policies; a lower one decides first. The numbers are part of the hashes in
-/// the names of chains. Most packets stay within a network, so its rule precedes that for hosts.
+/// Policy priorities; lower values are evaluated first. The numbers feed into the hashes in chain
+/// names. Most packets stay within a network, so that rule comes before the rule for hosts.
 #[derive(Clone, Copy)]
 enum Priority {
     InternalNetwork = 0,
@@ -173,8 +172,8 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
         ..ClusterPeer::default()
     };
     vec![
-        // A container with only internal networks opens no connection to hosts, or to anything
-        // outside the cluster.
+        // A container with only internal networks can't connect to hosts or to anything outside the
+        // cluster.
         policy(
             Priority::InternalNetwork,
             INTERNAL_NETWORK,
@@ -185,7 +184,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
                 to: vec![hosts.clone(), everything_except(cluster_cidrs)],
             },
         ),
-        // The pod CIDRs of an unaware node contain addresses of its host, which stay open.
+        // An unaware node's pod CIDRs include its host addresses, which must stay reachable.
         policy(
             Priority::UnawareHosts,
             "unaware hosts",
@@ -201,7 +200,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Accept",
             Peers::both_directions(hosts),
         ),
-        // Between a remote member and a local one, the chain of the local one decides.
+        // For traffic between a remote and a local member, the local member's chain decides.
         policy(
             Priority::CommonNetwork,
             "decided for the local end",
@@ -209,7 +208,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Accept",
             Peers::both_directions(pods(&[LOCAL])),
         ),
-        // The default network does not connect a member with those outside it.
+        // Being in the default network gives no access to members outside it.
         policy(
             Priority::NoCommonNetwork,
             &format!("{NO_COMMON_NETWORK} with a member"),
@@ -232,7 +231,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
     ]
 }
 
-/// The reason for which a policy denies.
+/// The refusal reason to report for a denying policy.
 pub fn reason(policy: &ClusterNetworkPolicy) -> &'static str {
     let priority = policy.spec.priority;
     if priority == Priority::InternalNetwork as i64 {
@@ -244,8 +243,8 @@ pub fn reason(policy: &ClusterNetworkPolicy) -> &'static str {
     }
 }
 
-/// Whether a rule is that of a network, in the chain of a local member. The chain of the other end
-/// allows whatever such a rule allows, so the kernel need not evaluate it.
+/// Whether this is a per-network rule in a local member's chain. The other end's chain allows
+/// everything that such a rule allows, so the kernel doesn't need to evaluate that chain.
 pub fn is_network_rule(rule: &ChainRule) -> bool {
     let prefix = cluster_policy_name(&network_label(""));
     rule.policy.starts_with(&*prefix)
