@@ -21,7 +21,7 @@ const MAX_ANSWER_DATAGRAMS: usize = 12;
 const UPDATES_ROOM: usize = MAX_PAYLOAD - 8;
 /// Bytes available for records in a [`Message::Records`].
 const ANSWER_ROOM: usize = MAX_PAYLOAD - 16;
-/// An update is transmitted log2(number of nodes) times, plus this many.
+/// An update is transmitted about log2(number of nodes) times, plus this many.
 const EXTRA_TRANSMISSIONS: u32 = 3;
 
 /// Whether an answer also requests the receiver's records for the buckets that it covers.

@@ -105,10 +105,7 @@ pub enum Rejected {
     Version,
     /// An authentic datagram of [`UNSIGNED_VERSION`] that isn't a replay.
     #[error("`{sender}` uses an older protocol version")]
-    OlderVersion {
-        sender: String,
-        session: u64,
-    },
+    OlderVersion { sender: String, session: u64 },
     /// Too short or undecodable.
     #[error("malformed datagram")]
     Malformed,

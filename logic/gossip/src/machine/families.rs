@@ -115,7 +115,7 @@ impl Machine {
 }
 
 impl Member {
-    /// The member's dialable address in the other family than its gossip address's.
+    /// The member's dialable address in the family that its gossip address doesn't use.
     pub fn other_address(&self) -> Option<IpAddr> {
         other_address(self.address, self.reach, &self.node.endpoints)
     }
