@@ -1,7 +1,7 @@
 //! Compiles NetworkPolicies, ClusterNetworkPolicies, namespaces and pods into one node's rule set.
 //!
 //! This crate is pure: it accesses neither the API nor the kernel. The caller passes each changed
-//! object to the [`Compiler`] and applies the resulting [`Changes`] to the [`RuleSet`].
+//! object to the [`Compiler`], and applies the resulting [`RuleSet`] [`Changes`] to the kernel.
 //!
 //! # Terms
 //! - *tier*: policies are evaluated in the order `Admin`, NetworkPolicies, `Baseline`
