@@ -1,4 +1,4 @@
-//! Properties that must hold for arbitrary input, for the tests of this crate and for `fuzz/`.
+//! Properties that must hold for arbitrary input. Used by this crate's tests and by `fuzz/`.
 
 #[cfg(test)]
 mod tests;
@@ -12,8 +12,8 @@ use crate::{MAX_DATAGRAM, Output, PeerTable, Replica, Table};
 
 const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 1, 0));
 
-/// A datagram of a peer: unchanged, with the right echo, and as the records of a delta and of a
-/// chunk.
+/// Feeds `bytes` to a replica as a peer's datagram: as is, with the correct echo, and as the
+/// records in a delta and in a chunk.
 pub fn datagram(bytes: &[u8]) {
     let now = Duration::ZERO;
     let mut replica = Replica::new(Arc::default(), [0; 32], now);
@@ -76,7 +76,7 @@ pub fn datagram(bytes: &[u8]) {
     }
 }
 
-/// The node sends only valid datagrams, and holds only valid tables.
+/// Delivers a datagram, and checks that the node only sends valid datagrams and holds valid tables.
 fn receive(replica: &mut Replica, bytes: &[u8]) {
     replica.receive(PEER, bytes, Duration::ZERO);
     replica.advance(Duration::ZERO);

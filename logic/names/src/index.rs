@@ -1,8 +1,8 @@
 //! Lookups in the tables of all nodes.
 //!
-//! The index copies no names. It maps the hash of a name to the tables that may contain it, with 8
-//! bytes for each such pair; a lookup then searches only these tables. A table is referred to by
-//! its *position* in a vector, which stays the same until its node is removed.
+//! The index doesn't copy any names. It maps a name's hash to the tables that may contain the name,
+//! at 8 bytes per pair, so that a lookup only searches those tables. Tables are identified by their
+//! *position* in a vector, which is stable until the node is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -14,12 +14,12 @@ use ipnetwork::IpNetwork;
 use crate::record::Record;
 use crate::table::Table;
 
-/// A table with what membership says about its node.
+/// A node's table, along with membership information about the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeTable {
     /// Records with addresses outside these CIDRs are refused.
     pub cidrs: Vec<IpNetwork>,
-    /// The records of a node that is down are kept, but not found.
+    /// Set while the node is down. Its records are kept, but lookups skip them.
     pub is_hidden: bool,
     /// All records that the node publishes.
     pub table: Arc<Table>,
@@ -31,7 +31,7 @@ impl NodeTable {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
     }
 
-    /// The records that are not refused.
+    /// The records whose addresses are within the node's CIDRs.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         let records = self.table.records();
         records.filter(|record| self.owns(record.address))
@@ -41,12 +41,12 @@ impl NodeTable {
 /// The tables of all nodes. Names are in lower case and without the domain.
 #[derive(Debug, Default)]
 pub struct Index {
-    /// The position in `entries` for the name of each node.
+    /// Maps each node name to its position in `entries`.
     positions: BTreeMap<String, u32>,
     entries: Vec<NodeTable>,
     free_positions: Vec<u32>,
-    /// Pairs of a hash and the position of a table: for each name in the table, and for each of its
-    /// suffixes that begin with a dot.
+    /// (hash, table position) pairs: one for each name in a table, and one for each of its suffixes
+    /// that starts with a dot.
     keys: BTreeSet<(u32, u32)>,
     hasher: RandomState,
 }
@@ -62,8 +62,8 @@ impl Index {
         addresses
     }
 
-    /// The names of an address in the order of `Origin`: first the name of its container, then
-    /// aliases, then manual names.
+    /// An address's names, sorted by `Origin`: the container's name, then aliases, then manual
+    /// names.
     pub fn names(&self, address: IpAddr) -> Vec<String> {
         let entries = self.entries.iter();
         let mut records: Vec<_> = entries
@@ -78,7 +78,7 @@ impl Index {
             .collect()
     }
 
-    /// Whether another name ends with a dot and this name.
+    /// Whether any name is a subdomain of this one.
     pub fn has_descendants(&self, name: &str) -> bool {
         let suffix = format!(".{name}");
         let mut records = self.candidates(&suffix).flat_map(NodeTable::records);
@@ -108,7 +108,7 @@ impl Index {
         self.replace(position, entry);
     }
 
-    /// Returns the position of an empty entry: that of a removed node, or a new one.
+    /// Returns the position of an empty entry, reusing a removed node's position if possible.
     fn allocate_position(&mut self) -> u32 {
         if let Some(position) = self.free_positions.pop() {
             return position;
@@ -124,8 +124,7 @@ impl Index {
         }
     }
 
-    /// Puts an entry at a position, and updates the keys in which its table differs from the former
-    /// one.
+    /// Replaces the entry at a position, and updates the keys that differ between the two tables.
     fn replace(&mut self, position: u32, entry: NodeTable) {
         let old_table = &self.entries[position as usize].table;
         if old_table.hash() != entry.table.hash() {

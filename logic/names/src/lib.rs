@@ -1,22 +1,22 @@
-//! The names of containers, and their replication between nodes. This crate performs no I/O and
-//! reads no clock.
+//! Container names and their replication between nodes. This crate performs no I/O and reads no
+//! clock.
 //!
 //! Each node writes one [`Table`]. Its [`Replica`] sends the changes to all peers and keeps a copy
 //! of their tables, and an [`Index`] answers lookups.
 //!
-//! A table with one writer needs neither tombstones nor clocks, and a lookup needs no other node. A
-//! table does not fit into a record of gossip, and in etcd each container would be a write for the
-//! whole cluster, so nodes exchange tables through the overlay. Datagrams are not signed: whoever
-//! can read and inject packets on an unencrypted underlay can forge names, as well as the traffic
-//! of pods.
+//! Because each table has a single writer, it needs neither tombstones nor clocks, and lookups
+//! never involve another node. Nodes exchange tables over the overlay because a table wouldn't fit
+//! in a gossip record, and with etcd every container would cause a cluster-wide write. Datagrams
+//! aren't signed: anyone who can read and inject packets on an unencrypted underlay can forge
+//! names, just as they can forge pod traffic.
 //!
 //! # Terms
-//! - *push*: bringing a peer's copy of this node's table up to date, by a delta or by a query that
-//!   makes the peer fetch it
-//! - *fetch*: getting a peer's table chunk by chunk, in a *transfer*
-//! - *token*: a random value that a node chooses for each peer; its echo proves that the peer
-//!   receives at its address
-//! - *hidden* copy: one that lookups ignore, because its owner is down or silent
+//! - *push*: updating a peer's copy of this node's table, either with a delta or with a query that
+//!   prompts the peer to fetch the table
+//! - *fetch*: downloading a peer's table chunk by chunk, in a *transfer*
+//! - *token*: a random value that a node chooses for each peer. By echoing it, the peer proves that
+//!   it can receive at its address.
+//! - *hidden* copy: a copy that lookups ignore because its owner is down or silent
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

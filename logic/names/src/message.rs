@@ -1,17 +1,18 @@
-//! The datagrams between two nodes: [`MAGIC`], then a [`Message`] in the encoding of `postcard`.
+//! The datagram format between nodes: [`MAGIC`], followed by a `postcard`-encoded [`Message`].
 //!
-//! Postcard encodes no names, so the order of all fields and variants is the wire format.
+//! Postcard doesn't encode names, so the order of all fields and variants is part of the wire
+//! format.
 
 pub use feature_types::names::{MAGIC, MAX_DATAGRAM};
 use serde::{Deserialize, Serialize};
 
 use crate::table::Hash;
 
-/// The maximum number of bytes of records in a datagram.
+/// The maximum size of the records in a datagram, in bytes.
 pub(crate) const MAX_PAYLOAD: usize = 1120;
 
-/// A random value that a node chooses for one peer at each start. Only a host that receives the
-/// datagrams to this peer knows it.
+/// A random value that a node chooses for each peer at startup. Only a host that receives the
+/// datagrams sent to that peer can know it.
 pub(crate) type Token = [u8; 8];
 
 /// Each message describes both directions of the replication, so any one is also an
@@ -22,7 +23,7 @@ pub(crate) struct Message<'a> {
     pub token: Token,
     /// The recipient's token for the sender.
     pub echo: Token,
-    /// The number of changes of the sender's table since it chose `token`, or more.
+    /// At least the number of times that the sender's table has changed since it chose `token`.
     pub version: u64,
     /// The hash of the sender's table.
     pub hash: Hash,
@@ -36,7 +37,7 @@ pub(crate) struct Message<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body<'a> {
-    /// Asks for a `Status`. A recipient with another copy fetches the table.
+    /// Asks for a `Status`. If the recipient's copy differs, it fetches the table.
     Query,
     /// The reply to `Query` and `Delta`, and to any request with a wrong echo.
     Status,
@@ -46,10 +47,10 @@ pub(crate) enum Body<'a> {
         removed: &'a [u8],
         added: &'a [u8],
     },
-    /// Asks for a `Chunk` of a table. An owner that does not have it any more sends the beginning
-    /// of its current one.
+    /// Asks for a `Chunk` of a table. If the owner no longer has that table, it sends the start of
+    /// its current table instead.
     Fetch { table: Hash, offset: u32 },
-    /// A part of the bytes of a table. The last one is shorter than [`MAX_PAYLOAD`].
+    /// A slice of a table's bytes. The last chunk is shorter than [`MAX_PAYLOAD`].
     Chunk {
         table: Hash,
         offset: u32,

@@ -20,14 +20,14 @@ pub struct Record<'a> {
     pub origin: Origin,
 }
 
-/// Who has provided a name, in the order of preference for reverse lookups.
+/// The source of a name, in order of preference for reverse lookups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// The runtime, as the first name of a container.
+    /// A container's primary name, from the runtime.
     Container = 0,
-    /// The runtime, as a further name.
+    /// An additional name from the runtime.
     Alias = 1,
-    /// The operator.
+    /// A name added by the operator.
     Manual = 2,
 }
 
@@ -49,8 +49,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The first record and the remaining bytes; `None` if the bytes are malformed, for whatever
-    /// reason. The name is not validated.
+    /// Decodes the first record, and returns it with the remaining bytes. Returns `None` if the
+    /// bytes are malformed. The name isn't validated.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (origin, rest) = bytes.split_first()?;
         let origin = Origin::from_number(*origin)?;
@@ -76,13 +76,13 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Appends a field of at most 255 bytes after its length.
+/// Appends a length-prefixed field of at most 255 bytes.
 fn put_field(bytes: &mut Vec<u8>, field: &[u8]) {
     bytes.push(field.len() as u8);
     bytes.extend_from_slice(field);
 }
 
-/// The field after a length of one byte, and the remaining bytes.
+/// Splits off a field with a one-byte length prefix, and returns it with the remaining bytes.
 fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first()?;
     rest.split_at_checked(usize::from(*length))

@@ -11,9 +11,9 @@
 //!   ├── Chunk ────▶│
 //! ```
 //!
-//! The owner repeats its request until the peer has acknowledged version and hash. It has one
-//! request for each peer in flight, so changes are batched only while it waits. A message changes
-//! nothing unless it echoes the recipient's token.
+//! The owner retries its request until the peer has acknowledged both version and hash. It has one
+//! request in flight per peer, so changes are only batched while it is waiting. A message has no
+//! effect unless it echoes the recipient's token.
 
 mod peer;
 mod schedule;
@@ -35,10 +35,10 @@ use self::schedule::{RequestKind, Schedule};
 use crate::message::{Body, Message};
 use crate::table::Table;
 
-/// One peer is queried in each such interval, which finds those that have stopped replicating.
+/// One peer is queried per interval, to detect peers that have stopped replicating.
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
-/// Missing tables are overdue if no part of any has arrived for this time: their nodes may not have
-/// the feature.
+/// Missing tables are overdue once no chunk of any of them has arrived for this long. Their nodes
+/// may not have the feature.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// What the caller has to do.
@@ -53,7 +53,7 @@ pub enum Output {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub sent: u64,
-    /// Received datagrams of peers.
+    /// Datagrams received from peers.
     pub received: u64,
     /// Datagrams that were malformed or not from a peer.
     pub rejected: u64,
@@ -61,8 +61,7 @@ pub struct Counters {
     pub fetched: u64,
 }
 
-/// The state machine of one node. Peers are identified by an address, and times are those of a
-/// monotonic clock.
+/// One node's state machine. Peers are identified by address, and all times are monotonic.
 #[derive(Debug)]
 pub struct Replica {
     own: OwnTable,
@@ -70,7 +69,7 @@ pub struct Replica {
     schedule: Schedule,
     next_idle_query: Duration,
     last_queried: Option<IpAddr>,
-    /// When a peer was added, or a part of a missing table arrived.
+    /// The last time that a peer was added or a chunk of a missing table arrived.
     last_progress: Duration,
     rng: StdRng,
     outputs: VecDeque<Output>,
@@ -93,8 +92,8 @@ impl Replica {
         }
     }
 
-    /// Replaces the table of this node, and starts a push to each peer that is up and has none
-    /// running.
+    /// Replaces this node's table, and starts a push to every peer that is up and doesn't have one
+    /// in progress.
     pub fn publish(&mut self, table: Arc<Table>, now: Duration) {
         if table.hash() == self.own.table.hash() {
             return;
@@ -157,8 +156,8 @@ impl Replica {
         };
         self.counters.received += 1;
         if message.echo != peer.token {
-            // The sender has not learned this node's token yet, or its address is forged. The reply
-            // has the token, and acknowledges nothing.
+            // Either the sender hasn't learned our token yet, or its address is forged. The reply
+            // carries the token, but acknowledges nothing.
             if message.body.is_request() {
                 let reply = Message {
                     echo: message.token,
@@ -174,8 +173,8 @@ impl Replica {
         if was_missing && effects.continues_transfer {
             self.last_progress = now;
         }
-        // A request that is still needed is sent at once if it differs from the last one, and
-        // otherwise keeps its delay.
+        // If a request is still needed, send it immediately if it differs from the last one.
+        // Otherwise keep its current delay.
         if !peer.needs_push() {
             self.schedule.stop(from, RequestKind::Push);
         } else if effects.continues_push {
@@ -197,8 +196,7 @@ impl Replica {
         }
     }
 
-    /// Sends the requests that are due. The caller should call this after each other method that
-    /// changes the state.
+    /// Sends the requests that are due. Call this after every other method that changes the state.
     pub fn advance(&mut self, now: Duration) {
         if now >= self.next_idle_query {
             self.next_idle_query = now + IDLE_INTERVAL;
@@ -240,7 +238,7 @@ impl Replica {
         self.peers.get(&address)?.copy.as_ref()
     }
 
-    /// The table of this node that a peer holds, if that is known.
+    /// The version of this node's table that a peer holds, if known.
     pub fn acknowledged(&self, address: IpAddr) -> Option<&Arc<Table>> {
         self.peers.get(&address)?.acknowledged.as_ref()
     }
@@ -255,8 +253,7 @@ impl Replica {
         self.counters
     }
 
-    /// Requests a new acknowledgement from one peer. The peers take turns, in the order of their
-    /// addresses.
+    /// Requests a fresh acknowledgement from the next peer, round-robin in address order.
     fn query_next_peer(&mut self, now: Duration) {
         let after_last = self.last_queried.map_or(Unbounded, Excluded);
         let following = self.peers.range((after_last, Unbounded)).next();

@@ -11,11 +11,11 @@ use crate::record::{Record, is_valid_name};
 /// The maximum size of a table in bytes: about 10,000 records with names of 15 characters.
 pub const MAX_TABLE_SIZE: usize = 256 * 1024;
 
-/// The start of names that a full table keeps before all others. The daemon publishes the networks
-/// of containers under such names.
+/// Names with this prefix take priority when a table is full. The daemon publishes containers'
+/// networks under such names.
 pub const ESSENTIAL: &str = "-.";
 
-/// The hash of a table. It detects damage and divergence, and authenticates nothing.
+/// A table's hash. It detects corruption and divergence, but provides no authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hash([u8; 8]);
 
@@ -31,9 +31,9 @@ pub struct Table {
 /// The encoded records that only one of two tables contains.
 #[derive(Clone, Debug)]
 pub(crate) struct Difference {
-    /// The records of the old table only.
+    /// The records that are only in the old table.
     pub removed: Vec<u8>,
-    /// The records of the new table only.
+    /// The records that are only in the new table.
     pub added: Vec<u8>,
 }
 
@@ -44,16 +44,16 @@ impl Default for Table {
 }
 
 impl Table {
-    /// Sorts the records, and leaves out those with invalid names. Of two with the same name and
-    /// address, the preferred origin stays. Also returns the number of records that exceed
-    /// [`MAX_TABLE_SIZE`]; aliases and manual records are left out first.
+    /// Builds a table, sorting the records and dropping any with invalid names. If two have the
+    /// same name and address, the preferred origin wins. Also returns the number of records that
+    /// didn't fit in [`MAX_TABLE_SIZE`]; aliases and manual records are dropped first.
     pub fn new<'a>(records: impl IntoIterator<Item = Record<'a>>) -> (Self, usize) {
         let mut records: Vec<_> = records.into_iter().collect();
         records.retain(|record| is_valid_name(record.name));
         records.sort_unstable();
         records.dedup_by_key(|record| record.key());
         let count = records.len();
-        // The records that a full table keeps come first: the essential ones, then by origin.
+        // Sort by priority in case the table is full: essential records first, then by origin.
         records.sort_by_key(|record| {
             let is_dispensable = !record.name.starts_with(ESSENTIAL);
             (is_dispensable, record.origin)
@@ -64,8 +64,8 @@ impl Table {
         (Self::from_sorted(records), excess)
     }
 
-    /// The table with these [bytes](Self::bytes). `None` if they are malformed, unsorted or too
-    /// many.
+    /// Decodes a table from its [bytes](Self::bytes). Returns `None` if they are malformed,
+    /// unsorted or too long.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > MAX_TABLE_SIZE {
             return None;
@@ -101,8 +101,8 @@ impl Table {
         self.records_from(0)
     }
 
-    /// The records whose names begin with [`ESSENTIAL`]. Only names that begin with a hyphen are
-    /// sorted before them.
+    /// The records whose names begin with [`ESSENTIAL`]. Only other names that begin with a hyphen
+    /// can sort before them.
     pub fn essential_records(&self) -> impl Iterator<Item = Record<'_>> {
         self.records()
             .take_while(|record| record.name.starts_with('-'))
@@ -146,12 +146,12 @@ impl Table {
         bytes
     }
 
-    /// The table after a [difference](Self::difference). `None` if that is malformed, or the result
-    /// is not a valid table.
+    /// Applies a [difference](Self::difference) and returns the new table. Returns `None` if the
+    /// difference is malformed or the result isn't a valid table.
     pub(crate) fn apply(&self, removed: &[u8], added: &[u8]) -> Option<Self> {
         let removed = Self::decode(removed)?;
         let added = Self::decode(added)?;
-        // The removed records are in the order of this table, so only the next of them can match.
+        // The removed records are in the same order as this table, so only the next one can match.
         let mut to_remove = removed.records().peekable();
         let mut records = Vec::new();
         for record in self.records() {
@@ -169,8 +169,8 @@ impl Table {
         (is_unique && table.bytes.len() <= MAX_TABLE_SIZE).then_some(table)
     }
 
-    /// The records from this byte offset on, at which a record must begin. Beyond the end there are
-    /// none.
+    /// Iterates over the records starting at `offset`, which must be a record boundary. Yields
+    /// nothing if it is past the end.
     fn records_from(&self, offset: u32) -> impl Iterator<Item = Record<'_>> {
         let mut rest = self.bytes.get(offset as usize..).unwrap_or_default();
         iter::from_fn(move || {
@@ -190,8 +190,8 @@ impl Table {
         Self::from_parts(bytes, offsets)
     }
 
-    /// The table with these encoded records and their offsets. Its hash is the first 8 bytes of
-    /// their SHA-256 hash.
+    /// Builds a table from encoded records and their offsets. The hash is the first 8 bytes of the
+    /// records' SHA-256 digest.
     fn from_parts(bytes: Vec<u8>, offsets: Vec<u32>) -> Self {
         let digest = Sha256::digest(&bytes);
         Self {
@@ -202,7 +202,7 @@ impl Table {
     }
 }
 
-/// How many of the first records fit into [`MAX_TABLE_SIZE`].
+/// How many records, counting from the start, fit in [`MAX_TABLE_SIZE`].
 fn count_fitting(records: &[Record]) -> usize {
     let mut bytes = Vec::new();
     for (index, record) in records.iter().enumerate() {

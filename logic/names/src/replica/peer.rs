@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::message::{Body, MAX_PAYLOAD, Message, Token};
 use crate::table::{Difference, Hash, MAX_TABLE_SIZE, Table};
 
-/// The table of a peer that is up but answers no request for this time is hidden: it may run
+/// If a peer is up but answers no requests for this long, its table is hidden. It may be running
 /// without the feature.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 
@@ -22,12 +22,12 @@ pub struct PeerTable {
 pub(super) struct OwnTable {
     pub table: Arc<Table>,
     pub version: u64,
-    /// The last difference that was computed, with the hash of the earlier table. Most peers need
-    /// the same one.
+    /// The most recently computed difference, with the hash of its base table. Most peers need the
+    /// same delta.
     delta: Option<(Hash, Difference)>,
 }
 
-/// A table of the peer that is being fetched.
+/// A peer's table that is being fetched.
 #[derive(Debug)]
 struct Transfer {
     hash: Hash,
@@ -44,8 +44,8 @@ impl OwnTable {
         }
     }
 
-    /// The difference from an earlier table to this one, which is cached. `None` if it does not fit
-    /// into a datagram.
+    /// Computes and caches the difference from an earlier table to this one. Returns `None` if it
+    /// doesn't fit in a datagram.
     fn compute_delta(&mut self, from: &Table) -> Option<Difference> {
         if self
             .delta
@@ -70,16 +70,16 @@ pub(super) struct ReplicationPeer {
     echo: Token,
     /// The peer's version in its latest message.
     seen: u64,
-    /// When the first request since the peer's latest message was sent.
+    /// When we sent the first request that is still unanswered.
     asked_since: Option<Duration>,
     pub copy: Option<PeerTable>,
     transfer: Option<Transfer>,
-    /// Whether the peer has acknowledged the current version and hash of this node.
+    /// Whether the peer has acknowledged this node's current version and hash.
     is_current: bool,
-    /// The table of this node that the peer holds, if known.
+    /// The version of our table that the peer holds, if known.
     pub acknowledged: Option<Arc<Table>>,
-    /// The table of this node that the last delta or chunk was for. A transfer can thus finish
-    /// while the table keeps changing.
+    /// The version of our table that the last delta or chunk was for. Keeping it lets a transfer
+    /// finish even while the table keeps changing.
     offered: Option<Arc<Table>>,
 }
 
@@ -105,8 +105,8 @@ impl ReplicationPeer {
         }
     }
 
-    /// Applies a change of the peer's state in membership. The exchange starts over, and the table
-    /// of a peer that is down is hidden.
+    /// Records that membership reports the peer as up or down. This restarts the exchange, and
+    /// hides the peer's table if it is down.
     pub fn set_up(&mut self, is_up: bool) {
         self.is_up = is_up;
         self.is_current = false;
@@ -117,8 +117,8 @@ impl ReplicationPeer {
         }
     }
 
-    /// Requires a new acknowledgement. Returns whether a push has to be started for it; one is
-    /// running already if the peer was not current.
+    /// Marks the peer as needing a new acknowledgement. Returns whether a push must be started; if
+    /// the peer wasn't current, one is already in progress.
     pub fn invalidate(&mut self) -> bool {
         let was_current = self.is_current;
         self.is_current = false;
@@ -133,8 +133,8 @@ impl ReplicationPeer {
         self.is_up && self.transfer.is_some()
     }
 
-    /// Notes that a request is sent, and hides the copy if the peer has been silent for too long.
-    /// Returns whether it has become hidden.
+    /// Records that a request is being sent, and hides the copy if the peer has been silent for too
+    /// long. Returns whether this call hid it.
     pub fn note_request(&mut self, now: Duration) -> bool {
         let asked_since = *self.asked_since.get_or_insert(now);
         if now <= asked_since + MAX_SILENCE {
@@ -190,8 +190,8 @@ impl ReplicationPeer {
     /// Processes a message that echoes this node's token.
     pub fn receive(&mut self, own: &OwnTable, message: &Message) -> Effects {
         let mut effects = Effects::default();
-        // An older version shows a late message, unless the peer has restarted: its versions then
-        // begin again.
+        // An older version means a delayed message, unless the peer restarted and its versions
+        // started over.
         let is_restarted = message.token != self.echo;
         if !is_restarted && message.version < self.seen {
             return effects;
@@ -204,7 +204,7 @@ impl ReplicationPeer {
         let base_before = self.acknowledged_hash();
         self.note_acknowledgement(own, message);
         let has_new_base = self.acknowledged_hash() != base_before;
-        // Only the repetition of an unchanged push has to wait.
+        // Only a retry of an unchanged push has to wait.
         effects.continues_push = !was_push_running || has_new_base || is_restarted;
 
         let held_before = self.held();
@@ -229,7 +229,7 @@ impl ReplicationPeer {
     /// Does what the body of a message asks for.
     fn apply_body(&mut self, own: &OwnTable, message: &Message, effects: &mut Effects) {
         match message.body {
-            // The peer has another table than the copy, so this node begins to fetch it.
+            // The peer's table differs from our copy, so start fetching it.
             Body::Query if self.held() != Some(message.hash) && self.transfer.is_none() => {
                 self.transfer = Some(Transfer {
                     hash: message.hash,
@@ -259,10 +259,10 @@ impl ReplicationPeer {
         }
     }
 
-    /// Notes which table of this node the peer holds, and whether that ends the push.
+    /// Records which version of our table the peer holds, and whether that completes the push.
     fn note_acknowledgement(&mut self, own: &OwnTable, message: &Message) {
         self.acknowledged = message.held.and_then(|hash| self.find_own_table(own, hash));
-        // The hash is not enough: after a change and its reversal, a delta may still be on its way.
+        // The hash isn't enough: if a change was reverted, a delta may still be in flight.
         self.is_current = message.seen == own.version && message.held == Some(own.table.hash());
         if self.is_current {
             // No delta or transfer needs the offered table any more.
@@ -270,8 +270,8 @@ impl ReplicationPeer {
         }
     }
 
-    /// The table of this node with this hash: the current one, or an earlier one that is kept for
-    /// the peer.
+    /// Finds the version of our table with this hash: either the current one, or an earlier one
+    /// kept for this peer.
     fn find_own_table(&self, own: &OwnTable, hash: Hash) -> Option<Arc<Table>> {
         let kept = [
             Some(&own.table),
@@ -289,9 +289,9 @@ impl ReplicationPeer {
         self.acknowledged.as_ref().map(|table| table.hash())
     }
 
-    /// Returns the datagram with the requested part of a table of this node, and keeps that table
-    /// for the next request. If the wanted table is gone, the datagram has the beginning of the
-    /// current one.
+    /// Builds the datagram with the requested chunk of our table, and keeps that version for the
+    /// next request. If the wanted version is gone, the chunk is the start of the current table
+    /// instead.
     fn offer_chunk(&mut self, own: &OwnTable, wanted: Hash, offset: u32) -> Vec<u8> {
         let source = match &self.offered {
             Some(offered) if offered.hash() == wanted => Arc::clone(offered),
@@ -317,7 +317,8 @@ impl ReplicationPeer {
             return;
         };
         if transfer.hash != table && offset == 0 {
-            // The peer does not have the requested table any more, and begins with its current one.
+            // The peer no longer has the requested table, and is starting over with its current
+            // one.
             transfer.hash = table;
             transfer.bytes.clear();
         }
@@ -338,8 +339,8 @@ impl ReplicationPeer {
         effects.continues_transfer = effects.has_fetched;
     }
 
-    /// Makes a table the copy if it could be decoded and has the expected hash; returns whether it
-    /// did.
+    /// Replaces the copy with `table` if it was decoded and has the expected hash. Returns whether
+    /// it did.
     fn replace_copy(&mut self, table: Option<Table>, hash: Hash) -> bool {
         let Some(table) = table.filter(|table| table.hash() == hash) else {
             return false;

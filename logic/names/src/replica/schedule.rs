@@ -1,8 +1,8 @@
-//! When requests are sent and repeated. Each has one reply, so this also paces what a node
-//! receives.
+//! Schedules requests and their retries. Each request gets one reply, so this also paces incoming
+//! traffic.
 //!
-//! A started request is repeated with a growing delay until it is stopped. `requests` has the
-//! timing of each, and `queue` has the same requests in the order in which they are due.
+//! Once started, a request is retried with backoff until it is stopped. `requests` holds each
+//! request's timing, and `queue` holds the same requests ordered by due time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,11 +16,10 @@ use rand::rngs::StdRng;
 /// receive buffer of a socket.
 const BURST: u32 = 32;
 const BURST_INTERVAL: Duration = Duration::from_millis(10);
-/// The times between the repetitions. Their limit follows the number of peers, so `take_due`
-/// applies it.
+/// The retry backoff. Its cap depends on the number of peers, so `take_due` applies it.
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(80), Duration::MAX);
 const MAX_DELAY: Duration = Duration::from_secs(2);
-/// With more than 100 peers the maximum is higher, so that silent ones cost at most 50 requests per
+/// With more than 100 peers, the cap grows so that silent peers cost at most 50 requests per
 /// second.
 const MAX_DELAY_PER_PEER: Duration = Duration::from_millis(20);
 
@@ -47,8 +46,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Makes a request due, and repeats it until it is stopped. One that is due already keeps its
-    /// place in the queue.
+    /// Makes a request due now, and retries it until it is stopped. A request that is already due
+    /// keeps its place in the queue.
     pub fn start(&mut self, peer: IpAddr, kind: RequestKind, now: Duration) {
         let request = (peer, kind);
         let due = self
@@ -64,7 +63,6 @@ impl Schedule {
         );
     }
 
-    /// Ends the repetitions of a request.
     pub fn stop(&mut self, peer: IpAddr, kind: RequestKind) {
         let request = (peer, kind);
         if let Some(timing) = self.requests.remove(&request) {
@@ -78,7 +76,7 @@ impl Schedule {
         self.stop(peer, RequestKind::Fetch);
     }
 
-    /// Returns the request to send now, if any, and plans its repetition. `peers` is the total
+    /// Returns the request to send now, if any, and schedules its retry. `peers` is the total
     /// number of peers.
     pub fn take_due(&mut self, now: Duration, peers: usize, rng: &mut StdRng) -> Option<Request> {
         if self.next_timer()? > now {
@@ -93,7 +91,7 @@ impl Schedule {
         let mut delays = self.requests.get(&request)?.delays;
         let max_delay = MAX_DELAY.max(MAX_DELAY_PER_PEER * peers as u32);
         let delay = delays.advance().min(max_delay);
-        // The jitter separates the repetitions of the peers of a new node.
+        // Jitter keeps a new node's peers from all retrying at the same time.
         let percent: u32 = rng.random_range(100..125);
         let repetition = Timing {
             due: now + delay * percent / 100,
@@ -103,8 +101,8 @@ impl Schedule {
         Some(request)
     }
 
-    /// When the next request may be sent: when it is due, but after a full burst not before the end
-    /// of its interval.
+    /// When the next request may be sent: at its due time or, after a full burst, no earlier than
+    /// the end of the burst interval.
     pub fn next_timer(&self) -> Option<Duration> {
         let (due, _) = *self.queue.first()?;
         Some(if self.sent_in_burst < BURST {
