@@ -1,6 +1,6 @@
-//! Bidirectional forwarding detection (RFC 5880): both speakers send packets in short intervals, so
-//! that each detects a lost path long before the hold time of BGP has passed. Asynchronous mode,
-//! without echo packets and authentication.
+//! Bidirectional Forwarding Detection (RFC 5880). Both speakers send packets at short intervals, so
+//! that each detects a path failure long before the BGP hold time expires. Implements asynchronous
+//! mode, without echo packets or authentication.
 //!
 //! ```text
 //!                        ┌──────┐
@@ -17,15 +17,15 @@
 //!          └──────┘                     └──────┘
 //! ```
 //!
-//! The names at the arrows are the states in received packets. TIMER means that the detection time
-//! has passed without a packet.
+//! The arrows are labeled with the state in the received packet. TIMER means that the detection
+//! time passed without a packet.
 //!
-//! A session outlives a restart of the process, because a peer does not distinguish a session that
-//! ends from a lost path: BIRD 2.0 and FRR 8.4 then remove the routes that they keep for a graceful
-//! restart. [`BfdSession::suspend`] tells the peer a long interval, and the next process continues
-//! the session with the discriminator in the peer's packets, also after a reboot. For the same
-//! reason, a session that is no longer wanted is [retained](BfdSession::retained) until the peer
-//! ends it.
+//! A session survives a process restart, because peers don't distinguish a session that ends from a
+//! path failure: in both cases, BIRD 2.0 and FRR 8.4 remove the routes that they were keeping for a
+//! graceful restart. [`BfdSession::suspend`] advertises a long interval to the peer, and the next
+//! process resumes the session using the discriminator in the peer's packets, even after a reboot.
+//! For the same reason, a session that is no longer wanted is [retained](BfdSession::retained)
+//! until the peer ends it.
 
 mod packet;
 
@@ -38,10 +38,10 @@ use self::packet::Packet;
 
 pub use self::packet::LENGTH;
 
-/// After this number of lost packets the path is lost.
+/// The path is considered down after this many lost packets.
 pub const MULTIPLIER: u8 = 3;
-/// How much longer than its interval a new process waits for packets of a peer that still has the
-/// session of the previous one.
+/// How long a new process waits, on top of its interval, for packets from a peer that still has a
+/// session with the previous process.
 const RESUME_DELAY: Duration = Duration::from_secs(5);
 /// The detection time of a retained session, in both directions: the largest multiplier at the idle
 /// interval.
@@ -58,15 +58,15 @@ const ADMINISTRATIVELY_DOWN: u8 = 7;
 /// A session with one peer.
 #[derive(Debug)]
 pub struct BfdSession {
-    /// The interval in which packets are sent and expected when the session is up.
+    /// The interval at which packets are sent and expected while the session is up.
     interval: Duration,
     discriminator: NonZeroU32,
     state: BfdState,
     diagnostic: u8,
-    /// The last packet of the peer, until the detection time has passed.
+    /// The peer's last packet. Cleared when the detection time expires.
     peer: Option<Packet>,
-    /// Whether no packet has arrived yet, so that the peer can have the session of a previous
-    /// process.
+    /// True until the first packet arrives. Until then, the peer may still have a session with a
+    /// previous process.
     is_new: bool,
     /// See [`Self::retained`].
     is_retained: bool,
@@ -76,13 +76,13 @@ pub struct BfdSession {
     send_at: Option<Instant>,
     /// When the detection time ends, unless a packet arrives.
     lost_at: Option<Instant>,
-    /// The state of the random number generator for the intervals.
+    /// PRNG state for jittering the intervals.
     random: u32,
 }
 
 impl BfdSession {
-    /// `discriminator` identifies the session unless the peer knows another one. Other hosts must
-    /// not be able to guess it.
+    /// `discriminator` identifies the session, unless the peer already knows it by another value.
+    /// Other hosts must not be able to guess it.
     pub fn new(interval: Duration, discriminator: NonZeroU32, now: Instant) -> Self {
         Self {
             interval,
@@ -99,8 +99,8 @@ impl BfdSession {
         }
     }
 
-    /// A session that only continues the one of a previous process, and detects nothing that BGP
-    /// would not.
+    /// Creates a session that merely keeps a previous process's session alive. It detects nothing
+    /// that BGP wouldn't detect by itself.
     pub fn retained(discriminator: NonZeroU32, now: Instant) -> Self {
         Self {
             is_retained: true,
@@ -151,14 +151,14 @@ impl BfdSession {
         Some(self.packet().encode())
     }
 
-    /// Processes a packet of the peer (section 6.8.6). Returns the reply that it requests. An
-    /// invalid packet, or one of another session, is discarded.
+    /// Processes a packet from the peer (section 6.8.6), and returns the reply if it asks for one.
+    /// Invalid packets and packets for other sessions are discarded.
     pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Option<[u8; LENGTH]> {
         let packet = Packet::parse(bytes)?;
         let is_first = self.is_new;
         self.is_new = false;
         match NonZeroU32::new(packet.peer_discriminator) {
-            // The peer still has the session of a previous process, which this one continues.
+            // The peer still has a session with a previous process. Resume it.
             Some(known) if is_first && known != self.first_discriminator() => {
                 self.discriminator = known;
             }
@@ -174,10 +174,10 @@ impl BfdSession {
         match (self.state, packet.state) {
             (Down, Down) => self.change_state(Init, NO_DIAGNOSTIC, now),
             (Down, Init) | (Init, Init | Up) => self.change_state(Up, NO_DIAGNOSTIC, now),
-            // The peer is still up with the previous process, so this one skips the handshake.
+            // The peer is still up from the previous process, so skip the handshake.
             (Down, Up) if is_first => {
                 self.change_state(Up, NO_DIAGNOSTIC, now);
-                // The peer has the intervals of the previous process.
+                // The peer is still using the previous process's intervals.
                 self.is_polling = true;
             }
             (Init | Up, AdminDown) | (Up, Down) => self.change_state(Down, PEER_SIGNALED_DOWN, now),
@@ -190,7 +190,8 @@ impl BfdSession {
         packet.is_poll.then(|| self.reply_to_poll().encode())
     }
 
-    /// How long after this packet of the peer the path counts as lost (section 6.8.4).
+    /// How long after this packet the path is considered down if nothing else arrives (section
+    /// 6.8.4).
     fn detection_time(&self, packet: &Packet) -> Duration {
         let agreed_interval = self.interval.max(packet.min_send_interval);
         let time = agreed_interval * u32::from(packet.multiplier);
@@ -201,8 +202,8 @@ impl BfdSession {
         }
     }
 
-    /// Plans the next periodic packet after the interval has changed. A planned packet is never
-    /// postponed.
+    /// Reschedules the next periodic packet after an interval change. A packet that is already
+    /// scheduled is never postponed.
     fn apply_send_interval(&mut self, now: Instant) {
         // A changed state is sent at once, whatever the interval.
         if self.send_at.is_some_and(|planned| planned <= now) {
@@ -215,9 +216,10 @@ impl BfdSession {
         };
     }
 
-    /// The last packet of a process that ends. It lets the peer keep the session for `period`, and
-    /// until the next process has received one of its packets. `None` unless the state is `Init` or
-    /// `Up`: the peer cannot consider the session up then.
+    /// Builds the last packet of an exiting process. It makes the peer keep the session for
+    /// `period`, plus the time that the next process needs to receive one of the peer's packets.
+    /// Returns `None` unless the state is `Init` or `Up`, since the peer can't consider the session
+    /// up otherwise.
     pub fn suspend(&self, period: Duration) -> Option<[u8; LENGTH]> {
         let packet = Packet {
             is_poll: true,
@@ -240,14 +242,14 @@ impl BfdSession {
         packet.encode()
     }
 
-    /// The discriminator until the peer has been heard: the real one with its bits inverted. BIRD
-    /// ignores a packet with an unknown one instead of ending the session that it has.
+    /// The discriminator to send until we hear from the peer: the real one with its bits inverted.
+    /// BIRD ignores a packet with an unknown discriminator rather than ending its existing session.
     fn first_discriminator(&self) -> NonZeroU32 {
         NonZeroU32::new(!self.discriminator.get()).unwrap_or(NonZeroU32::MIN)
     }
 
-    /// Enters a state, which is sent at once. If the state has another interval, the peer is polled
-    /// to confirm it.
+    /// Enters a state and schedules a packet immediately. If the new state uses a different
+    /// interval, polls the peer to confirm it.
     fn change_state(&mut self, state: BfdState, diagnostic: u8, now: Instant) {
         let previous_interval = self.min_send_interval();
         self.state = state;
@@ -277,8 +279,7 @@ impl BfdSession {
         Some(self.min_send_interval().max(peer.min_receive_interval))
     }
 
-    /// Draws a factor from 0.75 to 1, so that the sessions of a network do not send at the same
-    /// time.
+    /// Draws a factor between 0.75 and 1, so that the sessions on a network don't synchronize.
     fn draw_jitter(&mut self) -> f32 {
         // Xorshift (Marsaglia, 2003).
         self.random ^= self.random << 13;
@@ -289,7 +290,7 @@ impl BfdSession {
         0.75 + fraction / 4.0
     }
 
-    /// The reply to a poll of the peer. A reply is never a poll itself (section 6.5).
+    /// The reply to the peer's poll. A reply is never a poll itself (section 6.5).
     fn reply_to_poll(&self) -> Packet {
         Packet {
             is_poll: false,

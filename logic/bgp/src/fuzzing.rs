@@ -1,4 +1,4 @@
-//! Properties that must hold for arbitrary input, for the tests of this crate and for `fuzz/`.
+//! Properties that must hold for arbitrary input. Used by this crate's tests and by `fuzz/`.
 
 #[cfg(test)]
 mod tests;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::message::{self, Kind};
 use crate::{BfdSession, Session, SessionState, Settings, bfd};
 
-/// Settings of an external session of AS 64512 with AS 64500.
+/// Settings for an eBGP session from AS 64512 to AS 64500.
 pub(crate) fn settings() -> Settings {
     Settings {
         asn: 64512,
@@ -35,8 +35,8 @@ pub(crate) fn peer_settings() -> Settings {
     }
 }
 
-/// Bytes of a peer, in each state of a session: unchanged, and as the content of each type of
-/// message.
+/// Feeds `bytes` to a session in each connected state: both as is, and as the content of each
+/// message type.
 pub fn session(bytes: &[u8]) {
     let now = Instant::now();
     for state in [
@@ -54,12 +54,13 @@ pub fn session(bytes: &[u8]) {
     }
 }
 
-/// Datagrams of a BFD peer. The session continues, and sends no more than one reply to each.
+/// Feeds `bytes` to a BFD session as datagrams. The session must keep going, and send at most one
+/// reply to each.
 pub fn path(bytes: &[u8]) {
     let mut now = Instant::now();
     let mut session = BfdSession::new(Duration::from_millis(100), NonZeroU32::MIN, now);
     for datagram in bytes.chunks(bfd::LENGTH) {
-        // A reply is never a request: otherwise two speakers could answer each other for ever.
+        // A reply is never a request: otherwise two speakers could answer each other forever.
         let reply = session.receive(datagram, now);
         const POLL: u8 = 0x20;
         const FINAL: u8 = 0x10;
@@ -70,7 +71,8 @@ pub fn path(bytes: &[u8]) {
     }
 }
 
-/// A session is either alive, or has sent a reason and tries again.
+/// Delivers `bytes`, and checks that the session either survives, or ends with a reason and
+/// retries.
 fn receive(state: SessionState, bytes: &[u8], now: Instant) {
     let mut session = in_state(state, now);
     let sent = session.output().len();

@@ -1,4 +1,4 @@
-//! A BGP speaker (RFC 4271) that announces routes and ignores those of its peers.
+//! A BGP speaker (RFC 4271) that announces routes and ignores the routes its peers send.
 //!
 //! This crate is a state machine without I/O: it opens no socket and reads no clock. Its caller,
 //! the *driver*, opens the connection that [`Session::state`] requires, passes in received bytes
@@ -10,10 +10,10 @@
 //! - [`session`]: the session with one peer; starts with its state diagram
 //! - [`open`]: the OPEN message and the capabilities in it
 //! - [`update`]: UPDATE messages: announced, withdrawn and received routes
-//! - [`message`]: the header of messages, and those without a module of their own
+//! - [`message`]: the message header, and messages that have no module of their own
 //! - [`notification`]: errors that end a session
-//! - [`bfd`]: detection of lost paths, independent of the modules above
-//! - [`wire`]: reading and writing of integers and prefixes
+//! - [`bfd`]: path failure detection, independent of the modules above
+//! - [`wire`]: encoding and decoding of integers and prefixes
 
 pub mod bfd;
 #[cfg(any(test, feature = "fuzzing"))]

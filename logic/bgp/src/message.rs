@@ -1,5 +1,5 @@
-//! The header of messages (RFC 4271, section 4.1), and the messages KEEPALIVE, NOTIFICATION and
-//! ROUTE-REFRESH.
+//! The message header (RFC 4271, section 4.1), and the KEEPALIVE, NOTIFICATION and ROUTE-REFRESH
+//! messages.
 
 use base::IpFamily;
 
@@ -26,8 +26,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The lengths that a message of this type can have, with its header (RFC 4271, section 6.1,
-    /// and RFC 2918).
+    /// The valid lengths for this message type, including the header (RFC 4271, section 6.1, and
+    /// RFC 2918).
     fn lengths(self) -> std::ops::RangeInclusive<u16> {
         match self {
             Self::Open => 29..=MAX_LENGTH,
@@ -51,15 +51,15 @@ pub struct Message<'a> {
     pub kind: Kind,
     /// The bytes after the header.
     pub content: &'a [u8],
-    /// The number of bytes with the header.
+    /// The length in bytes, including the header.
     pub length: usize,
 }
 
 /// The first message in `bytes`. `None` if it is incomplete.
 ///
 /// # Errors
-/// If the header is invalid. The session has to end, because the start of the next message is
-/// unknown.
+/// Fails if the header is invalid. The session must then end, because there is no way to find the
+/// start of the next message.
 pub fn first(bytes: &[u8]) -> Result<Option<Message<'_>>, Notification> {
     // A wrong marker is rejected even before it is complete.
     let marker_length = bytes.len().min(MARKER.len());
@@ -100,7 +100,7 @@ pub(crate) fn put_notification(out: &mut Vec<u8>, notification: &Notification) {
     put(out, Kind::Notification, &content);
 }
 
-/// The content of a NOTIFICATION message, which has at least two bytes.
+/// Parses a NOTIFICATION message's content, which must be at least two bytes long.
 pub(crate) fn parse_notification(content: &[u8]) -> Notification {
     let mut reader = Reader(content);
     Notification {
@@ -111,8 +111,8 @@ pub(crate) fn parse_notification(content: &[u8]) -> Notification {
     }
 }
 
-/// The family whose routes a ROUTE-REFRESH message requests. `None` if the speaker has no routes of
-/// this family, or if the message is not a request (RFC 7313).
+/// Returns the family whose routes a ROUTE-REFRESH message requests. Returns `None` if the speaker
+/// doesn't support that family, or if the message isn't a request (RFC 7313).
 pub(crate) fn parse_route_refresh(content: &[u8]) -> Option<IpFamily> {
     let mut reader = Reader(content);
     let afi = reader.u16()?;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The maximum length of a received text in messages to the operator.
+/// The most characters of a peer's text that are shown to the operator.
 const MAX_SHOWN_LENGTH: usize = 255;
 
 // The error codes (RFC 4271, section 4.5).
@@ -12,7 +12,7 @@ const UPDATE_ERROR: u8 = 3;
 const HOLD_TIMER_ERROR: u8 = 4;
 const STATE_MACHINE_ERROR: u8 = 5;
 const CEASE: u8 = 6;
-// The subcodes of `CEASE` that can have a text (RFC 9003).
+// The `CEASE` subcodes that can carry a text (RFC 9003).
 const ADMINISTRATIVE_SHUTDOWN: u8 = 2;
 const ADMINISTRATIVE_RESET: u8 = 4;
 
@@ -40,7 +40,7 @@ impl Notification {
     pub const SHUTDOWN: Self = Self::new(CEASE, ADMINISTRATIVE_SHUTDOWN);
     /// The peer was removed from the configuration.
     pub const DECONFIGURED: Self = Self::new(CEASE, 3);
-    /// The path to the peer is lost, according to BFD (RFC 9384).
+    /// BFD reports that the path to the peer is down (RFC 9384).
     pub const PATH_DOWN: Self = Self::new(CEASE, 10);
     pub(crate) const CONFIGURATION_CHANGED: Self = Self::new(CEASE, 6);
 
@@ -62,7 +62,7 @@ impl Notification {
         Self::new(HEADER_ERROR, 3).with_data(&[kind])
     }
 
-    /// The error "unsupported version", with the only supported one, 4, as a number of two bytes.
+    /// The error "unsupported version". The data is the only supported version, 4, as two bytes.
     pub(crate) fn unsupported_version() -> Self {
         Self::new(OPEN_ERROR, 1).with_data(&[0, 4])
     }
@@ -79,8 +79,7 @@ impl Notification {
         }
     }
 
-    /// The text in which the operator of the peer explains a shutdown (RFC 9003), without control
-    /// characters.
+    /// The peer operator's explanation for a shutdown (RFC 9003), without control characters.
     fn shutdown_communication(&self) -> Option<String> {
         let can_have_text = self.code == CEASE
             && matches!(self.subcode, ADMINISTRATIVE_SHUTDOWN | ADMINISTRATIVE_RESET);
@@ -95,7 +94,7 @@ impl Notification {
         (!shown.is_empty()).then(|| shown.to_owned())
     }
 
-    /// The description of a known pair of code and subcode, for the operator.
+    /// A description of the code and subcode for the operator, if they are known.
     fn name(&self) -> Option<&'static str> {
         Some(match (self.code, self.subcode) {
             (1, 1) => "message header error: connection not synchronized",

@@ -23,17 +23,17 @@ const ROUTE_REFRESH: u8 = 2;
 const EXTENDED_NEXT_HOP: u8 = 5;
 const GRACEFUL_RESTART: u8 = 64;
 const FOUR_OCTET_ASN: u8 = 65;
-/// In place of the type of the first optional parameter: all lengths have two bytes (RFC 9072,
-/// section 2).
+/// Sent in place of the first optional parameter's type to signal that all lengths are two bytes
+/// (RFC 9072, section 2).
 const EXTENDED_PARAMETERS: u8 = 255;
-/// An entry of the capability for extended next hops: unicast routes of IPv4, next hops of IPv6
-/// (RFC 8950, section 4).
+/// The extended next hop capability entry for IPv4 unicast routes with IPv6 next hops (RFC 8950,
+/// section 4).
 const IPV4_VIA_IPV6: [u8; 6] = [0, 1, 0, SAFI_UNICAST, 0, 2];
-/// "Restart State" among the flags of graceful restart (RFC 4724, section 3).
+/// The "Restart State" flag in the graceful restart capability (RFC 4724, section 3).
 const HAS_RESTARTED: u16 = 0x8000;
-/// "Forwarding State" of an address family. It is always set, because a session starts only when
-/// the kernel forwards packets. Without it, the peer would remove the routes that it has kept
-/// before it gets them again.
+/// An address family's "Forwarding State" flag. We always set it, because a session only starts
+/// once the kernel is forwarding packets. Without it, the peer would remove its retained routes
+/// before receiving them again.
 const PRESERVES_FORWARDING: u8 = 0x80;
 /// The restart time has 12 bits.
 pub(crate) const MAX_RESTART_TIME: u16 = 0x0fff;
@@ -44,11 +44,11 @@ pub(crate) struct OwnOpen {
     pub asn: u32,
     pub hold_time: u16,
     pub router_id: Ipv4Addr,
-    /// For how many seconds the peer shall keep the routes when the connection is lost.
+    /// How long the peer should keep the routes after the connection is lost, in seconds.
     pub restart_time: u16,
     /// Whether the connection was lost because this speaker has restarted.
     pub has_restarted: bool,
-    /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
+    /// Whether the optional parameters use two-byte lengths (RFC 9072).
     pub has_extended_parameters: bool,
     /// Whether IPv4 routes can have IPv6 next hops.
     pub has_extended_next_hop: bool,
@@ -62,9 +62,9 @@ pub(crate) struct PeerOpen {
     pub router_id: Ipv4Addr,
     /// The families whose routes the peer accepts.
     pub families: Vec<IpFamily>,
-    /// Whether the peer knows AS numbers of 32 bits.
+    /// Whether the peer supports 32-bit AS numbers.
     pub has_four_octet_asn: bool,
-    /// Whether the lengths of the optional parameters have two bytes (RFC 9072).
+    /// Whether the optional parameters use two-byte lengths (RFC 9072).
     pub has_extended_parameters: bool,
     /// Whether the peer accepts IPv4 routes with IPv6 next hops.
     pub has_extended_next_hop: bool,
@@ -74,7 +74,7 @@ impl OwnOpen {
     /// The bytes after the header. All capabilities are in one optional parameter.
     pub(crate) fn content(&self) -> Vec<u8> {
         let mut content = vec![VERSION];
-        // A larger AS number is only in its capability.
+        // An AS number that doesn't fit in 16 bits is only sent in the capability.
         let asn = u16::try_from(self.asn).unwrap_or(AS_TRANS);
         content.extend(asn.to_be_bytes());
         content.extend(self.hold_time.to_be_bytes());
@@ -82,9 +82,10 @@ impl OwnOpen {
 
         let capabilities = self.capabilities();
         let length = capabilities.len() as u8;
-        // The length of all parameters includes the type and the length of this one.
+        // The total length includes this parameter's type and length fields.
         if self.has_extended_parameters {
-            // Two bytes mark the format, and both lengths have two bytes (RFC 9072, section 2).
+            // Two marker bytes signal the format, and both lengths are two bytes (RFC 9072, section
+            // 2).
             content.extend([u8::MAX, EXTENDED_PARAMETERS]);
             content.extend((u16::from(length) + 3).to_be_bytes());
             content.push(CAPABILITIES);
@@ -96,7 +97,7 @@ impl OwnOpen {
         content
     }
 
-    /// The encoded capabilities of this speaker, far less than 255 bytes.
+    /// Encodes this speaker's capabilities, which take far less than 255 bytes.
     fn capabilities(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_capability(&mut out, ROUTE_REFRESH, &[]);
@@ -113,8 +114,8 @@ impl OwnOpen {
         out
     }
 
-    /// The value of the capability for graceful restart: flags and restart time, then an entry for
-    /// each family (RFC 4724, section 3).
+    /// The graceful restart capability's value: flags and restart time, followed by one entry per
+    /// family (RFC 4724, section 3).
     fn graceful_restart(&self) -> Vec<u8> {
         let flags = if self.has_restarted { HAS_RESTARTED } else { 0 };
         let restart_time = self.restart_time.min(MAX_RESTART_TIME);
@@ -134,7 +135,7 @@ fn put_capability(out: &mut Vec<u8>, code: u8, value: &[u8]) {
 }
 
 impl PeerOpen {
-    /// Parses a message and checks it as far as this is possible without knowledge of the session.
+    /// Parses a message, and performs the checks that don't depend on the session.
     pub(crate) fn parse(content: &[u8]) -> Result<Self, Notification> {
         let mut reader = Reader(content);
         let version = reader.u8();
@@ -153,7 +154,7 @@ impl PeerOpen {
             has_extended_parameters: false,
             has_extended_next_hop: false,
         };
-        // The extended format begins with a length other than zero, and its mark in place of a
+        // The extended format starts with a nonzero length, followed by the marker in place of a
         // type.
         if let [1..=u8::MAX, EXTENDED_PARAMETERS, rest @ ..] = reader.0 {
             reader = Reader(rest);
@@ -167,8 +168,8 @@ impl PeerOpen {
         Ok(open)
     }
 
-    /// Takes all optional parameters, or the value of one, after a length in the format of this
-    /// message.
+    /// Takes a length-prefixed field, using this message's length format. The field is either the
+    /// whole parameter list or one parameter's value.
     fn take_parameter_bytes<'a>(
         &self,
         reader: &mut Reader<'a>,
@@ -198,7 +199,7 @@ impl PeerOpen {
                     .ok_or(Notification::MALFORMED_OPEN)?;
             }
         }
-        // A speaker without multiprotocol extensions (RFC 4760) has routes of IPv4.
+        // A speaker without multiprotocol extensions (RFC 4760) supports only IPv4 routes.
         if !has_multiprotocol {
             self.families.push(IpFamily::Ipv4);
         }

@@ -21,15 +21,14 @@
 //!                                                    └─────────────┘
 //! ```
 //!
-//! In contrast to the RFC, there is only one connection at a time, so that connections cannot
-//! collide: a speaker either connects, or waits for the peer to do so. A new connection of the peer
-//! replaces the current one, because the peer has restarted (RFC 4724, section 5).
+//! Unlike in the RFC, there is only ever one connection at a time, so connections can't collide: a
+//! speaker either connects or waits for the peer to connect. A new connection from the peer
+//! replaces the current one, since it means that the peer restarted (RFC 4724, section 5).
 //!
-//! While the peer keeps the routes of a lost connection, a passive speaker connects too: FRR does
-//! not connect during that time.
+//! While the peer is keeping the routes from a lost connection, even a passive speaker connects,
+//! because FRR doesn't connect during that time.
 //!
-//! The methods named `put_…` only append messages to
-//! `Session::output`, which the driver sends.
+//! The `put_…` methods only append messages to `Session::output`, which the driver sends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,8 +50,8 @@ use crate::update::{self, Attributes};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 const RETRY_DELAY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
-/// The time until the first routes are sent. FRR 8.4 ends the session if they arrive before it has
-/// processed the KEEPALIVE message that establishes it.
+/// Delay before sending the first routes. FRR 8.4 ends the session if they arrive before it has
+/// processed the KEEPALIVE that establishes the session.
 const FIRST_ROUTES_DELAY: Duration = Duration::from_millis(500);
 /// The time that the peer gets to process the first routes. FRR discards unprocessed messages when
 /// the connection ends.
@@ -69,17 +68,17 @@ pub struct Settings {
     pub peer_asn: u32,
     /// The identifier of this speaker, unique in its AS.
     pub router_id: Ipv4Addr,
-    /// The time in seconds without a message after which the connection is lost; 0, or 3 and more.
-    /// The shorter one of both speakers applies.
+    /// Seconds without a message before the connection is considered lost. Must be 0 or at least 3.
+    /// The lower of the two speakers' values applies.
     pub hold_time: u16,
-    /// For how many seconds the peer keeps the routes when the connection is lost, up to 4095.
+    /// How long the peer keeps the routes after the connection is lost, in seconds (at most 4095).
     pub restart_time: u16,
     /// Whether the peer opens the connection.
     pub is_passive: bool,
     /// Whether to offer IPv6 next hops for IPv4 routes (RFC 8950).
     pub has_extended_next_hop: bool,
-    /// Whether the first OPEN message has the extended format (RFC 9072). Later ones have that of
-    /// the peer: FRR 8.4 accepts no other if it is configured to use this one.
+    /// Whether the first OPEN message uses the extended format (RFC 9072). Later ones mirror the
+    /// peer's format, because FRR 8.4 accepts only the extended format when configured to use it.
     pub has_extended_parameters: bool,
     /// LOCAL_PREF of routes to a peer in the same AS.
     pub local_preference: u32,
@@ -122,14 +121,14 @@ pub struct Session {
     routes: Routes,
     /// Whether this speaker has restarted and the peer does not know it yet.
     has_restarted: bool,
-    /// Until when the peer can have the routes of a lost connection.
+    /// Until when the peer may be keeping the routes from a lost connection.
     stale_until: Option<Instant>,
     retry_at: Option<Instant>,
     retry_delay: Backoff,
     failure: Option<Failure>,
 }
 
-/// What a session forgets when its connection ends.
+/// The state that is discarded when the connection ends.
 #[derive(Debug, Default)]
 struct Connection {
     /// The received bytes of an incomplete message.
@@ -137,14 +136,14 @@ struct Connection {
     output: Vec<u8>,
     /// The peer's OPEN message.
     peer: Option<PeerOpen>,
-    /// When the connection is lost without a further message.
+    /// When the hold timer expires, unless another message arrives.
     hold_until: Option<Instant>,
     /// The negotiated hold time; zero if there is no limit.
     hold_time: Duration,
     keepalive_at: Option<Instant>,
     /// When the first routes are sent.
     routes_at: Option<Instant>,
-    /// When the peer has had time to process the first routes.
+    /// When the peer will have had time to process the first routes.
     settles_at: Option<Instant>,
     /// The routes that the peer has.
     announced: Routes,
@@ -153,8 +152,8 @@ struct Connection {
 }
 
 impl Session {
-    /// A session that can start at once. `has_restarted` means that an earlier process had a
-    /// session with this peer.
+    /// Creates a session that can start immediately. `has_restarted` means that an earlier process
+    /// had a session with this peer.
     pub fn new(settings: Settings, has_restarted: bool, now: Instant) -> Self {
         Self {
             stale_until: has_restarted.then(|| now + settings.restart_period()),
@@ -173,7 +172,6 @@ impl Session {
         self.state
     }
 
-    /// The last failure.
     pub fn failure(&self) -> Option<&Failure> {
         self.failure.as_ref()
     }
@@ -187,9 +185,9 @@ impl Session {
         self.state == SessionState::Established && self.connection.routes_at.is_none()
     }
 
-    /// Whether the end of the connection would remove routes that the peer has kept from the
-    /// previous one: it keeps them only once unless they are announced again (RFC 4724, section
-    /// 4.2).
+    /// Whether closing the connection now would make the peer drop the routes that it kept from the
+    /// previous connection. A peer only keeps stale routes once, unless they are announced again
+    /// (RFC 4724, section 4.2).
     pub fn is_settling(&self) -> bool {
         self.state.is_connected() && (!self.has_announced() || self.connection.settles_at.is_some())
     }
@@ -250,8 +248,8 @@ impl Session {
         let is_due = |timer: Option<Instant>| timer.is_some_and(|timer| timer <= now);
         if is_due(self.retry_at) {
             self.retry_at = None;
-            // A peer that keeps the routes of a lost connection may not connect, so a passive
-            // speaker does.
+            // A peer that is keeping stale routes might not connect to us, so even a passive
+            // speaker connects.
             let peer_keeps_routes = self.stale_until.is_some_and(|end| now < end);
             self.state = if self.settings.is_passive && !peer_keeps_routes {
                 SessionState::Active
@@ -300,13 +298,13 @@ impl Session {
         self.state = SessionState::OpenSent;
     }
 
-    /// Records that the connection could not be opened or was lost, and plans the next attempt.
+    /// Records that the connection couldn't be opened or was lost, and schedules the next attempt.
     pub fn record_disconnection(&mut self, failure: Failure, now: Instant) {
         self.connection = Connection::default();
         self.fail(failure, now);
     }
 
-    /// Ends the session with a reason for the peer, which then removes the routes.
+    /// Ends the session with a NOTIFICATION, which makes the peer remove the routes.
     pub fn end(&mut self, notification: Notification, now: Instant) {
         let mut output = std::mem::take(&mut self.connection.output);
         message::put_notification(&mut output, &notification);
@@ -317,10 +315,10 @@ impl Session {
         self.fail(Failure::Sent(notification), now);
     }
 
-    /// Ends the session because this host has lost the address of the connection.
+    /// Ends the session because this host no longer has the connection's local address.
     pub fn lose_address(&mut self, address: IpAddr, now: Instant) {
         self.end(Notification::CONFIGURATION_CHANGED, now);
-        // The operator sees the real cause, and not the notification that `end` has recorded.
+        // Show the operator the real cause rather than the notification that `end` recorded.
         self.failure = Some(Failure::AddressRemoved(address));
     }
 
@@ -350,8 +348,8 @@ impl Session {
         }
     }
 
-    /// Replaces the routes. An established session queues the difference; any other sends them once
-    /// it is established.
+    /// Replaces the routes. If the session is established, this queues the difference; otherwise
+    /// the routes are sent once it is.
     pub fn set_routes(&mut self, routes: Routes) {
         self.routes = routes;
         if self.state == SessionState::Established {
@@ -359,7 +357,7 @@ impl Session {
         }
     }
 
-    /// Processes one message. An error is the reason with which the session has to end.
+    /// Processes one message. On error, the session must end with the returned notification.
     fn handle(&mut self, kind: Kind, content: &[u8], now: Instant) -> Result<(), Notification> {
         match (self.state, kind) {
             (_, Kind::Notification) => {
@@ -389,7 +387,7 @@ impl Session {
             }
             (SessionState::Established, Kind::RouteRefresh) => {
                 if let Some(requested) = message::parse_route_refresh(content) {
-                    // Routes that do not count as announced are sent again.
+                    // Forget that these routes were announced, so that they are sent again.
                     let announced = &mut self.connection.announced;
                     announced.retain(|prefix, _| IpFamily::of(prefix.ip()) != requested);
                     self.put_routes();
@@ -411,8 +409,8 @@ impl Session {
 
     /// Ends the session for the reason that the peer has sent.
     fn handle_notification(&mut self, notification: Notification, now: Instant) {
-        // The peer has rejected the format of the OPEN message without showing its own, so the next
-        // attempt has the other one.
+        // The peer rejected our OPEN message's format without revealing its own, so try the other
+        // format next time.
         let format_errors = [
             Notification::MALFORMED_OPEN,
             Notification::UNSUPPORTED_PARAMETER,
@@ -423,8 +421,8 @@ impl Session {
         self.record_disconnection(Failure::Received(notification), now);
     }
 
-    /// Sets the time limit for the peer's next message. A hold time of zero means none, but only
-    /// once the session is established.
+    /// Sets the deadline for the peer's next message. A hold time of zero means no deadline, but
+    /// only once the session is established.
     fn restart_hold_timer(&mut self, now: Instant) {
         let hold_time = self.connection.hold_time;
         self.connection.hold_until = if !hold_time.is_zero() {
@@ -458,15 +456,15 @@ impl Session {
         Ok(())
     }
 
-    /// Queues a KEEPALIVE message, and plans the next one after a third of the hold time.
+    /// Queues a KEEPALIVE message, and schedules the next one after a third of the hold time.
     fn put_keepalive(&mut self, now: Instant) {
         message::put(&mut self.connection.output, Kind::Keepalive, &[]);
         let hold_time = self.connection.hold_time;
         self.connection.keepalive_at = (!hold_time.is_zero()).then(|| now + hold_time / 3);
     }
 
-    /// Announces and withdraws routes, so that the peer has those that it can process. Does nothing
-    /// until the first routes are due.
+    /// Announces and withdraws routes so that the peer ends up with all the routes that it can
+    /// accept. Does nothing until the first routes are due.
     fn put_routes(&mut self) {
         if self.connection.routes_at.is_some() {
             return;
@@ -504,7 +502,7 @@ impl Session {
         }
     }
 
-    /// Announces the `wanted` routes that the peer lacks, or has with another next hop.
+    /// Announces the `wanted` routes that the peer doesn't have, or has with a different next hop.
     fn put_announcements(&mut self, wanted: &Routes) {
         let connection = &mut self.connection;
         // The routes in one message have the same family and next hop.
@@ -535,7 +533,7 @@ impl Session {
         }
     }
 
-    /// Enters the state `Idle`, and plans the next attempt with a growing delay.
+    /// Enters `Idle` and schedules the next attempt, with backoff.
     fn fail(&mut self, failure: Failure, now: Instant) {
         if self.state == SessionState::Established {
             // The peer keeps the routes only if the connection has ended without a NOTIFICATION

@@ -18,16 +18,16 @@ use crate::notification::Notification;
 use crate::open::AS_TRANS;
 use crate::wire::{RESERVED, Reader, SAFI_UNICAST, afi_of, family_with_ids, put_prefix};
 
-/// The maximum number of routes in a message, which then fits into 4096 bytes with
-/// [`MAX_COMMUNITIES`].
+/// The maximum number of routes per message, chosen so that a message with [`MAX_COMMUNITIES`]
+/// still fits in 4096 bytes.
 const MAX_ROUTES: usize = 100;
 
-// The flags of an attribute.
+// Attribute flags.
 const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;
 const EXTENDED_LENGTH: u8 = 0x10;
 
-// The types of attributes.
+// Attribute types.
 const ORIGIN: u8 = 1;
 const AS_PATH: u8 = 2;
 const NEXT_HOP: u8 = 3;
@@ -53,7 +53,7 @@ pub(crate) struct Attributes<'a> {
     pub communities: &'a [Community],
 }
 
-/// Appends messages that announce these routes. All have this address family and this next hop.
+/// Appends messages that announce these routes, which all share `family` and `next_hop`.
 pub(crate) fn put_announcements(
     out: &mut Vec<u8>,
     family: IpFamily,
@@ -66,8 +66,8 @@ pub(crate) fn put_announcements(
         let mut content = Vec::new();
         // The message withdraws nothing.
         put_with_length(&mut content, &[]);
-        // Routes with an IPv4 next hop follow the attributes. The others are within them, in
-        // MP_REACH_NLRI.
+        // Routes with an IPv4 next hop follow the attributes. All others go inside the
+        // MP_REACH_NLRI attribute.
         if next_hop.is_ipv4() {
             put_with_length(&mut content, &attributes.encode(family, next_hop, &[]));
             content.extend(routes);
@@ -78,8 +78,8 @@ pub(crate) fn put_announcements(
     }
 }
 
-/// Appends messages that withdraw these routes, which have the same address family; none if there
-/// are no routes.
+/// Appends messages that withdraw these routes, which must all be in `family`. Appends nothing if
+/// there are no routes.
 pub(crate) fn put_withdrawals(out: &mut Vec<u8>, family: IpFamily, prefixes: &[IpNetwork]) {
     for chunk in prefixes.chunks(MAX_ROUTES) {
         put_withdrawal(out, family, chunk);
@@ -120,7 +120,7 @@ fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
 }
 
 impl Attributes<'_> {
-    /// The path attributes, in the order of their types (RFC 4271, section 5). `routes` are those
+    /// Encodes the path attributes, ordered by type (RFC 4271, section 5). `routes` is only used
     /// with an IPv6 next hop.
     fn encode(&self, family: IpFamily, next_hop: IpAddr, routes: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -155,7 +155,8 @@ impl Attributes<'_> {
             let value = multiprotocol_routes(family, ip, routes);
             put_attribute(&mut out, OPTIONAL, MP_REACH_NLRI, &value);
         }
-        // RFC 6793, section 4.2.2: the path for speakers behind one that only knows 16 bits.
+        // Carry the real path past a peer that only supports 16-bit AS numbers (RFC 6793, section
+        // 4.2.2).
         if let Some(asn) = self.external_asn
             && asn > u32::from(u16::MAX)
             && !self.has_four_octet_asn
@@ -169,8 +170,8 @@ impl Attributes<'_> {
         out
     }
 
-    /// The value of AS_PATH: empty for a peer in the same AS, otherwise this speaker's AS in the
-    /// width that the peer knows.
+    /// The AS_PATH value: empty for a peer in the same AS, and otherwise this speaker's AS number
+    /// in the width that the peer supports.
     fn as_path(&self) -> Vec<u8> {
         let Some(asn) = self.external_asn else {
             return Vec::new();
@@ -178,14 +179,14 @@ impl Attributes<'_> {
         if self.has_four_octet_asn {
             path_of_one_as(&asn.to_be_bytes())
         } else {
-            // A number that does not fit is in AS4_PATH.
+            // A number that doesn't fit is sent in AS4_PATH.
             let short_asn = u16::try_from(asn).unwrap_or(AS_TRANS);
             path_of_one_as(&short_asn.to_be_bytes())
         }
     }
 }
 
-/// An AS path with one sequence, which has this one encoded AS number.
+/// Builds an AS path consisting of a single sequence with one encoded AS number.
 fn path_of_one_as(asn: &[u8]) -> Vec<u8> {
     let count = 1;
     let mut path = vec![AS_SEQUENCE, count];
@@ -196,8 +197,8 @@ fn path_of_one_as(asn: &[u8]) -> Vec<u8> {
 /// The value of MP_REACH_NLRI for these encoded routes (RFC 4760, section 3).
 fn multiprotocol_routes(family: IpFamily, next_hop: Ipv6Addr, routes: &[u8]) -> Vec<u8> {
     let mut addresses = next_hop.octets().to_vec();
-    // A link-local address belongs in the second field (RFC 2545, section 3). Without a global one,
-    // routers accept it in both.
+    // A link-local address belongs in the second field (RFC 2545, section 3). If there is no global
+    // address, routers accept the link-local one in both fields.
     if next_hop.is_unicast_link_local() {
         addresses.extend(next_hop.octets());
     }
@@ -209,7 +210,7 @@ fn multiprotocol_routes(family: IpFamily, next_hop: Ipv6Addr, routes: &[u8]) -> 
     value
 }
 
-/// Appends an attribute: flags, type, length and value. A length above 255 has two bytes.
+/// Appends an attribute: flags, type, length and value. Lengths above 255 take two bytes.
 fn put_attribute(out: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
     if value.len() <= usize::from(u8::MAX) {
         out.extend([flags, kind, value.len() as u8]);
@@ -220,7 +221,7 @@ fn put_attribute(out: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
     }
 }
 
-/// Appends bytes after their length, which has two bytes.
+/// Appends bytes with a two-byte length prefix.
 fn put_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as u16).to_be_bytes());
     out.extend(bytes);
@@ -232,8 +233,8 @@ fn put_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
 /// therefore never ends the session (RFC 7606 calls this "treat-as-withdraw").
 ///
 /// # Errors
-/// If the lengths or the prefixes are malformed, so that the routes cannot be identified (RFC 7606,
-/// sections 3 and 5.3).
+/// Fails if the lengths or prefixes are malformed, so that the routes can't be identified (RFC
+/// 7606, sections 3 and 5.3).
 pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
     let mut reader = Reader(content);
     let withdrawn = reader
@@ -242,7 +243,7 @@ pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
     let attributes = reader
         .take_with_long_length()
         .ok_or(Notification::MALFORMED_ATTRIBUTES)?;
-    // The withdrawn prefixes are only checked.
+    // Withdrawn prefixes are validated but not counted.
     if Reader(withdrawn).count_prefixes(IpFamily::Ipv4).is_none() {
         return Err(Notification::INVALID_NETWORK);
     }
@@ -251,8 +252,8 @@ pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
         .ok_or(Notification::INVALID_NETWORK)?;
 
     let mut attributes = Reader(attributes);
-    // If an attribute exceeds the list, the routes behind the list are still known (RFC 7606,
-    // section 4).
+    // Even if an attribute overruns the list, the routes that follow the list can still be
+    // identified (RFC 7606, section 4).
     while let Some((kind, value)) = take_attribute(&mut attributes) {
         if kind == MP_REACH_NLRI {
             count += count_multiprotocol_routes(Reader(value))
@@ -262,8 +263,8 @@ pub(crate) fn count_routes(content: &[u8]) -> Result<u64, Notification> {
     Ok(count)
 }
 
-/// Takes the type and the value of the next attribute. `None` at the end of the list, or if the
-/// attribute exceeds it.
+/// Takes the next attribute's type and value. Returns `None` at the end of the list, or if the
+/// attribute overruns it.
 fn take_attribute<'a>(attributes: &mut Reader<'a>) -> Option<(u8, &'a [u8])> {
     let flags = attributes.u8()?;
     let kind = attributes.u8()?;

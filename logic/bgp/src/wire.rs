@@ -1,4 +1,4 @@
-//! Reading and writing of integers and prefixes in messages.
+//! Encoding and decoding of integers and prefixes in messages.
 
 use std::net::IpAddr;
 
@@ -14,8 +14,7 @@ pub(crate) fn afi_of(family: IpFamily) -> u16 {
     family.choose(1, 2)
 }
 
-/// The family with this AFI. `None` if the identifiers are not those of unicast routes of IPv4 or
-/// IPv6.
+/// Returns the family for this AFI and SAFI, or `None` unless they denote IPv4 or IPv6 unicast.
 pub(crate) fn family_with_ids(afi: u16, safi: u8) -> Option<IpFamily> {
     IpFamily::ALL
         .into_iter()
@@ -48,13 +47,13 @@ impl<'a> Reader<'a> {
         Some(u32::from_be_bytes(*bytes))
     }
 
-    /// The bytes after a length of one byte.
+    /// Takes a field with a one-byte length prefix.
     pub(crate) fn take_with_length(&mut self) -> Option<&'a [u8]> {
         let length = self.u8()?;
         self.take(length.into())
     }
 
-    /// The bytes after a length of two bytes.
+    /// Takes a field with a two-byte length prefix.
     pub(crate) fn take_with_long_length(&mut self) -> Option<&'a [u8]> {
         let length = self.u16()?;
         self.take(length.into())
@@ -76,8 +75,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends a prefix: its length in bits, then only the bytes of the address that contain these
-/// bits.
+/// Appends a prefix: its length in bits, followed by just enough address bytes to cover them.
 pub(crate) fn put_prefix(out: &mut Vec<u8>, prefix: &IpNetwork) {
     out.push(prefix.prefix());
     let length = usize::from(prefix.prefix()).div_ceil(8);

@@ -1,4 +1,4 @@
-//! Control packets of BFD (RFC 5880, section 4.1).
+//! BFD control packets (RFC 5880, section 4.1).
 //!
 //! ```text
 //! | version (3 bits), diagnostic (5) | state (2), flags (6) | multiplier (8) | length (8) |
@@ -29,7 +29,7 @@ const MULTIPOINT: u8 = 0x01;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
-    /// Why the session of the sender is down.
+    /// Why the sender's session is down.
     pub diagnostic: u8,
     pub state: BfdState,
     /// The sender asks for a reply with `is_final`.
@@ -47,8 +47,7 @@ pub(super) struct Packet {
 }
 
 impl Packet {
-    /// `None` if the packet must be discarded according to section 6.8.6, whatever the state of the
-    /// session.
+    /// Returns `None` if section 6.8.6 says to discard the packet regardless of the session state.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let version_and_diagnostic = reader.u8()?;
@@ -67,9 +66,9 @@ impl Packet {
             min_send_interval: read_interval(&mut reader)?,
             min_receive_interval: read_interval(&mut reader)?,
         };
-        // The interval of echo packets, which this speaker does not send.
+        // Skip the echo interval; this speaker doesn't send echo packets.
         reader.u32()?;
-        // Only a sender in the state `Down` or `AdminDown` may lack the discriminator of its peer.
+        // Only a sender in `Down` or `AdminDown` may omit its peer's discriminator.
         let is_valid = version_and_diagnostic >> VERSION_SHIFT == VERSION
             && (LENGTH..=bytes.len()).contains(&length.into())
             && multiplier != 0
@@ -79,7 +78,7 @@ impl Packet {
         is_valid.then_some(packet)
     }
 
-    /// The bytes of the packet. The interval of echo packets stays 0, which declines them.
+    /// Encodes the packet. The echo interval is left at 0, which declines echo packets.
     pub fn encode(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         let flag = |is_set, flag| if is_set { flag } else { 0 };
