@@ -1,14 +1,15 @@
-//! The values that both the decisions and their messages use.
+//! Constants shared by the planner and its error messages.
 
-/// The annotation that gives the pods of a Service its address.
+/// The annotation that makes a Service's pods use its address as their egress address.
 pub const ANNOTATION: &str = "heddle.dev/egress";
 
-/// The annotation that lists the CIDRs which those pods reach like any other pod.
+/// The annotation that lists CIDRs which those pods reach without using the egress address.
 pub const EXCLUDE_ANNOTATION: &str = "heddle.dev/egress-exclude";
-/// The most CIDRs in that list. Each packet of a selected pod is compared with all of them.
+/// The maximum number of excluded CIDRs. Every packet from a selected pod is compared with all of
+/// them.
 pub const MAX_EXCLUSIONS: usize = 64;
-/// The longest list, in characters.
+/// The maximum length of the exclusion list, in characters.
 pub const MAX_EXCLUDE_LENGTH: usize = 4096;
 
-/// The slots of each family are 1 to this number.
+/// Each family's slots run from 1 to this number.
 pub const MAX_SLOT: u8 = 254;

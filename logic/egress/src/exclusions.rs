@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 use crate::constants::{MAX_EXCLUDE_LENGTH, MAX_EXCLUSIONS};
 use crate::problem::{ExclusionError, excerpt};
 
-/// Distinct CIDRs, sorted. Clones share them.
+/// A sorted list of distinct CIDRs. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Exclusions(Arc<[IpNetwork]>);
 

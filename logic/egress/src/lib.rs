@@ -1,5 +1,5 @@
-//! Decides from which address the pods of annotated Services connect to the outside. It does no
-//! I/O.
+//! Decides which source address the pods of annotated Services use for connections that leave the
+//! cluster. This crate does no I/O.
 //!
 //! ```text
 //! ApiService ──▶ Service ──▶ Plan: a Handling for each pod, the Gateways, and Reports
@@ -8,17 +8,17 @@
 //!
 //! # Terms
 //! - *egress address*: an address of a Service with the annotation [`ANNOTATION`]
-//! - *holder*: the node that answers ARP or NDP for an egress address, and translates to it
-//! - *gateway*: an egress address as the next hop of a node that does not hold it
-//! - *slot*: the number of a gateway on one node, which is part of its packet mark and of the
-//!   number of its routing table
+//! - *holder*: the node that answers ARP or NDP for an egress address, and SNATs pod traffic to
+//!   that address
+//! - *gateway*: an egress address, used as the next hop by a node that doesn't hold it
+//! - *slot*: a gateway's node-local number, used in its packet mark and routing table ID
 //!
 //! # Layout
-//! - `plan`: [`Plan`], the entry
-//! - `treatment`: what a node does with the connections of a pod
+//! - `plan`: [`Plan`], the entry point
+//! - `treatment`: how a node handles a pod's connections
 //! - `exclusions`: the destinations that a Service exempts with [`EXCLUDE_ANNOTATION`]
-//! - `service`: the Services, as the API server sends them and as they are used
-//! - `problem`: why a Service does not have the effect that its owner wants
+//! - `service`: Services, in the API server's format and in parsed form
+//! - `problem`: reasons why a Service doesn't work as its owner intended
 
 mod constants;
 mod exclusions;

@@ -1,10 +1,12 @@
-//! The treatments and gateways of one node. They depend on the current objects only.
+//! One node's treatments and gateways, which depend only on the current objects.
 //!
-//! A selected pod of this node always has a treatment: if its Service has no usable address, its
-//! connections are refused. A pod of another node has one only on its holder.
+//! A selected local pod always has a treatment: if its Service has no usable address, its
+//! connections are refused. A remote pod only has a treatment on the node that holds its egress
+//! address.
 //!
 //! Only the pod's own node applies exclusions. The holder translates whatever reaches it, so a node
-//! that does not know an exclusion yet cannot make the pod appear from the holder's node address.
+//! that hasn't seen an exclusion yet can't cause the pod's traffic to leave with the holder's node
+//! address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +23,7 @@ use crate::treatment::{Handling, Treatment};
 /// The addresses of the pods that each selector selects.
 pub type Selections = BTreeMap<ServiceSelector, Vec<SelectedAddress>>;
 
-/// Where an address of a Service is, as seen from this node.
+/// Where a Service's address is located, as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
     /// This node holds it.
@@ -30,16 +32,16 @@ pub enum Placement {
     OnLink(u32),
     /// It is in a LAN to which this node is not connected.
     OtherLan,
-    /// It is in no pool that is announced by ARP and NDP.
+    /// It isn't in any pool that is announced with ARP and NDP.
     NoPool,
-    /// Its pool is not for the namespace of the Service.
+    /// Its pool doesn't serve the Service's namespace.
     ForeignPool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gateway {
     pub slot: u8,
-    /// The index of the link to its LAN.
+    /// The index of the link that connects to the gateway's LAN.
     pub link: u32,
 }
 
@@ -57,7 +59,7 @@ pub struct Report {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// By the address of the pod.
+    /// Keyed by pod address.
     pub pods: BTreeMap<IpAddr, Handling>,
     /// The gateways of this node's pods, by egress address.
     pub gateways: BTreeMap<IpAddr, Gateway>,
@@ -69,21 +71,21 @@ pub struct Plan {
 struct Planner<'a> {
     node: &'a str,
     plan: Plan,
-    /// For the address of each pod, the key of the Service that applies to it.
+    /// Maps each pod address to the key of the Service that applies to it.
     owners: BTreeMap<IpAddr, &'a str>,
 }
 
 impl Plan {
-    /// The plan of the node `node`. `place` is given a namespace and an address of one of its
-    /// Services. `None` if `selections` lacks the selector of a Service.
+    /// Builds the plan for `node`. `place` locates a Service's address, given the Service's
+    /// namespace. Returns `None` if a Service's selector is missing from `selections`.
     pub fn new(
         node: &str,
         services: &[Service],
         selections: &Selections,
         place: impl Fn(&str, IpAddr) -> Placement,
     ) -> Option<Self> {
-        // Of several Services for a pod, the oldest LoadBalancer applies. Charts often give all
-        // Services of a workload the same annotations.
+        // If several Services select a pod, the oldest LoadBalancer wins. Helm charts often give
+        // all of a workload's Services the same annotations.
         let mut services: Vec<_> = services.iter().collect();
         services
             .sort_by_key(|&service| (!service.is_load_balancer, &service.created, &service.key));
@@ -113,7 +115,8 @@ impl Plan {
                             report.problems.insert(problem);
                         }
                     }
-                    // All pods of a repeated selector are taken, and one reveals the overlap.
+                    // If the selector was seen before, all its pods are already taken, and checking
+                    // one is enough to report the overlap.
                     let is_new = selectors.insert(selector);
                     let limit = if is_new { usize::MAX } else { 1 };
                     for pod in selections.get(selector)?.iter().take(limit) {
@@ -135,8 +138,8 @@ impl Plan {
 /// The egress address of each family.
 type UsableAddresses = BTreeMap<IpFamily, (IpAddr, Placement)>;
 
-/// The addresses of a Service that the pools give to it. The reasons for missing ones are added to
-/// `problems`.
+/// Returns the Service's addresses that the pools allow it to use. Adds the reasons for any missing
+/// addresses to `problems`.
 fn usable_addresses(
     service: &Service,
     place: impl Fn(IpAddr) -> Placement,
@@ -166,8 +169,8 @@ fn usable_addresses(
 }
 
 impl<'a> Planner<'a> {
-    /// Gives a pod its treatment, unless an earlier Service selects it. Returns a problem that the
-    /// pod reveals.
+    /// Assigns a pod's treatment, unless an earlier Service already selects it. Returns any problem
+    /// found along the way.
     fn add_pod(
         &mut self,
         service: &'a Service,
@@ -192,7 +195,7 @@ impl<'a> Planner<'a> {
                 }
             },
             None => {
-                // In the other cases, `usable_addresses` has given the reason.
+                // In all other cases, `usable_addresses` has already reported the reason.
                 let mut families = service.addresses.iter().copied().map(IpFamily::of);
                 if !service.addresses.is_empty() && families.all(|other| other != family) {
                     problem = Some(EgressProblem::MissingFamily(family));
@@ -216,7 +219,7 @@ impl<'a> Planner<'a> {
         problem.filter(|_| !exclusions.covers(family))
     }
 
-    /// The treatment for an address that this node does not hold. Adds its gateway.
+    /// Returns the treatment for an address that this node doesn't hold, and adds its gateway.
     fn forward(
         &mut self,
         address: IpAddr,
@@ -239,8 +242,8 @@ impl<'a> Planner<'a> {
         Ok(Treatment::Forward { address, slot })
     }
 
-    /// The first free slot from the one that the last byte of the address suggests. So a gateway
-    /// normally keeps its slot when others come and go, and after a restart.
+    /// Finds the first free slot, starting from the address's last byte. That way a gateway
+    /// normally keeps its slot across restarts and as other gateways come and go.
     fn free_slot(&self, address: IpAddr) -> Option<u8> {
         let used: BTreeSet<u8> = self
             .plan

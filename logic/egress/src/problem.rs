@@ -10,7 +10,7 @@ use crate::constants::{
 };
 
 const BLOCKED: &str = "cannot connect to the outside";
-/// The greatest length of a quoted value in a message, in characters.
+/// The maximum length of a value quoted in a message, in characters.
 const MAX_QUOTED_LENGTH: usize = 50;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -91,13 +91,13 @@ impl EgressProblem {
         }
     }
 
-    /// Whether only the node that has found the problem knows of it.
+    /// Whether the problem is only known to the node that found it.
     pub fn is_of_one_node(&self) -> bool {
         matches!(self, Self::OtherLan { .. } | Self::NoSlot { .. })
     }
 }
 
-/// The start of a user's value, for a message.
+/// Truncates a user-supplied value for use in a message.
 pub(crate) fn excerpt(value: &str) -> String {
     value.chars().take(MAX_QUOTED_LENGTH).collect()
 }

@@ -1,4 +1,4 @@
-//! The used fields of a Service.
+//! The Service fields that this crate uses.
 
 use std::net::IpAddr;
 
@@ -84,7 +84,7 @@ pub struct Service {
     pub key: String,
     /// `metadata.uid`, to which the Service's Events refer.
     pub uid: String,
-    /// `creationTimestamp`, whose text sorts by time.
+    /// `creationTimestamp`, which sorts chronologically as text.
     pub created: String,
     pub is_load_balancer: bool,
     /// The addresses in the status. Only the controller can set them, whereas everyone who may
@@ -116,7 +116,7 @@ impl ApiService {
             _ => Err(EgressProblem::InvalidValue(excerpt(&value))),
         };
         let is_load_balancer = spec.kind == "LoadBalancer";
-        // The status can be left over from the time when the Service was a LoadBalancer.
+        // The status may be left over from when the Service was a LoadBalancer.
         let ingress = status.load_balancer.ingress.filter(|_| is_load_balancer);
         Some(Service {
             key: format!("{}/{}", metadata.namespace, metadata.name),

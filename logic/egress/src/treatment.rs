@@ -1,4 +1,4 @@
-//! What a node does with the connections of a selected pod to the outside.
+//! How a node handles a selected pod's connections to the outside.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -14,16 +14,17 @@ pub struct Handling {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Treatment {
-    /// This node holds the address, and makes it their source.
+    /// This node holds the address and uses it as the connections' source.
     Translate(IpAddr),
-    /// They go to the holder of the address, with the source unchanged.
+    /// The connections are forwarded to the address's holder with their source unchanged.
     Forward { address: IpAddr, slot: u8 },
     /// The pod has no usable egress address.
     Refuse,
 }
 
 impl Treatment {
-    /// The source with which the packets of `pod` leave this node; `None` if they must not.
+    /// The source address with which `pod`'s packets leave this node, or `None` if they are
+    /// refused.
     pub fn source(self, pod: IpAddr) -> Option<IpAddr> {
         match self {
             Self::Translate(address) => Some(address),
@@ -32,7 +33,7 @@ impl Treatment {
         }
     }
 
-    /// Reverts the conversion to text; `None` for any other text.
+    /// Parses the `Display` output. Returns `None` for any other text.
     pub fn from_name(name: &str) -> Option<Self> {
         let address = |text: &str| text.replace('_', ":").parse().ok();
         match name.split('-').collect::<Vec<_>>()[..] {
@@ -47,7 +48,7 @@ impl Treatment {
     }
 }
 
-/// The part of the names of its chains. `nft` accepts no colons in a name.
+/// The form used in chain names. `nft` doesn't allow colons in names.
 impl fmt::Display for Treatment {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let text = |address: &IpAddr| address.to_string().replace(':', "_");
