@@ -105,7 +105,11 @@ pub enum Rejected {
     Version,
     /// An authentic datagram of [`UNSIGNED_VERSION`] that isn't a replay.
     #[error("`{sender}` uses an older protocol version")]
-    OlderVersion { sender: String, session: u64 },
+    OlderVersion {
+        /// The sending node's name.
+        sender: String,
+        session: u64,
+    },
     /// Too short or undecodable.
     #[error("malformed datagram")]
     Malformed,
