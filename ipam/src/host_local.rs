@@ -1,8 +1,8 @@
 //! `host-local`: allocates addresses from ranges and stores each lease in a file.
 //!
-//! The files are identical to those of the reference plugin, so both plugins can use the same
-//! directory, alternately and concurrently. An additional index by owner (see [`index`]) makes the
-//! cost of a call independent of the number of leases.
+//! The on-disk format matches the reference plugin's, so the two can share a directory, even
+//! concurrently. An extra index by owner (see [`index`]) makes the cost of a call independent of
+//! the number of leases.
 
 mod allocate;
 mod conf;
@@ -46,15 +46,14 @@ impl Plugin for HostLocal {
         let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
         if conf.data_dir.stores_names {
             let addresses = ips.iter().map(|ip| ip.address.ip());
-            // The remaining fields are the defaults for this owner: the owner itself, and its
-            // container id.
+            // The remaining fields, the owner and the container id, come from the attachment.
             let details = LeaseDetails {
                 names: name_sources::of_call(call),
                 networks,
                 ..Owner(call.attachment.clone()).into()
             };
             if let Err(error) = store.write_details(addresses, &details) {
-                // The leases are committed already, and a failed ADD must leave none.
+                // The leases are already committed, and a failed ADD must not leave any behind.
                 store.release(&call.attachment)?;
                 return Err(error);
             }
@@ -67,8 +66,8 @@ impl Plugin for HostLocal {
         })
     }
 
-    /// Releases the attachment's leases. Of the configuration, DEL uses only the data directory:
-    /// the ranges may have changed since ADD.
+    /// Releases the attachment's leases. DEL ignores the configured ranges, which may have changed
+    /// since ADD, and needs only the data directory.
     fn del(&self, call: &Call) -> Result<()> {
         let data_dir = DataDir::new(call)?;
         let released = match Store::open(&data_dir) {
@@ -77,8 +76,8 @@ impl Plugin for HostLocal {
             Err(error) => Err(error),
         };
         match released {
-            // The store cannot be opened on a read-only disk. DEL succeeds nevertheless if there is
-            // nothing to release.
+            // The store cannot be opened on a read-only disk, but DEL should still succeed if there
+            // is nothing to release.
             Err(error)
                 if error.code == Code::Io && !may_have_lease(&data_dir, &call.attachment) =>
             {
@@ -88,8 +87,9 @@ impl Plugin for HostLocal {
         }
     }
 
-    /// Fails if the attachment has no lease, or if `prevResult` has addresses of a range set and
-    /// none of them is leased to it. Another plugin may have added further ones.
+    /// Fails if the attachment has no lease, or if `prevResult` lists addresses in a range set and
+    /// none of them is leased to the attachment. One match per set is enough, because another
+    /// plugin may have added more addresses.
     fn check(&self, call: &Call) -> Result<()> {
         let leased = match Store::open(&DataDir::new(call)?)? {
             Some(store) => store.addresses_of(&call.attachment)?,
@@ -104,8 +104,8 @@ impl Plugin for HostLocal {
                 ),
             ));
         }
-        // A running pod is healthy even if ADD would reject today's configuration, for example
-        // because `resolvConf` is gone.
+        // A running pod is healthy even if ADD would reject the current configuration, for example
+        // because the `resolvConf` file is gone.
         let Ok(conf) = Conf::new(call) else {
             return Ok(());
         };
@@ -127,7 +127,7 @@ impl Plugin for HostLocal {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
-        // The crate `cni` calls GC only if the runtime has passed the list, so the empty default is
+        // The `cni` crate calls GC only if the runtime passed this list, so the empty default is
         // never used.
         let valid: &[Attachment] = call.conf.valid_attachments.as_deref().unwrap_or_default();
         match Store::open(&DataDir::new(call)?)? {
@@ -146,10 +146,10 @@ impl Plugin for HostLocal {
     }
 }
 
-/// The leased addresses of the call's network.
+/// Returns all leased addresses in the call's network.
 ///
 /// # Errors
-/// Code 5 if the leases cannot be read, code 11 after a timeout for their lock.
+/// Code 5 if the leases cannot be read, code 11 if waiting for the lock times out.
 pub fn leased_addresses(call: &Call) -> Result<HashSet<IpAddr>> {
     match Store::open(&DataDir::new(call)?)? {
         Some(store) => store.leased_addresses(),

@@ -1,14 +1,14 @@
 //! The IPAM plugins `host-local` and `static`.
 //!
-//! Other plugins can call them in the same process, with the [`cni::Call`] that they received. They
-//! only access files in their data directory.
+//! Other plugins can call them in-process, passing on their own [`cni::Call`]. They only access
+//! files in their data directory.
 //!
 //! An *attachment* is one interface of one container in one network. A *lease* is a file that is
-//! named after its address, and contains its *owner*: a container id with an interface name. The
-//! *index* is a cache of the addresses of each owner.
+//! named after an address and contains its *owner*: a container id and an interface name. The
+//! *index* caches each owner's addresses.
 //!
-//! A *code* is an error code of CNI ([`cni::Code`]): 4 for invalid variables, 5 for an I/O failure,
-//! 7 for an invalid configuration, 11 for "try again later", and 50 for "not available".
+//! A *code* is a CNI error code ([`cni::Code`]): 4 for invalid environment variables, 5 for an I/O
+//! failure, 7 for an invalid configuration, 11 for "try again later", and 50 for "not available".
 //!
 //! # Layout
 //!

@@ -1,4 +1,4 @@
-//! Addresses that the user requests with `args`, and the runtime with `runtimeConfig`.
+//! Addresses requested by the user (`args`) or by the runtime (`runtimeConfig`).
 
 use serde::Deserialize;
 
@@ -25,13 +25,13 @@ pub struct CniArgs {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RuntimeConfig {
-    /// The capability `ips`.
+    /// The `ips` capability.
     pub ips: Vec<String>,
-    /// The capability `ipRanges`.
+    /// The `ipRanges` capability.
     pub ip_ranges: Vec<Vec<RawRange>>,
 }
 
-/// A range in the configuration; absent keys are empty.
+/// A range as written in the configuration. Missing keys are empty strings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RawRange {
@@ -41,6 +41,6 @@ pub struct RawRange {
     pub gateway: String,
 }
 
-/// The keys of `CNI_ARGS` that IPAM plugins accept. The plugins ignore `MAC`, which is for the
-/// plugin that calls them.
+/// The `CNI_ARGS` keys that the IPAM plugins accept. They ignore `MAC`, which is meant for the
+/// calling plugin.
 pub const KNOWN_ARGS: &[&str] = &["IP", "GATEWAY", "MAC"];

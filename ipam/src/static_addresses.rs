@@ -48,7 +48,7 @@ impl Plugin for Static {
     }
 
     /// Fails if `prevResult` has a different gateway for a configured address. A missing address is
-    /// no damage: the runtime may have requested another one at ADD.
+    /// not an error, because the runtime may have requested a different one during ADD.
     fn check(&self, call: &Call) -> Result<()> {
         let previous = call.require_prev_result()?;
         for expected in configured_result(call)?.ips {
@@ -84,8 +84,8 @@ fn format_gateway(gateway: Option<IpAddr>) -> String {
     gateway.map_or("absent".to_owned(), |gateway| gateway.to_string())
 }
 
-/// The addresses, in order of precedence: `runtimeConfig.ips`, or `args.cni.ips`, or
-/// `ipam.addresses` and those of `CNI_ARGS`.
+/// Builds the result. Its addresses come from the first non-empty source: `runtimeConfig.ips`,
+/// `args.cni.ips`, or `ipam.addresses` combined with `CNI_ARGS`.
 fn configured_result(call: &Call) -> Result<AddResult> {
     let raw: Raw = call.conf.parse()?;
     let ipam = raw
@@ -95,7 +95,7 @@ fn configured_result(call: &Call) -> Result<AddResult> {
     let is_overridden =
         !requests.args.cni.ips.is_empty() || !requests.runtime_config.ips.is_empty();
     let mut ips = Vec::new();
-    // Overridden addresses may be placeholders.
+    // Don't parse addresses that are overridden: they may be placeholders.
     if !is_overridden {
         for raw in &ipam.addresses {
             ips.push(IpConfig {
@@ -132,8 +132,8 @@ fn configured_result(call: &Call) -> Result<AddResult> {
     })
 }
 
-/// `IP=A/B,C/D` adds addresses. `GATEWAY=G,H` sets the gateway of the addresses whose subnet
-/// contains it.
+/// Applies `CNI_ARGS`. `IP=A/B,C/D` adds addresses. `GATEWAY=G,H` assigns each gateway to the
+/// addresses whose subnet contains it.
 fn apply_cni_args(call: &Call, ips: &mut Vec<IpConfig>) -> Result<()> {
     let mut args = call.args.parse(KNOWN_ARGS)?;
     for text in split(args.remove("IP")) {
@@ -160,7 +160,7 @@ fn apply_cni_args(call: &Call, ips: &mut Vec<IpConfig>) -> Result<()> {
     Ok(())
 }
 
-/// The items of an argument's comma-separated list; none if the argument is absent.
+/// Splits a comma-separated argument. A missing argument yields an empty list.
 fn split(text: Option<String>) -> Vec<String> {
     let text = text.unwrap_or_default();
     text.split(',')

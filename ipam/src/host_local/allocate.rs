@@ -1,5 +1,5 @@
-//! Selects the addresses of an attachment: of each range set the requested address, or the next
-//! free one.
+//! Chooses an attachment's addresses, one from each range set: the requested address if there is
+//! one, otherwise the next free one.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,8 @@ use super::store::Store;
 /// Number of addresses to try before reading the whole directory to find a free one.
 const MAX_PROBES: usize = 16;
 
-/// Leases one address of each set, or none if this fails. Returns each address with its gateway.
+/// Leases one address from each set and returns the addresses with their gateways. On failure, the
+/// new leases are rolled back.
 ///
 /// # Errors
 /// Code 11 if a set has no free address, code 7 if a requested address is not available, code 4 if
@@ -31,8 +32,8 @@ pub fn allocate(store: &mut Store, conf: &Conf, attachment: &Attachment) -> Resu
     }
 }
 
-/// Leases one address of each set. Adds each one to `leased` at once, so that the caller can revert
-/// it if a later one fails.
+/// Leases one address from each set. Each address is pushed to `leased` immediately, so that the
+/// caller can roll it back if a later set fails.
 fn allocate_sets(
     store: &mut Store,
     conf: &Conf,
@@ -56,7 +57,7 @@ fn allocate_sets(
         };
         let position = requested.iter().position(|address| set.contains(*address));
         let request = position.map(|position| requested.remove(position));
-        // A lease that a missing DEL has left does not block the request for another address.
+        // A lease left over from a missed DEL doesn't block a request for a different address.
         let duplicate = existing.iter().find(|address| match request {
             Some(request) => request == **address,
             None => set.contains(**address),
@@ -105,8 +106,8 @@ fn first_assignable(set: &RangeSet, addresses: &[IpAddr]) -> Option<IpAddr> {
     addresses.iter().copied().find(is_assignable)
 }
 
-/// Leases a certain address, also if a pod of an earlier boot has it. The position of the round
-/// robin stays, so that the neighbours of a requested address remain free for further requests.
+/// Leases a specific address, reclaiming it if a pod from an earlier boot holds it. The round-robin
+/// position doesn't move, so that adjacent addresses stay free for further requests.
 fn allocate_requested(
     store: &mut Store,
     set: &RangeSet,
@@ -144,8 +145,8 @@ fn allocate_requested(
     )))
 }
 
-/// Leases the next free address of the set with this index. If there is none, the leases of pods
-/// that no longer exist are removed first.
+/// Leases the next free address in range set number `index`. If the set is full, reclaims the
+/// leases of pods that no longer exist and tries again.
 fn allocate_next(
     store: &mut Store,
     set: &RangeSet,
@@ -172,8 +173,8 @@ fn lease_next(
 ) -> Result<Option<IpAddr>> {
     let pending = store.prepare_lease(attachment)?;
     let last = store.last_reserved(index);
-    // The first addresses are simply tried. After `MAX_PROBES` failures, one listing of the
-    // directory is cheaper.
+    // Start by simply trying each address. After `MAX_PROBES` misses, it is cheaper to list the
+    // directory once.
     let mut leased = None;
     for (probes, address) in set.after(last).enumerate() {
         if probes == MAX_PROBES {

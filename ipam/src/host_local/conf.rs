@@ -12,11 +12,11 @@ use serde::Deserialize;
 use super::range::{Range, RangeSet};
 use crate::requests::{KNOWN_ARGS, RawRange, Requests};
 
-/// The default of `dataDir`, as in the reference plugin.
+/// The default `dataDir`, same as the reference plugin's.
 const DEFAULT_DATA_DIR: &str = "/var/lib/cni/networks";
 
-/// The subdirectory of `dataDir` for files that the reference plugin does not have. Its name cannot
-/// be that of a network, which must not begin with a dot.
+/// The subdirectory of `dataDir` for files that the reference plugin doesn't use. It cannot collide
+/// with a network's directory, because network names must not start with a dot.
 const PRIVATE_DIRECTORY: &str = ".heddle";
 
 /// The directory `dataDir` and its subdirectories for one network.
@@ -24,19 +24,18 @@ const PRIVATE_DIRECTORY: &str = ".heddle";
 pub struct DataDir {
     path: PathBuf,
     network: String,
-    /// The key `storeNames`: whether the names and networks of leases are stored.
+    /// Whether to store each lease's DNS names and networks (`storeNames`).
     pub stores_names: bool,
 }
 
-/// The validated configuration.
 #[derive(Debug)]
 pub struct Conf {
     pub data_dir: DataDir,
-    /// The attachment receives one address of each set.
+    /// The attachment gets one address from each set.
     pub sets: Vec<RangeSet>,
     /// `sets` without the addresses that are only assigned on request (`reservedAddresses`).
     pub unreserved: Vec<RangeSet>,
-    /// Addresses that the user or the runtime requests.
+    /// Addresses requested by the user or the runtime.
     pub requested: Vec<IpAddr>,
     pub routes: Vec<Route>,
     pub dns: Dns,
@@ -63,8 +62,8 @@ struct RawIpam {
 }
 
 impl DataDir {
-    /// Reads `dataDir` and `storeNames`, and ignores the rest of the configuration; code 7 if they
-    /// have the wrong type.
+    /// Reads `dataDir` and `storeNames`, ignoring the rest of the configuration. Fails with code 7
+    /// if either has the wrong type.
     pub fn new(call: &Call) -> Result<Self> {
         let path: String = call.conf.parse_key(&["ipam", "dataDir"])?;
         let path = if path.is_empty() {
@@ -87,8 +86,8 @@ impl DataDir {
         index_directory(&self.leases())
     }
 
-    /// Fails with code 7 if a path contains a symbolic link of another user. The default directory
-    /// is not checked, because only root can write to its parent directories.
+    /// Fails with code 7 if a path goes through a symlink owned by another user. The default
+    /// directory is not checked, because only root can write to its parent directories.
     pub fn reject_foreign_links(&self) -> Result<()> {
         if self.path == Path::new(DEFAULT_DATA_DIR) {
             return Ok(());
@@ -136,21 +135,22 @@ impl DataDir {
     }
 }
 
-/// The directory of the index: `DATA_DIR/.heddle/NETWORK` if `leases` is `DATA_DIR/NETWORK`.
+/// Maps the lease directory `DATA_DIR/NETWORK` to its index directory, `DATA_DIR/.heddle/NETWORK`.
 pub fn index_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY);
     all_networks.join(leases.file_name().unwrap_or_default())
 }
 
-/// The directory of the DNS names: `DATA_DIR/.heddle/.names/NETWORK` if `leases` is
-/// `DATA_DIR/NETWORK`.
+/// Maps the lease directory `DATA_DIR/NETWORK` to the directory that holds its DNS names,
+/// `DATA_DIR/.heddle/.names/NETWORK`.
 pub fn names_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY).join(".names");
     all_networks.join(leases.file_name().unwrap_or_default())
 }
 
 impl Conf {
-    /// Validates the configuration of `call`; code 7 if it is invalid, code 4 if `CNI_ARGS` is.
+    /// Parses and validates the configuration. Fails with code 7 if it is invalid, or with code 4
+    /// if `CNI_ARGS` is invalid.
     pub fn new(call: &Call) -> Result<Self> {
         let raw: Raw = call.conf.parse()?;
         let ipam = raw
@@ -189,7 +189,7 @@ fn read_resolv_conf(path: &Path) -> Result<Dns> {
     }
 }
 
-/// Whether `path` is `/dev/null`, a link to it, or a file that is masked with it.
+/// Whether `path` is `/dev/null`, a link to it, or a file with `/dev/null` mounted over it.
 fn is_null_device(path: &Path) -> bool {
     /// Major number 1, minor number 3.
     const NULL_DEVICE: u64 = 0x103;
@@ -197,8 +197,9 @@ fn is_null_device(path: &Path) -> bool {
         .is_ok_and(|file| file.file_type().is_char_device() && file.rdev() == NULL_DEVICE)
 }
 
-/// The range sets in the order of the reference plugin, on which the numbers in the names of the
-/// files `last_reserved_ip.N` depend: `runtimeConfig.ipRanges`, the single range, `ranges`.
+/// Returns the range sets in the reference plugin's order: `runtimeConfig.ipRanges`, the single
+/// range, then `ranges`. The order matters because it determines the `N` in the
+/// `last_reserved_ip.N` file names.
 fn range_sets(
     version: Version,
     ipam: &RawIpam,
@@ -229,7 +230,7 @@ fn range_sets(
     }
     for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
         let count = sets.iter().filter(|set| set.is_ipv4() == is_ipv4).count();
-        // The results of these versions have room for only one address of each family.
+        // Before 0.3.0, a result can hold only one address per family.
         if version < Version::V0_3_0 && count > 1 {
             return Err(Error::invalid_config(format!(
                 "CNI version {version} does not support more than 1 address per family: remove all but one {family} range set, or set \"cniVersion\" to 0.3.0 or later"
@@ -249,8 +250,8 @@ fn range_set(raw: &[RawRange], earlier: &[RangeSet]) -> Result<RangeSet> {
     Ok(set)
 }
 
-/// The set without its first `reserved` addresses; code 7 if that number is negative or leaves no
-/// address.
+/// Returns the set without its first `reserved` addresses. Fails with code 7 if `reserved` is
+/// negative or would leave the set empty.
 fn unreserved(set: &RangeSet, reserved: i64) -> Result<RangeSet> {
     let rest = u128::try_from(reserved)
         .ok()
@@ -261,8 +262,8 @@ fn unreserved(set: &RangeSet, reserved: i64) -> Result<RangeSet> {
     })
 }
 
-/// The requested addresses of `CNI_ARGS`, `args` and `runtimeConfig`, without prefix lengths or
-/// duplicates: `podman network reload` requests a static IP twice.
+/// Collects the addresses requested in `CNI_ARGS`, `args` and `runtimeConfig`, dropping prefix
+/// lengths. Duplicates are removed because `podman network reload` requests a static IP twice.
 fn requested_addresses(call: &Call, requests: &Requests) -> Result<Vec<IpAddr>> {
     let from_args = call
         .args
@@ -296,7 +297,7 @@ fn requested_addresses(call: &Call, requests: &Requests) -> Result<Vec<IpAddr>> 
     Ok(addresses)
 }
 
-/// Parses an address, and ignores a prefix length after it.
+/// Parses an address, ignoring any prefix length.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let address = text.split_once('/').map_or(text, |(address, _)| address);
     address.parse().ok().map(|ip: IpAddr| ip.to_canonical())

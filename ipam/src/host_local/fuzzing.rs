@@ -1,5 +1,5 @@
-//! Properties that must hold for arbitrary files, for the tests of this crate and for `fuzz/`: no
-//! parser panics, and parsed data does not change when it is serialized and parsed again.
+//! Properties that must hold for arbitrary file contents: no parser panics, and parsed data
+//! survives a round trip through serialization. Used by this crate's tests and by `fuzz/`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -10,10 +10,10 @@ use super::lease::Owner;
 use super::name_sources::normalise;
 use super::names::NameRecord;
 
-/// Parses the bytes as a lease, as an entry of the index, as names and as resolv.conf(5).
+/// Parses the bytes as a lease, an index entry, a names file and resolv.conf(5).
 pub fn file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    // Of these two parsers, only a panic is of interest.
+    // For these two parsers, we only check that they don't panic.
     let _ = cni::resolv_conf::parse(&text);
     let _ = NameRecord::parse(&text);
     let names = normalise(text.split(','));

@@ -1,20 +1,20 @@
 //! An index of the leases by owner: one `readlink(2)` returns all addresses of an attachment.
 //!
-//! The index is a directory next to those of the networks. It contains one symbolic link per owner;
-//! the target consists of the id of the boot in which the addresses were leased, and the addresses.
+//! The index lives in a directory of its own under `dataDir`, with one symlink per owner. The link
+//! target holds the owner's addresses and the id of the boot in which they were leased.
 //!
-//! The index is a cache and must detect changes by the reference plugin, which does not update it.
-//! Each of our changes therefore ends with [`Index::mark_valid`], which sets the same modification
-//! time on the directory of the leases and on that of the index. The nanoseconds of this time are
-//! derived from the boot id. The index is rebuilt from the leases if the times differ (another
-//! program has added or removed a lease, or one of our changes was interrupted) or if their
-//! nanoseconds do not match (a power failure may have lost changes).
+//! The index is only a cache, and it has to notice changes made by the reference plugin, which
+//! doesn't update it. So each of our changes ends with [`Index::mark_valid`], which gives the lease
+//! directory and the index directory the same mtime, with nanoseconds derived from the boot id. The
+//! index is rebuilt from the leases if the mtimes differ (another program added or removed a lease,
+//! or we were interrupted), or if the nanoseconds don't match the current boot (a power failure may
+//! have lost changes).
 //!
-//! Whoever changes the index must hold the lock of the leases.
+//! The lease lock must be held while changing the index.
 //!
-//! The leases keep the reference's format, because nodes migrate in both directions with running
-//! pods. Nothing calls `fsync`: after a power failure the pods are gone, and empty leases are
-//! reclaimed.
+//! Lease files keep the reference plugin's format, because nodes migrate in both directions while
+//! pods are running. Nothing calls `fsync`: after a power failure the pods are gone anyway, and
+//! empty leases are reclaimed.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -30,10 +30,10 @@ use nix::fcntl::OFlag;
 use super::conf::index_directory;
 use super::lease::{self, Lease, Owner, remove_if_exists};
 
-/// The boot id of the kernel. It is the same in all namespaces and does not depend on the clock.
+/// The kernel's boot id, which is the same in all namespaces and independent of the clock.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The length of the digest of an owner, which is the name of its link.
+/// Length of a symlink's name, which is a digest of its owner.
 const LINK_NAME_DIGITS: usize = 32;
 
 /// The index of one network.
@@ -42,21 +42,21 @@ pub struct Index {
     path: PathBuf,
     directory: File,
     boot_id: String,
-    /// The nanoseconds of the modification time of a valid index. Without them, two directories
-    /// that were changed in the same tick of the kernel's clock would have equal times as well.
+    /// The nanosecond part of a valid index's mtime. Equal mtimes alone would prove nothing, since
+    /// two directories modified within the same kernel clock tick also have them.
     valid_nanos: u32,
 }
 
 /// The leases of one owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// The boot in which the addresses were leased, or in which the index first contained them.
+    /// The boot in which the addresses were leased, or first indexed.
     pub boot_id: String,
     pub addresses: Vec<IpAddr>,
 }
 
 impl Index {
-    /// Opens the index at `path`; creates the directory if it does not exist.
+    /// Opens the index at `path`, creating the directory if necessary.
     pub fn open(path: PathBuf) -> io::Result<Self> {
         let boot_id = read_boot_id()?;
         let open = || {
@@ -93,23 +93,23 @@ impl Index {
             && index.modified()? == leases.metadata()?.modified()?)
     }
 
-    /// Records that the index matches the leases. On a file system without nanoseconds this has no
-    /// effect, and each call rebuilds the index.
+    /// Records that the index matches the leases. On a file system without nanosecond timestamps
+    /// this has no effect, and every call rebuilds the index.
     pub fn mark_valid(&self, leases: &File) -> io::Result<()> {
         let modified = leases.metadata()?.modified()?;
-        // A time before 1970 becomes 0, which is as good: both directories get the same time.
+        // A time before 1970 becomes 0. That's fine, as long as both directories get the same time.
         let modified = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = UNIX_EPOCH + Duration::new(modified.as_secs(), self.valid_nanos);
         leases.set_modified(time)?;
         self.directory.set_modified(time)
     }
 
-    /// The entry of `owner`; `None` if it has no leases.
+    /// Returns `owner`'s entry, or `None` if it has no leases.
     pub fn get(&self, owner: &Owner) -> io::Result<Option<IndexEntry>> {
         IndexEntry::read(&self.link(owner))
     }
 
-    /// Replaces the addresses of `owner`, with the id of the current boot.
+    /// Replaces `owner`'s addresses and stamps the entry with the current boot id.
     pub fn set(&self, owner: &Owner, mut addresses: Vec<IpAddr>) -> io::Result<()> {
         addresses.sort();
         self.write(
@@ -125,16 +125,16 @@ impl Index {
         remove_if_exists(&self.link(owner))
     }
 
-    /// Whether the addresses of `owner` were leased before the current boot, so that its pod no
-    /// longer exists. This is `false` for an owner that is not in the index.
+    /// Whether `owner`'s addresses were leased before the current boot, which means that its pod is
+    /// gone. Returns `false` if the owner is not in the index.
     pub fn is_from_earlier_boot(&self, owner: &Owner) -> io::Result<bool> {
         Ok(self
             .get(owner)?
             .is_some_and(|entry| entry.boot_id != self.boot_id))
     }
 
-    /// Updates the index to match `leases`. An entry keeps its boot id unless its owner has a new
-    /// address. All others get the current one, because their pods may exist.
+    /// Updates the index to match `leases`. Existing entries keep their boot id. New owners, and
+    /// owners with a new address, get the current boot id, because their pods may be running.
     pub fn rebuild(&self, leases: &[Lease]) -> io::Result<()> {
         let mut addresses_by_owner: HashMap<&Owner, Vec<IpAddr>> = HashMap::new();
         for lease in leases {
@@ -170,7 +170,7 @@ impl Index {
         link_in(&self.path, owner)
     }
 
-    /// Creates or replaces the link of `owner`.
+    /// Creates or replaces `owner`'s symlink.
     fn write(&self, owner: &Owner, entry: &IndexEntry) -> io::Result<()> {
         let link = self.link(owner);
         match symlink(entry.to_string(), &link) {
@@ -183,8 +183,8 @@ impl Index {
     }
 }
 
-/// Reads the leases in the directory `leases` whose pods may exist. The others, which are from an
-/// earlier boot or were emptied by a power failure, count as free. Takes no lock and writes
+/// Reads the leases whose pods may still exist from the directory `leases`. Leases that date from
+/// an earlier boot or were emptied by a power failure count as free. Takes no lock and writes
 /// nothing.
 ///
 /// # Errors
@@ -196,8 +196,8 @@ pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
     for lease in lease::read_all(leases)? {
         let Some(owner) = &lease.owner else { continue };
         let entry = IndexEntry::read(&link_in(&index, owner))?;
-        // A lease without an entry is newer than the index, as one of the reference plugin can be,
-        // so its pod may exist.
+        // A lease without an entry is newer than the index (the reference plugin may have written
+        // it), so its pod may exist.
         if entry.is_none_or(|entry| entry.boot_id == boot_id) {
             current.push(lease);
         }
@@ -205,7 +205,7 @@ pub fn read_current_leases(leases: &Path) -> io::Result<Vec<Lease>> {
     Ok(current)
 }
 
-/// The path of an owner's link in the directory `index`.
+/// The path of an owner's symlink in the `index` directory.
 fn link_in(index: &Path, Owner(attachment): &Owner) -> PathBuf {
     let key = format!("{}\n{}", attachment.container_id, attachment.ifname);
     index.join(identity::digest(&key, LINK_NAME_DIGITS))
@@ -218,16 +218,18 @@ pub fn read_boot_id() -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text[..length]).trim().to_owned())
 }
 
-/// Derives nanoseconds from a boot id. The last digit is 9, which coarse clocks do not produce.
+/// Derives a nanosecond value from a boot id. It always ends in 9, which coarse clocks never
+/// produce.
 fn nanos_of_boot(boot_id: &str) -> u32 {
-    // Seven hexadecimal digits always parse, and are less than one second in nanoseconds.
+    // Seven hex digits always parse, and always amount to less than a second's worth of
+    // nanoseconds.
     let digest = u32::from_str_radix(&identity::digest(boot_id, 7), 16).unwrap_or_default();
     digest / 10 * 10 + 9
 }
 
 impl IndexEntry {
-    /// `None` if the link does not exist. A target in another format counts as missing: no release
-    /// writes one.
+    /// Returns `None` if the symlink doesn't exist. A target in an unknown format also counts as
+    /// missing, since no Heddle release writes one.
     fn read(link: &Path) -> io::Result<Option<Self>> {
         match fs::read_link(link) {
             Ok(target) => Ok(Self::parse(&target)),
@@ -236,7 +238,7 @@ impl IndexEntry {
         }
     }
 
-    /// Parses the target of a link: `BOOT_ID ADDRESS,ADDRESS`.
+    /// Parses a symlink target: `BOOT_ID ADDRESS,ADDRESS`.
     pub(super) fn parse(target: &Path) -> Option<Self> {
         let (boot_id, addresses) = target.to_str()?.split_once(' ')?;
         let addresses = addresses

@@ -1,5 +1,5 @@
-//! A lease on disk: a file with the name of the address, which contains the owner in the format of
-//! the reference plugin.
+//! Lease files. Each is named after its address and contains its owner, in the reference plugin's
+//! format.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,19 +16,20 @@ use nix::unistd::linkat;
 /// Mode of a lease file, as in the reference plugin.
 const MODE: u32 = 0o600;
 
-/// The attachment that owns a lease. The interface name is empty in leases of very old plugins.
+/// The attachment that owns a lease. The interface name is empty if a very old plugin wrote the
+/// lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Owner(pub Attachment);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub address: IpAddr,
-    /// The owner; `None` if the file is empty, which happens after a power failure.
+    /// `None` if the file is empty, which can happen after a power failure.
     pub owner: Option<Owner>,
 }
 
-/// A lease that is written but has no address yet. [`PendingLease::publish`] creates its file with
-/// the complete content.
+/// A lease that is prepared but not yet tied to an address. [`PendingLease::publish`] creates the
+/// lease file with its full content.
 #[derive(Debug)]
 pub enum PendingLease {
     /// An unnamed file (`O_TMPFILE`).
@@ -38,7 +39,7 @@ pub enum PendingLease {
 }
 
 impl Owner {
-    /// The owner in leases of very old plugins, which contain only the container id.
+    /// The owner as very old plugins recorded it: only the container id.
     pub fn without_interface(attachment: &Attachment) -> Self {
         Self(Attachment {
             container_id: attachment.container_id.clone(),
@@ -46,7 +47,8 @@ impl Owner {
         })
     }
 
-    /// Whether the owner is one of `attachments`. Without interface name, the container id decides.
+    /// Whether the owner is one of `attachments`. An owner without an interface name matches on the
+    /// container id alone.
     pub fn is_among(&self, attachments: &[Attachment]) -> bool {
         attachments.iter().any(|valid| {
             valid.container_id == self.0.container_id
@@ -71,7 +73,7 @@ impl Owner {
     }
 }
 
-/// The file of a lease. IPv4-mapped IPv6 addresses have the name of the IPv4 address.
+/// The path of a lease file. An IPv4-mapped IPv6 address uses the plain IPv4 name.
 pub fn path(leases: &Path, address: IpAddr) -> PathBuf {
     leases.join(address.to_canonical().to_string())
 }
@@ -104,7 +106,7 @@ pub fn read(leases: &Path, address: IpAddr) -> io::Result<Option<Lease>> {
             address,
             owner: Owner::parse(&String::from_utf8_lossy(&bytes)),
         })),
-        // A directory is no lease, although its name prevents one for this address.
+        // A directory is not a lease, although it does keep this address from being leased.
         Err(error)
             if matches!(
                 error.kind(),
@@ -142,7 +144,8 @@ impl PendingLease {
             Ok(mut file) => file
                 .write_all(&owner.content())
                 .map(|()| Self::Unnamed(file)),
-            // EOPNOTSUPP: the file system lacks O_TMPFILE. EISDIR and EINVAL: the kernel does.
+            // EOPNOTSUPP means that the file system lacks O_TMPFILE; EISDIR and EINVAL mean that
+            // the kernel lacks it.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -157,7 +160,7 @@ impl PendingLease {
         }
     }
 
-    /// Creates the file of the lease; `false` if the address is already leased.
+    /// Creates the lease file. Returns `false` if the address is already leased.
     pub fn publish(&self, leases: &Path, address: IpAddr) -> io::Result<bool> {
         let path = path(leases, address);
         let created = match self {
@@ -171,7 +174,7 @@ impl PendingLease {
     }
 }
 
-/// Gives a file that was opened with `O_TMPFILE` a name. Fails if `path` exists.
+/// Links a file opened with `O_TMPFILE` to `path`. Fails if `path` exists.
 fn link_unnamed(file: &File, path: &Path) -> io::Result<()> {
     let linked = match linkat(file, "", AT_FDCWD, path, AtFlags::AT_EMPTY_PATH) {
         // AT_EMPTY_PATH requires CAP_DAC_READ_SEARCH; without it, the kernel returns ENOENT.
@@ -199,8 +202,8 @@ fn create(path: &Path, content: &[u8]) -> io::Result<()> {
         .open(path)?;
     let written = file.write_all(content);
     if written.is_err() {
-        // DEL cannot find a lease without owner. If the removal fails too, the empty file is
-        // reclaimed when the range is full.
+        // DEL could never find a lease that has no owner, so remove it here. If that fails too, the
+        // empty file is reclaimed once the range is full.
         let _ = fs::remove_file(path);
     }
     written

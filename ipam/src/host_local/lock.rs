@@ -1,5 +1,5 @@
-//! The lock of a network's leases: `flock(2)` on the file `lock`, as in the reference plugin, but
-//! with a timeout.
+//! The lock that protects a network's leases. Like the reference plugin, we call `flock(2)` on a
+//! file named `lock`, but with a timeout.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -12,14 +12,14 @@ use cni::{Code, Error, Result};
 const FILE: &str = "lock";
 /// Mode of the lock file, as in the reference plugin.
 const MODE: u32 = 0o750;
-/// Maximum time to wait for the lock while no lease changes; less than the timeout of any runtime
-/// for ADD.
+/// How long to wait for the lock while no other call makes progress. Shorter than any runtime's ADD
+/// timeout.
 const LEASE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Locks the directory until the returned file is dropped.
 ///
 /// # Errors
-/// Code 11, with the process that holds the lock, after [`LEASE_LOCK_TIMEOUT`]; code 5 if the file
+/// Code 11 after [`LEASE_LOCK_TIMEOUT`], naming the process that holds the lock; code 5 if the file
 /// cannot be opened.
 pub fn acquire(directory: &Path) -> Result<File> {
     let path = directory.join(FILE);
@@ -40,8 +40,9 @@ pub fn acquire(directory: &Path) -> Result<File> {
     }
 }
 
-/// What remains of the timeout since other calls last made progress: each of them adds or removes
-/// a file in the directory. `None` also if the time of the last change is unknown or in the future.
+/// The time left until the timeout, counted from when another call last made progress by adding or
+/// removing a file in the directory. Returns `None` if the timeout has expired, or if the
+/// directory's mtime is unknown or in the future.
 fn remaining_time(directory: &Path) -> Option<Duration> {
     let modified = fs::metadata(directory).ok()?.modified().ok()?;
     LEASE_LOCK_TIMEOUT.checked_sub(modified.elapsed().ok()?)
@@ -59,9 +60,10 @@ fn timeout_error(path: &Path) -> Error {
     )
 }
 
-/// The process that holds the lock, from `/proc/locks`: `1: FLOCK ADVISORY WRITE PID
-/// MAJOR:MINOR:INODE 0 EOF`. The line of a waiter has one more field, and does not match. `None`
-/// after any error, because the result only improves a message.
+/// Looks up the lock holder's PID in `/proc/locks`, whose lines look like this:
+/// `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`.
+/// A waiter's line has an extra field, so it doesn't match. Returns `None` on any error, since the
+/// PID is only used in an error message.
 fn holder(path: &Path) -> Option<u32> {
     let inode = format!(":{}", fs::metadata(path).ok()?.ino());
     let locks = fs::read_to_string("/proc/locks").ok()?;

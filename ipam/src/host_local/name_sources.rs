@@ -1,23 +1,20 @@
-//! The names that container runtimes pass with ADD, and their conversion to DNS names below the
-//! cluster's domain.
+//! Collects the names that container runtimes pass to ADD, and converts them to DNS names under the
+//! cluster domain.
 
 use cni::Call;
 use serde_json::Value;
 
-/// The maximum number of names of an address. Further ones are ignored.
+/// The maximum number of names per address. Any more are ignored.
 const MAX_NAMES: usize = 16;
-/// The maximum length of a name. The limit leaves room for the domain within the 253 bytes of
-/// RFC 1035.
+/// The maximum length of a name. Leaves room for the domain within RFC 1035's limit of 253 bytes.
 const MAX_LENGTH: usize = 128;
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// The names of the container of `call`, the main one first. The names are not yet
-/// [normalised](normalise).
+/// Returns the container's names, primary name first. They are not yet [normalised](normalise).
 pub fn of_call(call: &Call) -> Vec<String> {
     let arg = |key| call.args.value(key).filter(|value| !value.is_empty());
     let mut names = Vec::new();
-    // Adds a name, and then the name within the namespace that the argument `namespace_key`
-    // contains.
+    // Adds `name`, and also `name.namespace` if the argument `namespace_key` is set.
     let mut add = |name: &str, namespace_key| {
         names.push(name.to_owned());
         if let Some(namespace) = arg(namespace_key) {
@@ -35,7 +32,7 @@ pub fn of_call(call: &Call) -> Vec<String> {
         add(job, "NOMAD_NAMESPACE");
     }
     names.extend(arg("NERDCTL_CNI_DHCP_HOSTNAME").map(str::to_owned));
-    // podman's capability `aliases` has a list for each network.
+    // podman's `aliases` capability has one list per network.
     let aliases = &call.conf.raw()["runtimeConfig"]["aliases"][&call.conf.name];
     let aliases = aliases.as_array().into_iter().flatten();
     names.extend(aliases.filter_map(Value::as_str).map(str::to_owned));
@@ -61,9 +58,10 @@ pub fn normalise<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     valid
 }
 
-/// Converts to lower case, replaces characters other than letters, digits, `_` and `.` by `-`, and
-/// trims `-` from each label. The underscore stays, because Compose generates it and resolvers
-/// accept it. A long name is rejected: shortened, it could equal that of another container.
+/// Lowercases the name, replaces everything but letters, digits, `_` and `.` with `-`, and trims
+/// `-` from each label. Underscores are kept because Compose generates them and resolvers accept
+/// them. An overlong name is rejected rather than truncated, which could make it collide with
+/// another container's name.
 fn convert(name: &str) -> Option<String> {
     if name.len() > MAX_LENGTH {
         return None;

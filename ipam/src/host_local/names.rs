@@ -1,10 +1,10 @@
-//! The DNS names and the networks of leases, for `storeNames`: one file for each address, in a
-//! directory that the reference plugin does not read.
+//! Stores each lease's DNS names and networks (`storeNames`): one file per address, in a directory
+//! that the reference plugin doesn't read.
 //!
-//! A file contains the boot id, the names and the owner of the lease. A file is valid only while
-//! boot and owner match, so names do not outlive a lease that another program removes, and do not
-//! pass to the next owner of the address. The networks and the container are words among the names
-//! that begin with a dot, which 0.1.0 ignores.
+//! A file contains the boot id, the names and the lease's owner. It is valid only while the boot id
+//! and the owner still match, so names neither outlive a lease that another program removes nor
+//! pass to the address's next owner. The networks and the container are stored among the names as
+//! words with a leading dot, which version 0.1.0 ignores.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -24,10 +24,11 @@ use super::name_sources::normalise;
 
 const NETWORKS: &str = ".networks=";
 const CONTAINER: &str = ".container=";
-/// `ENOMEM`, `ENFILE`, `EMFILE`: errors of the reader, which say nothing about a file.
+/// `ENOMEM`, `ENFILE` and `EMFILE`: the reader ran out of resources, which says nothing about the
+/// file.
 const EXHAUSTED: [i32; 3] = [12, 23, 24];
 
-/// The names of the leases of one network.
+/// The DNS names of one network's leases.
 #[derive(Clone, Debug)]
 pub struct NameStore {
     leases: PathBuf,
@@ -36,24 +37,24 @@ pub struct NameStore {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseDetails {
-    /// The DNS names, the main one first.
+    /// The DNS names, primary name first.
     pub names: Vec<String>,
-    /// The networks of this attachment. The container may have further ones.
+    /// The networks of this attachment. The container's other attachments may be in more.
     pub networks: Networks,
-    /// One word that all attachments of the container have. Only with Docker, it is not the owner's
-    /// container id.
+    /// A one-word id shared by all of the container's attachments. It equals the owner's container
+    /// id, except with Docker.
     pub container: String,
     pub owner: Owner,
 }
 
-/// The content of a file.
+/// The content of a names file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NameRecord {
     boot_id: String,
     details: LeaseDetails,
 }
 
-/// The details of a lease without a file.
+/// The default details for a lease that has no names file.
 impl From<Owner> for LeaseDetails {
     fn from(owner: Owner) -> Self {
         Self {
@@ -66,8 +67,7 @@ impl From<Owner> for LeaseDetails {
 }
 
 impl NameStore {
-    /// `leases` is the directory of the network's leases, by default
-    /// `/var/lib/cni/networks/<network>`.
+    /// `leases` is the network's lease directory, by default `/var/lib/cni/networks/<network>`.
     pub fn new(leases: &Path) -> Self {
         Self {
             leases: leases.to_owned(),
@@ -75,20 +75,20 @@ impl NameStore {
         }
     }
 
-    /// The directory of the files, which the first name creates. Each is named after its address,
-    /// and appears by `rename(2)`.
+    /// The directory that holds the names files, created on the first write. Each file is named
+    /// after its address and put in place with `rename(2)`.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The names of `address`, the main one first; none unless it was leased in this boot and still
-    /// is.
+    /// Returns the names of `address`, primary name first. The list is empty unless the address was
+    /// leased during this boot and is still leased.
     pub fn read(&self, address: IpAddr) -> io::Result<Vec<String>> {
         let details = self.details(address)?;
         Ok(details.map_or_else(Vec::new, |details| details.names))
     }
 
-    /// What is stored about one lease; `None` without a valid file.
+    /// Returns the stored details of one lease, or `None` if it has no valid file.
     pub fn details(&self, address: IpAddr) -> io::Result<Option<LeaseDetails>> {
         let bytes = match files::read_own(&self.path(address)) {
             Err(error) if files::is_missing(&error) => return Ok(None),
@@ -104,10 +104,11 @@ impl NameStore {
         Ok(is_valid.then_some(details))
     }
 
-    /// All addresses that have a valid file. An unreadable file affects no other address.
+    /// Returns the details of every address that has a valid file. Unreadable files are skipped.
     ///
     /// # Errors
-    /// If the directory exists and cannot be read, or if this process lacks memory or descriptors.
+    /// If the directory exists but cannot be read, or if this process runs out of memory or file
+    /// descriptors.
     pub fn read_all(&self) -> io::Result<BTreeMap<IpAddr, LeaseDetails>> {
         let mut all = BTreeMap::new();
         for address in self.addresses()? {
@@ -117,24 +118,23 @@ impl NameStore {
                 }
                 Ok(None) => {}
                 Err(error) if is_exhaustion(&error) => return Err(error),
-                // The address counts as one without details: one bad file must not take the names
-                // of all other containers.
+                // Skip this address: one bad file must not cost all other containers their names.
                 Err(_) => {}
             }
         }
         Ok(all)
     }
 
-    /// The names that [`NameStore::set`] makes of these.
+    /// Normalises `names` the way [`NameStore::set`] would.
     pub fn would_store<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
         normalise(names.into_iter().map(String::as_str))
     }
 
-    /// Replaces the names of `lease` by the valid ones of `names`. Nothing changes if the lease is
-    /// gone or has another owner.
+    /// Replaces the lease's names with the valid entries in `names`. Does nothing if the lease is
+    /// gone or has a different owner.
     ///
     /// # Errors
-    /// After a timeout for the lock of the leases, or if a file cannot be read or written.
+    /// If waiting for the lease lock times out, or if a file cannot be read or written.
     pub fn set(&self, lease: &Lease, names: &[String]) -> io::Result<()> {
         self.change(lease, |details| details.names = names.to_vec())
     }
@@ -143,7 +143,7 @@ impl NameStore {
     /// another owner.
     ///
     /// # Errors
-    /// As for [`NameStore::set`].
+    /// Same as [`NameStore::set`].
     pub fn change(&self, lease: &Lease, change: impl FnOnce(&mut LeaseDetails)) -> io::Result<()> {
         let _lock = lock::acquire(&self.leases).map_err(|error| io::Error::other(error.msg))?;
         let Some(owner) = self
@@ -157,8 +157,8 @@ impl NameStore {
         self.write(lease.address, details)
     }
 
-    /// Replaces the file of an address. The caller holds the lock, and knows that `details` has the
-    /// owner of the lease.
+    /// Replaces an address's file. The caller must hold the lock and ensure that `details.owner`
+    /// owns the lease.
     pub(super) fn write(&self, address: IpAddr, mut details: LeaseDetails) -> io::Result<()> {
         details.names = Self::would_store(&details.names);
         let record = NameRecord {
@@ -238,8 +238,8 @@ impl NameRecord {
         })
     }
 
-    /// The file format: one line with the boot id, one with the words, and then the owner as in a
-    /// lease.
+    /// The file format: a line with the boot id, a line of space-separated words, then the owner as
+    /// in a lease file.
     fn content(&self) -> Vec<u8> {
         let LeaseDetails {
             names,

@@ -1,4 +1,4 @@
-//! Ranges of addresses, and sets of ranges. An attachment receives one address of each set.
+//! Address ranges and range sets. An attachment gets one address from each set.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,8 +22,8 @@ pub struct Range {
 pub struct RangeSet(Vec<Range>);
 
 impl Range {
-    /// Validates a range of the configuration and sets the default values of absent keys; code 7 if
-    /// it is invalid.
+    /// Validates a configured range and fills in defaults for missing keys. Fails with code 7 if
+    /// the range is invalid.
     pub fn new(raw: &RawRange) -> Result<Self> {
         let subnet = parse_subnet(&raw.subnet)?;
         let host_bits = number_of_bits(subnet) - subnet.prefix();
@@ -146,8 +146,7 @@ impl RangeSet {
         self.0.iter().map(Range::size).fold(0, u128::saturating_add)
     }
 
-    /// The set without the first `count` of the addresses that can be leased; `None` if none of
-    /// them remains.
+    /// Returns the set without its first `count` leasable addresses, or `None` if that leaves none.
     pub fn without_first(&self, mut count: u128) -> Option<Self> {
         let mut ranges = self.0.clone();
         while count >= ranges.first()?.size() {
@@ -162,8 +161,8 @@ impl RangeSet {
         Some(Self(ranges))
     }
 
-    /// All addresses that can be leased, in round-robin order: from the one after `last` to `last`
-    /// itself. If `last` is not in the set, the order begins with the first range.
+    /// Iterates over all leasable addresses in round-robin order, starting after `last` and ending
+    /// with `last` itself. If `last` is not in the set, starts at the first range.
     pub fn after(&self, last: Option<IpAddr>) -> impl Iterator<Item = IpAddr> {
         let position_of_last = last.and_then(|last| {
             let index = self.0.iter().position(|range| range.contains(last))?;
@@ -200,7 +199,8 @@ impl fmt::Display for RangeSet {
     }
 }
 
-/// Parses the key `subnet`; code 7 if it has host bits, or no room for a gateway and a pod.
+/// Parses `subnet`. Fails with code 7 if it has host bits set, or is too small for a gateway and a
+/// pod.
 fn parse_subnet(text: &str) -> Result<IpNetwork> {
     let subnet = parse_cidr(text).map_err(|_| {
         Error::invalid_value("subnet", text, "expected a subnet such as 10.1.0.0/16")
@@ -243,7 +243,7 @@ fn overlap_error(a: &Range, b: &Range) -> Error {
     ))
 }
 
-/// Parses the address of a key; `None` if the key is absent, which is the empty text.
+/// Parses an optional address. An empty string means that the key is absent.
 fn parse_optional(key: &str, text: &str) -> Result<Option<IpAddr>> {
     match text {
         "" => Ok(None),
@@ -258,7 +258,7 @@ fn number_of_bits(subnet: IpNetwork) -> u8 {
     if subnet.is_ipv4() { 32 } else { 128 }
 }
 
-/// The number whose lowest `bits` bits are set.
+/// A mask with the lowest `bits` bits set.
 fn mask(bits: u8) -> u128 {
     u128::MAX.checked_shr(128 - u32::from(bits)).unwrap_or(0)
 }
@@ -274,7 +274,7 @@ fn number(address: IpAddr) -> u128 {
 /// The inverse of [`number`], for the address family of `subnet`.
 fn address_at(subnet: IpNetwork, number: u128) -> IpAddr {
     match subnet {
-        // The conversion cannot fail: numbers of IPv4 addresses are less than 2^32.
+        // The conversion cannot fail: an IPv4 address fits in 32 bits.
         IpNetwork::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
         IpNetwork::V6(_) => Ipv6Addr::from(number).into(),
     }

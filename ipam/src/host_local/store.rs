@@ -1,7 +1,7 @@
 //! The leases of one network, protected by a lock.
 //!
-//! The index counts as invalid after any change of the directory until
-//! `mark_valid` is called, and an invalid one is rebuilt when the store is opened.
+//! Any change to the lease directory invalidates the index until `mark_valid` is called. Opening
+//! the store rebuilds an invalid index.
 //!
 //! ADD calls `prepare_lease`, then `lease` or `lease_as_last` for each address, and finally
 //! `commit`, or `revert` after a failure.
@@ -40,8 +40,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store and creates its directories if necessary; code 11 after a timeout for the
-    /// lock.
+    /// Opens the store, creating its directories if necessary. Fails with code 11 if waiting for
+    /// the lock times out.
     pub fn create(data_dir: &DataDir) -> Result<Self> {
         data_dir.reject_foreign_links()?;
         let path = data_dir.leases();
@@ -58,7 +58,8 @@ impl Store {
         Self::lock(data_dir)
     }
 
-    /// Opens the store; `None` if it does not exist, code 11 after a timeout for the lock.
+    /// Opens the store, or returns `None` if it doesn't exist. Fails with code 11 if waiting for
+    /// the lock times out.
     pub fn open(data_dir: &DataDir) -> Result<Option<Self>> {
         // A path that cannot be examined counts as missing: ADD could not have stored a lease
         // there.
@@ -92,13 +93,13 @@ impl Store {
         })
     }
 
-    /// The addresses that are leased to the attachment. If there are none, those that are leased to
-    /// its container without an interface name.
+    /// Returns the addresses leased to the attachment. If there are none, falls back to old-style
+    /// leases that name its container but no interface.
     pub fn addresses_of(&self, attachment: &Attachment) -> Result<Vec<IpAddr>> {
         self.find(attachment).map(|(_, addresses)| addresses)
     }
 
-    /// [`Store::addresses_of`], with the owner that the leases contain.
+    /// Like [`Store::addresses_of`], but also returns the owner recorded in the leases.
     fn find(&self, attachment: &Attachment) -> Result<(Owner, Vec<IpAddr>)> {
         let owner = Owner(attachment.clone());
         for owner in [owner.clone(), Owner::without_interface(attachment)] {
@@ -143,15 +144,15 @@ impl Store {
             .map_err(self.error("write a lease to"))
     }
 
-    /// Leases `address`; `false` if it is already leased.
+    /// Leases `address`. Returns `false` if it is already leased.
     pub fn lease(&mut self, pending: &PendingLease, address: IpAddr) -> Result<bool> {
         pending
             .publish(&self.path, address)
             .map_err(self.error("write a lease to"))
     }
 
-    /// Leases `address`, and records it as the last one of the range set with index `set`; `false`
-    /// if it is already leased.
+    /// Leases `address` and records it as the last address leased from range set number `set`.
+    /// Returns `false` if it is already leased.
     pub fn lease_as_last(
         &mut self,
         pending: &PendingLease,
@@ -182,12 +183,13 @@ impl Store {
             index.set(&owner, addresses)?;
             index.mark_valid(&self.directory)
         };
-        // ADD succeeds without the index: it remains invalid, and the next call rebuilds it.
+        // ADD can succeed even if this fails: the index stays invalid, and the next call rebuilds
+        // it.
         let _ = update_index();
     }
 
-    /// Stores the names and the networks of an attachment's addresses. A container works without
-    /// names, but not without its networks.
+    /// Stores the DNS names and networks for an attachment's addresses. A failed write is an error
+    /// only if the container has non-default networks, since it can run without names.
     pub fn write_details(
         &self,
         mut addresses: impl Iterator<Item = IpAddr>,
@@ -201,8 +203,8 @@ impl Store {
             return Ok(());
         };
         let cause = format!("cannot write to {}: {error}", store.directory().display());
-        // Without the file, the container would count as one in the default network instead of its
-        // own networks.
+        // Without the file, the container would be treated as a member of the default network
+        // instead of its own networks.
         if !details.networks.are_default() {
             return Err(Error::new(
                 Code::Io,
@@ -213,7 +215,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes leases of an ADD that failed before [`Store::commit`].
+    /// Removes the leases of an ADD that failed before [`Store::commit`].
     pub fn revert(&mut self, addresses: &[IpAddr]) -> Result<()> {
         addresses
             .iter()
@@ -261,16 +263,16 @@ impl Store {
                 .is_none_or(|owner| !owner.is_among(valid))
         });
         self.release_all(stale)?;
-        // Files of names remain after DEL by a plugin without `storeNames`. Readers ignore them, so
-        // a failure does no harm.
+        // A DEL without `storeNames` leaves names files behind. Readers ignore those files, so
+        // failing to remove them is harmless.
         if let Some(names) = &self.names {
             let _ = names.remove_invalid();
         }
         Ok(())
     }
 
-    /// Removes the [reclaimable](Store::reclaimable) leases of `set`, and all leases of the same
-    /// owners in other sets. Returns the number of the former.
+    /// Removes the [reclaimable](Store::reclaimable) leases in `set`, along with their owners'
+    /// leases in other sets. Returns how many were reclaimed in `set`.
     pub fn reclaim(&mut self, set: &RangeSet) -> Result<usize> {
         let reclaimable = self.reclaimable(set)?;
         if !reclaimable.is_empty() {
@@ -279,8 +281,8 @@ impl Store {
                 .iter()
                 .filter_map(|lease| lease.owner.as_ref())
                 .collect();
-            // Removing a lease removes the index entry of its owner, which contains all addresses
-            // of that owner.
+            // Removing a lease also removes its owner's index entry, which covers all of that
+            // owner's addresses, so those leases must go too.
             let obsolete = leases.into_iter().filter(|lease| match &lease.owner {
                 Some(owner) => owners.contains(owner),
                 None => set.contains(lease.address),
@@ -301,7 +303,7 @@ impl Store {
             {
                 let is_reclaimable = match &lease.owner {
                     Some(owner) => self.is_from_earlier_boot(owner)?,
-                    // No other process is about to write the owner, because it would hold the lock.
+                    // No other process can be about to fill in the owner, because we hold the lock.
                     None => true,
                 };
                 if is_reclaimable {
@@ -324,17 +326,16 @@ impl Store {
         Ok(addresses.into_iter().collect())
     }
 
-    /// The last address that was leased from the range set with index `set`. As in the reference
-    /// plugin, an unreadable or invalid file counts as missing: the round robin then only begins
-    /// again.
+    /// The last address leased from range set number `set`. Like the reference plugin, we treat an
+    /// unreadable or invalid file as missing, which merely restarts the round robin.
     pub fn last_reserved(&self, set: usize) -> Option<IpAddr> {
         let bytes = files::read_own(&self.last_reserved_path(set)).ok()?;
         str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
-    /// Records the last leased address of a set, by overwriting the file in place. After `O_TRUNC`,
-    /// ext4 flushes a file when it is closed (`auto_da_alloc`), and the next call would wait for
-    /// the disk.
+    /// Records a set's last leased address by overwriting the file in place. We avoid `O_TRUNC`
+    /// because ext4 then flushes the file on close (`auto_da_alloc`), and the next call would wait
+    /// for the disk.
     fn write_last_reserved(&self, set: usize, address: IpAddr) -> io::Result<()> {
         let path = self.last_reserved_path(set);
         let mut file = in_place::open_or_replace(&path, File::options().write(true), 0o600)?;
