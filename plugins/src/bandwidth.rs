@@ -1,9 +1,9 @@
-//! `bandwidth`: limits the packet rate from and to a pod. This file contains the sequence of steps
-//! of each command.
+//! `bandwidth`: rate-limits traffic to and from a pod. This file lays out the steps of each
+//! command.
 //!
-//! Packets to the pod pass a token bucket filter on the host end of its veth pair. Packets from the
-//! pod arrive there, where the kernel cannot queue them; they are redirected to an `ifb` device,
-//! which has a token bucket filter for them.
+//! Packets to the pod go through a token bucket filter on the host end of its veth pair. Packets
+//! from the pod arrive on that link's ingress, where the kernel cannot queue them, so they are
+//! redirected to an `ifb` device with its own token bucket filter.
 
 mod conf;
 mod reference;
@@ -48,8 +48,8 @@ impl Plugin for Bandwidth {
         Ok(result)
     }
 
-    /// Removes the `ifb`, which has a name derived from the attachment, and the limits of the host
-    /// end if it still exists.
+    /// Removes the `ifb`, whose name is derived from the attachment, and the limits on the host end
+    /// if that link still exists.
     fn del(&self, call: &Call) -> Result<()> {
         let mut host = Handle::new().map_err(kernel)?;
         let ifb = find_ifb(&mut host, call)?;
@@ -108,8 +108,8 @@ impl Plugin for Bandwidth {
     }
 }
 
-/// Sets the configured limits, in place of earlier ones for the same direction. Returns the `ifb`
-/// device if packets from the pod are limited.
+/// Applies the configured limits, replacing any earlier limit in the same direction. Returns the
+/// `ifb` device if traffic from the pod is limited.
 fn add<'a>(
     call: &'a Call,
     conf: &BandwidthConf,
@@ -137,7 +137,7 @@ fn add<'a>(
     shape::apply(&mut host, call, conf, &link)
 }
 
-/// The attachment's `ifb`, or else the reference plugin's, which has another name.
+/// Finds the attachment's `ifb`, falling back to the name that the reference plugin would give it.
 fn find_ifb(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
     if let Some(own) = host.link(&shape::ifb_name(call)).map_err(kernel)? {
         return Ok(Some(own));

@@ -1,6 +1,6 @@
 //! `bridge`: connects the pod to a Linux bridge with a veth pair.
 //!
-//! This file contains the order of the steps; the steps themselves are in `bridge/`.
+//! This file puts the steps in order; they are implemented in `bridge/`.
 
 mod announcement;
 mod check;
@@ -56,8 +56,8 @@ impl Plugin for Bridge {
         undo::on_failure(|undo| add(call, &conf, self.0, undo))
     }
 
-    /// Identifies everything by the attachment: the configuration may have changed since ADD, and
-    /// neither the network namespace nor `prevResult` need exist.
+    /// Finds everything by attachment alone, because the configuration may have changed since ADD,
+    /// and the network namespace and `prevResult` may be missing.
     fn del(&self, call: &Call) -> Result<()> {
         ipam::del_with(call, || detach(call))
     }
@@ -87,8 +87,7 @@ impl Plugin for Bridge {
 
     fn status(&self, call: &Call) -> Result<()> {
         let conf = BridgeConf::from_call(call)?;
-        // The features come first, because a missing one is also the reason why the daemon is not
-        // ready.
+        // Check kernel features first: if one is missing, that is also why the daemon isn't ready.
         features::require(&conf.required_features())?;
         if let Some(file) = &conf.status_file {
             node_status::status(file)?;
@@ -98,9 +97,9 @@ impl Plugin for Bridge {
     }
 }
 
-/// The steps of ADD: bridge, veth pair, addresses, the rules that guard the port, the container
-/// interface, masquerading, and last the gateway addresses and the policies. The pod can send
-/// nothing before its guards exist.
+/// Runs the steps of ADD in order: bridge, veth pair, addresses, the rules that guard the port,
+/// container interface, masquerading, and finally gateway addresses and policies. The pod cannot
+/// send anything until its guards are in place.
 fn add<'a>(
     call: &'a Call,
     conf: &'a BridgeConf,
@@ -147,8 +146,8 @@ fn add<'a>(
         mtu = uplink::MIN_IPV6_MTU;
     }
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;
-    // This waits for the daemon's rules that isolate the pod's networks. The result is `Some` for
-    // an interface whose routes must yield to those of another one.
+    // Wait for the daemon to apply the rules that isolate the pod's networks. The result is `Some`
+    // if this interface's routes must yield to another interface's.
     let additional = networks::admit(conf, requested, &netns, &result)?;
 
     let addresses: Vec<IpNetwork> = result.ips.iter().map(|ip| ip.address).collect();
@@ -161,15 +160,15 @@ fn add<'a>(
         veth.host_entry(mtu),
         interface::result_entry(call, Some(container_mac), Some(mtu))?,
     ];
-    // These settings write nftables rules. The record lets a repair restore them, and must exist
-    // before they do.
+    // These settings write nftables rules. Save the record first, so that a repair can restore the
+    // rules as soon as they exist.
     if conf.mac_spoof_check || conf.source_check.is_some() || conf.ip_masq {
         records::save(call, RulePlugin::Bridge, &result, undo);
     }
 
     if let Some(ipam) = &ipam {
-        // The conntrack entries of an earlier pod with these addresses are deleted before the new
-        // pod can send.
+        // Delete conntrack entries left by an earlier pod with these addresses before the new pod
+        // can send.
         connections::delete_previous(call, ipam, &addresses, leased_at, &mut nft, remove_vanished);
     }
     let sources = PodSources {
@@ -180,7 +179,8 @@ fn add<'a>(
     let options = || port::options(conf, bridge.multicast_snooping, &result.routes);
     guards::add(&mut nft, call, conf, &sources, options, undo)?;
 
-    // The handle in the pod and the index of the container interface, once the interface is up.
+    // Once the container interface is up, holds a netlink handle in the pod and the interface's
+    // index.
     let mut pod = None;
     if conf.disable_container_interface {
         port::set_up(&mut host, &veth.host_name)?;
@@ -192,19 +192,19 @@ fn add<'a>(
             duplicate_address_detection: conf.duplicate_address_detection,
             subnet_via_gateway: conf.subnet_via_gateway,
             ignore_router_advertisements: conf.source_check.is_some(),
-            // The bridge would drop an announcement: it does not know yet that the port has a
-            // carrier (net/core/link_watch.c).
+            // The bridge would drop an announcement sent this early, because it hasn't yet noticed
+            // the port's carrier (net/core/link_watch.c).
             announce: false,
             mac: announcement.derived_mac,
         };
-        // The port is set up last, when it has a carrier: the bridge then updates the state of all
-        // ports once instead of three times.
+        // Bring the port up last, when it will have a carrier right away. The bridge then updates
+        // the state of all its ports once instead of three times.
         let connect = || port::set_up(&mut host, &veth.host_name);
         let index = match &additional {
             Some(additional) => networks::configure(&interface, &mut handle, additional, connect)?,
             None => interface.configure(&mut handle, &result, connect)?,
         };
-        // The pod works without the preference, so a failure is only reported.
+        // The pod works without this preference, so only warn on failure.
         if conf.prefer_ipv4
             && let Err(error) = handle.prefer_ipv4(&netns, interface.name, &ips)
         {
@@ -218,15 +218,15 @@ fn add<'a>(
         });
         masquerade::add(nft.open()?, call, &addresses)?;
     }
-    // An announcement of the addresses would be lost until the port forwards and the interface can
+    // An address announcement would be lost unless the port is forwarding and the interface can
     // send.
     if let Some((pod, index)) = &mut pod {
         port::wait_until_forwarding(&mut host, &bridge, &veth.host_name)?;
         links::wait_until_operational(pod, &netns, &call.attachment.ifname)?;
         announcement.send(pod, &netns, &call.attachment.ifname, *index, container_mac)?;
     }
-    // The gateway addresses come last, because they are not undone: other pods may use them
-    // immediately.
+    // Add the gateway addresses last: they are never rolled back, because other pods may start
+    // using them immediately.
     let vlan_gateway = gateways.apply(&mut host, conf, &bridge)?;
     if let Some(socket) = &conf.policy_socket {
         new_pod::await_policies(socket, call, &addresses)?;

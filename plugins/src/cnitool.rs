@@ -5,8 +5,8 @@
 //! `/etc/cni/net.d`), `CNI_PATH`, `CAP_ARGS` (a JSON object), `CNI_ARGS` and `CNI_IFNAME` (default
 //! `eth0`).
 //!
-//! There is one difference: `gc` keeps the attachments of pods that still exist. `gc` of the
-//! reference removes all.
+//! There is one difference: our `gc` keeps the attachments of pods that still exist, while the
+//! original removes them all.
 
 use std::env::{self, VarError};
 use std::io::{self, Write as _};
@@ -45,7 +45,7 @@ pub fn run(args: &[String]) -> ExitCode {
     };
     match io::stdout().write_all(&output) {
         Ok(()) => ExitCode::SUCCESS,
-        // Usually the reader of a pipe has gone. The exit code tells of the failure.
+        // Usually a broken pipe. The exit code reports the failure.
         Err(_) => ExitCode::FAILURE,
     }
 }
@@ -107,12 +107,12 @@ fn variable(name: &str) -> Result<Option<String>> {
     }
 }
 
-/// The attachments whose network namespace exists, from the result cache and from the host links,
-/// which the kernel deletes together with the namespace. Caches of libcni before 1.2 do not contain
-/// the path of the namespace: these attachments are kept.
+/// Returns the attachments whose network namespace still exists. They come from the result cache
+/// and from the host links, which the kernel deletes along with the namespace. Cache entries
+/// written by libcni before 1.2 lack the namespace path, so they are always kept.
 fn existing_attachments(runtime: &Runtime, network: &str) -> Result<Vec<Attachment>> {
     let cached = runtime.attachments(network).into_iter();
-    // A namespace that cannot be opened for another reason may exist, so its attachment is kept.
+    // If opening fails for any other reason, the namespace may still exist, so keep its attachment.
     let is_gone = |path: &PathBuf| Netns::open(path).is_err_and(|error| error.is_not_netns());
     let cached = cached.filter(|rt| !rt.netns.as_ref().is_some_and(is_gone));
     let links = Handle::new().and_then(|mut handle| handle.links());

@@ -9,7 +9,7 @@ use crate::shared::ipam;
 use crate::shared::pod_link::{self, LinkNetns, PodLinkBuilder};
 use crate::shared::undo::{self, Undo};
 
-/// The plugin, whose only key is `ipam`.
+/// The `dummy` plugin. Its only configuration key is `ipam`.
 #[derive(Debug)]
 pub struct Dummy;
 

@@ -1,23 +1,24 @@
-//! `heddle-cni`: all CNI plugins in one executable. The file name, or the first argument, selects
-//! the plugin. With the name `heddle`, the program is the network driver for podman 5
+//! `heddle-cni`: all CNI plugins in one binary. The file name or the first argument selects the
+//! plugin. When invoked as `heddle`, the binary acts as the network driver for podman 5
 //! ([`cni::netavark`]).
 //!
 //! # Terms
 //!
 //! - An *attachment* is one interface of one container in one network. Its *label* is
-//!   `heddle/<network>/<container id>/<ifname>`: the alias of its links and the comment of its
-//!   rules and elements. The *owner* or *mark* of such an object is this label.
+//!   `heddle/<network>/<container id>/<ifname>`. The label is stored as the alias of its links and
+//!   as the comment on its nftables rules and set elements, and is also called their *owner* or
+//!   *mark*.
 //! - *The reference* is the plugin of the same name in github.com/containernetworking/plugins.
-//! - A *code* is an error code of CNI ([`cni::Code`]). Errors of the kernel have the code 11 or
-//!   999; `# Errors` need not list them.
-//! - The *generation* is a number that each nftables transaction of any program changes. A
-//!   transaction that requires the one that was read before a decision fails, and is filled again,
-//!   if the ruleset has changed since.
-//! - A *record* is the file that ADD saves before it writes rules. For a repair, each plugin
-//!   *describes* the rules of a record: it adds them to the content that a table should have, and
-//!   writes nothing.
-//! - The *source check* drops frames with other sources than the pod's MAC and addresses; an
-//!   *exemption* allows further ones.
+//! - A *code* is a CNI error code ([`cni::Code`]). Kernel errors map to code 11 or 999, and `#
+//!   Errors` sections may omit them.
+//! - The *generation* is a counter that changes with every nftables transaction, from any program.
+//!   A transaction can require the generation at which we read the ruleset. If the ruleset has
+//!   changed since, the transaction fails and we build it again.
+//! - A *record* is the file that ADD saves before it writes rules. During a repair, each plugin
+//!   *describes* a record's rules: it adds them to a table's desired content without writing to the
+//!   kernel.
+//! - The *source check* drops frames whose source is not the pod's MAC or one of its addresses. An
+//!   *exemption* allows additional sources.
 //!
 //! # Layout
 //!
@@ -25,7 +26,7 @@
 //! more files. `dummy` is the shortest complete plugin; `bridge` is the one that most clusters use.
 //! `host-local` and `static` are in the crate `ipam`. Three modules are not plugins:
 //!
-//! - `shared`: the parts that several plugins use. They import no plugin.
+//! - `shared`: code used by several plugins. It doesn't import any plugin.
 //! - `maintenance`: repairs and removes the rules of all plugins. No plugin imports it.
 //! - `cnitool`: runs a network configuration from the command line.
 
@@ -83,11 +84,11 @@ const PLUGINS: &[(&str, &dyn Plugin)] = &[
 /// Exit code for incorrect command line arguments (`sysexits.h`).
 const EX_USAGE: u8 = 64;
 
-/// Runs the plugin or the command that the arguments of this process name.
+/// Runs the plugin or command selected by the process's arguments.
 pub fn run() -> ExitCode {
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let mut name = plugin_name(&args.next().unwrap_or_default());
-    // If the file name selects nothing, as with `heddle-cni`, the first argument does.
+    // If the file name doesn't select anything (`heddle-cni`, for example), use the first argument.
     let is_named_by_file =
         ["cnitool", netavark::DRIVER].contains(&name.as_str()) || find_plugin(&name).is_some();
     if !is_named_by_file {
@@ -108,12 +109,13 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Serves one CNI call, and measures it for the daemon's metrics.
+/// Serves one CNI call and times it for the daemon's metrics.
 fn run_plugin(name: &str, plugin: &'static dyn Plugin) -> ExitCode {
     let timer = call_metrics::Timer::start();
     let code = cni::run(plugin);
-    // The first ADD with rules after a boot cleans up, once it has printed its result. It does so
-    // only if it has to: each concurrent ADD makes the repair read all rules again.
+    // After a boot, the first ADD that writes rules also cleans up, once it has printed its result.
+    // We repair only when necessary, because every concurrent ADD forces the repair to reread all
+    // rules.
     if records::needs_repair() {
         remove_rules_of_earlier_boots();
     }
@@ -123,8 +125,8 @@ fn run_plugin(name: &str, plugin: &'static dyn Plugin) -> ExitCode {
     code
 }
 
-/// Removes the rules of pods that no longer exist. A firewall that was saved with our rules
-/// restores them at each boot.
+/// Removes the rules of pods that no longer exist. If the host's firewall was saved while our rules
+/// were loaded, they come back on every boot.
 fn remove_rules_of_earlier_boots() {
     if let Err(error) = repair::tables() {
         cni::warn(format_args!(
@@ -184,7 +186,7 @@ fn plugin_names(separator: &str) -> String {
     names.join(separator)
 }
 
-/// Writes a line to stdout. The exit code tells whether that has succeeded.
+/// Writes a line to stdout. Returns a failure exit code if the write fails.
 fn print(text: &str) -> ExitCode {
     match writeln!(io::stdout(), "{text}") {
         Ok(()) => ExitCode::SUCCESS,
@@ -192,8 +194,7 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// Writes a line to stderr, and returns `code`. If the write fails, only the exit code 1 can tell
-/// of it.
+/// Writes a line to stderr and returns `code`, or exit code 1 if the write fails.
 fn print_error(text: &str, code: ExitCode) -> ExitCode {
     match writeln!(io::stderr(), "{text}") {
         Ok(()) => code,

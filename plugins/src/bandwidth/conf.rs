@@ -1,14 +1,15 @@
-//! The configuration of bandwidth: rates and bursts in bits, from its keys and from the runtime.
+//! The `bandwidth` configuration: rates and bursts in bits, from the plugin's own keys and from the
+//! runtime.
 
 use cni::{Call, Error, Result};
 use netlink::tc::TokenBucket;
 use serde::Deserialize;
 
-/// Default of `latency`, in milliseconds, as in the reference.
+/// The default `latency` in milliseconds, same as the reference plugin's.
 const DEFAULT_LATENCY: u64 = 25;
-/// Default of the bursts, as a duration at the configured rate, in milliseconds.
+/// The default burst, in milliseconds of traffic at the configured rate.
 const DEFAULT_BURST: u64 = 10;
-/// Minimum of the default burst, in bytes: the largest packet before segmentation (GSO).
+/// Lower bound for the default burst, in bytes: the largest packet before segmentation (GSO).
 const MIN_DEFAULT_BURST: u64 = 64 * 1024;
 /// kubelet and containerd pass a burst of this many bits if none is configured.
 const UNSPECIFIED_BURST: u64 = i32::MAX as u64;
@@ -32,7 +33,7 @@ struct Keys {
     latency: Option<u64>,
 }
 
-/// The configured limit of one direction; 0 for an absent key.
+/// The configured limit for one direction. Missing keys are 0.
 #[derive(Clone, Copy, Debug)]
 struct Limit {
     /// In bits per second.
@@ -42,7 +43,7 @@ struct Limit {
 }
 
 impl Keys {
-    /// Whether a rate or burst is present, even as 0.
+    /// Whether any rate or burst is set, even to 0.
     fn has_limits(&self) -> bool {
         let rate = self.ingress_rate.or(self.egress_rate);
         let burst = self.ingress_burst.or(self.egress_burst);
@@ -75,8 +76,8 @@ impl Limit {
 }
 
 impl BandwidthConf {
-    /// Reads and validates the limits. For each direction, the plugin's own keys take precedence
-    /// over those of the runtime.
+    /// Reads and validates the limits. In each direction, the plugin's own keys take precedence
+    /// over the runtime's.
     ///
     /// # Errors
     /// Code 7 for a burst without a rate, or a value out of range.
@@ -99,8 +100,8 @@ impl BandwidthConf {
         })
     }
 
-    /// The limits that the reference plugin sets. It ignores the runtime's keys if it has any of
-    /// its own.
+    /// The limits that the reference plugin would set. It ignores the runtime's limits entirely if
+    /// any are set in its own configuration.
     ///
     /// # Errors
     /// Code 7 for a value of the wrong type.
@@ -120,8 +121,8 @@ impl BandwidthConf {
     }
 }
 
-/// The token bucket, in bytes, for a limit and a latency in milliseconds; `None` if the limit is
-/// absent.
+/// Converts a limit and a latency (in milliseconds) to a token bucket (in bytes). Returns `None` if
+/// no limit is set.
 fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBucket>> {
     if limit.is_absent() {
         return Ok(None);
@@ -133,13 +134,12 @@ fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBuc
         )));
     }
     let rate = rate / 8;
-    // The default applies to an absent key (0), and to the runtimes' placeholder or anything above
-    // it.
+    // Use the default if the key is missing (0), or is at least the runtimes' placeholder value.
     let burst = match burst {
         0 | UNSPECIFIED_BURST.. => (rate / 1000 * DEFAULT_BURST).max(MIN_DEFAULT_BURST),
         bits => (bits / 8).max(1),
     };
-    // The kernel has 32 bits for these fields. A queue of 4 GiB is as good as unlimited.
+    // These kernel fields are 32 bits wide. A 4 GiB queue is effectively unlimited.
     let saturated = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
     let queue = rate.saturating_mul(latency) / 1000;
     Ok(Some(TokenBucket {
@@ -149,8 +149,8 @@ fn bucket(direction: &str, limit: Limit, latency: u64) -> Result<Option<TokenBuc
     }))
 }
 
-/// As [`bucket`], for the reference plugin: it has no default burst and no `latency`, and its
-/// 32-bit limit wraps around.
+/// Like [`bucket`], but mimics the reference plugin, which has no default burst or `latency` key
+/// and lets its 32-bit limit wrap around.
 fn reference_bucket(limit: Limit) -> Option<TokenBucket> {
     if limit.is_absent() {
         return None;

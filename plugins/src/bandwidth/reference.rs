@@ -1,5 +1,5 @@
-//! The limits that the reference plugin has set. Its `ifb` device has no alias, and a name derived
-//! from network and container id.
+//! Handles limits set by the reference plugin. Its `ifb` device has no alias, and is named after a
+//! hash of the network and container id.
 
 use cni::{Attachment, Call, Result};
 use netlink::{Handle, Link};
@@ -12,7 +12,7 @@ use crate::shared::reference;
 /// Checks that the host end `link` has the limits that the reference plugin would set.
 ///
 /// # Errors
-/// As for [`shape::check`].
+/// Same as [`shape::check`].
 pub fn check(host: &mut Handle, call: &Call, link: &Link) -> Result<()> {
     let conf = BandwidthConf::of_reference(call)?;
     shape::check(
@@ -23,9 +23,9 @@ pub fn check(host: &mut Handle, call: &Call, link: &Link) -> Result<()> {
     )
 }
 
-/// Removes the devices among `links` that belong to no attachment in `valid` and to which no veth
-/// redirects packets. The second condition protects the pods of other networks, because the network
-/// cannot be derived from the name.
+/// Removes the reference plugin's `ifb` devices that neither belong to an attachment in `valid` nor
+/// receive redirected packets from a veth. The second condition protects pods in other networks,
+/// since a device's name doesn't reveal its network.
 pub fn gc(host: &mut Handle, links: &[Link], network: &str, valid: &[Attachment]) -> Result<()> {
     let valid_names: Vec<_> = valid
         .iter()

@@ -1,4 +1,4 @@
-//! The token bucket filters of one pod, and the `ifb` device for packets from it.
+//! A pod's token bucket filters, and the `ifb` device that shapes its outgoing traffic.
 
 use cni::{Call, Error, Result, identity};
 use netlink::link::{self, Ifb};
@@ -10,11 +10,11 @@ use crate::shared::error::{ignore_missing, kernel, new_link};
 use crate::shared::interface::check::check_failed;
 use crate::shared::{link_removal, links, veth};
 
-/// Prefix of the names of `ifb` devices, as in the reference.
+/// Name prefix for `ifb` devices, same as the reference plugin's.
 pub const IFB_PREFIX: &str = "bwp";
 /// Number of hexadecimal digits after the prefix.
 pub const IFB_DIGITS: usize = 12;
-/// The target of a redirect after its device has been deleted.
+/// The ifindex that a redirect reports once its target device has been deleted.
 const DELETED_LINK: u32 = 0;
 
 pub fn ifb_name(call: &Call) -> String {
@@ -26,8 +26,8 @@ pub fn ifb_name(call: &Call) -> String {
 /// limited.
 ///
 /// # Errors
-/// Code 7 if the link has a conflicting queueing discipline; otherwise any error of the kernel, for
-/// example if it does not support `ifb`.
+/// Code 7 if the link has a conflicting qdisc. Kernel errors are passed on, for example if `ifb` is
+/// not supported.
 pub fn apply(
     host: &mut Handle,
     call: &Call,
@@ -50,15 +50,14 @@ pub fn apply(
         link::set_up(ifb.index),
         tc::add_ingress_qdisc(link.index),
     ];
-    // The limit for packets to the pod goes between the ingress qdisc and its filter: without
-    // another change in between, the kernel waits for an RCU grace period before it adds the
-    // filter.
+    // Queue the limit for traffic to the pod between the ingress qdisc and its filter. Without some
+    // other change in between, the kernel waits for an RCU grace period before adding the filter.
     batch.extend(ingress);
     batch.push(tc::redirect_ingress(link.index, ifb.index));
     match host.execute(batch) {
         Ok(()) => Ok(Some(ifb)),
-        // The kernel has executed the rest of the batch, so an existing ingress qdisc without
-        // filters is no obstacle.
+        // The kernel still executed the rest of the batch, so everything may be in place, for
+        // example if an empty ingress qdisc already existed.
         Err(error) if error.is_already_exists() => match check(host, conf, link, &ifb.name) {
             Ok(()) => Ok(Some(ifb)),
             Err(_) => Err(conflict(link)),
@@ -92,8 +91,8 @@ pub fn prepare_redirect(
     }
 }
 
-/// Removes the redirect from a link to `ifb`, with its qdisc unless that has another program's
-/// filters.
+/// Removes a link's redirect to `ifb`. Also removes the ingress qdisc, unless another program has
+/// filters on it.
 pub fn remove_redirect(host: &mut Handle, index: u32, ifb: Option<&Link>) -> Result<()> {
     let filters = host.ingress_filters(index).map_err(kernel)?;
     let (own, others): (Vec<_>, Vec<_>) =
@@ -125,7 +124,7 @@ fn conflict(link: &Link) -> Error {
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
     let ifb = Ifb { name, mtu };
     let created = host.execute(vec![ifb.request(), link::disable_address_generation(name)]);
-    // Without IPv6, only the second request fails, and is not needed.
+    // On a host without IPv6, only the second request fails, and we don't need it there.
     if let Err(error) = created
         && !error.is_ipv6_disabled()
     {
@@ -134,8 +133,7 @@ fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
     links::require(host, name)
 }
 
-/// Removes an `ifb` device.
-/// It is not an error if the device does not exist.
+/// Removes an `ifb` device if it exists.
 pub fn remove_ifb(host: &mut Handle, name: &str) -> Result<()> {
     match host.link(name).map_err(kernel)? {
         Some(ifb) => link_removal::delete(host, ifb.index),
@@ -177,8 +175,8 @@ fn check_bucket(host: &mut Handle, link: &Link, expected: TokenBucket) -> Result
             "{name} has no token bucket filter: see `tc qdisc show dev {name}`"
         )));
     };
-    // The limit includes the burst. The kernel reports the burst itself as a duration in 32 bits,
-    // which is rounded, and overflows at 275 seconds.
+    // The limit already includes the burst. We don't compare the burst itself, because the kernel
+    // reports it as a rounded 32-bit duration that overflows at 275 seconds.
     if found.rate == expected.rate && found.limit == expected.limit {
         return Ok(());
     }

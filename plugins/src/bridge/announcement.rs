@@ -1,9 +1,9 @@
-//! The MAC of the container interface, and the announcement of its addresses to neighbours that may
-//! know them with another one.
+//! Chooses the container interface's MAC, and announces its addresses to neighbours that may have
+//! cached a different MAC for them.
 //!
 //! An *announcement* is a gratuitous ARP or an unsolicited neighbour advertisement. With
-//! `macFromAddress`, the MAC is derived from an address, so the next pod with that address has the
-//! same one and needs none.
+//! `macFromAddress`, the MAC is derived from an IP address, so the next pod with that address gets
+//! the same MAC and needs no announcement.
 
 use std::net::IpAddr;
 
@@ -16,19 +16,18 @@ use crate::shared::error::kernel;
 use crate::shared::links;
 use crate::shared::reuse::neighbours;
 
-/// What the neighbours of a new pod have to learn.
+/// What a new pod's neighbours need to be told.
 #[derive(Debug)]
 pub struct Announcement {
-    /// The MAC that is derived from an address; `None` if the interface keeps the one with which it
-    /// was created.
+    /// The MAC derived from an IP address, or `None` if the interface keeps its original MAC.
     pub derived_mac: Option<Mac>,
-    /// The addresses that neighbours may know with another MAC.
+    /// The addresses for which neighbours may have cached a different MAC.
     stale: Vec<IpAddr>,
 }
 
 impl Announcement {
-    /// Chooses the MAC of a pod with these addresses on the bridge with this index, records it for
-    /// the next pod with one of the addresses, and finds the addresses that need an announcement.
+    /// Chooses the pod's MAC, records the choice for the next pod that gets one of `addresses`, and
+    /// works out which addresses need an announcement. `bridge` is the bridge's interface index.
     /// `keeps_mac` overrides `macFromAddress`.
     pub fn prepare(
         host: &mut Handle,
@@ -38,8 +37,8 @@ impl Announcement {
         addresses: &[IpAddr],
         keeps_mac: bool,
     ) -> Self {
-        // The address from which the MAC is derived. An IPv4 range is small, so its addresses are
-        // the ones that are reused.
+        // The address to derive the MAC from. Prefer IPv4: its ranges are small, so those are the
+        // addresses that get reused.
         let origin = if conf.mac_from_address && !keeps_mac {
             let ipv4 = addresses.iter().find(|address| address.is_ipv4());
             ipv4.or(addresses.first()).copied()
@@ -48,7 +47,7 @@ impl Announcement {
         };
         let derived_mac =
             origin.map(|address| Mac::from(identity::mac_of_address(&call.conf.name, address)));
-        // A pod that may change its MAC is recorded as one whose MAC is not derived.
+        // If the pod is allowed to change its MAC, record the MAC as not derived.
         let lasting_origin = if conf.exemption.allows_other_macs() {
             None
         } else {
@@ -56,15 +55,16 @@ impl Announcement {
         };
         let had_other_mac = neighbours::record(addresses, lasting_origin);
         let is_stale = |address: &IpAddr| {
-            // A MAC that is not derived from an address is most likely not that of the previous
-            // pod.
+            // A MAC that isn't derived from an address almost certainly differs from the previous
+            // pod's.
             let Some(mac) = derived_mac else {
                 return true;
             };
             if had_other_mac.contains(address) {
                 return true;
             }
-            // The host also knows pods of other plugins, and those that have changed their MAC.
+            // The host's neighbour table also covers other plugins' pods, and pods that changed
+            // their MAC.
             match host.neighbour_mac(bridge, *address) {
                 Ok(known) => known.is_some_and(|known| known != mac),
                 // A needless announcement does no harm.
@@ -77,9 +77,9 @@ impl Announcement {
         }
     }
 
-    /// Sends gratuitous ARP and unsolicited neighbour advertisements, as far as necessary, from the
-    /// container interface, which has `name`, `index` and `mac`. The port must be forwarding, the
-    /// interface operational and the addresses usable.
+    /// Sends any necessary gratuitous ARPs and unsolicited neighbour advertisements from the
+    /// container interface, which `name`, `index` and `mac` describe. The port must be forwarding,
+    /// the interface operational and the addresses usable.
     pub fn send(
         &self,
         pod: &mut Handle,
@@ -99,8 +99,8 @@ impl Announcement {
             let enable = || links::try_set_ipv6(name, "ndisc_notify", "1");
             netns.run(enable).map_err(kernel)?;
         }
-        // The kernel also announces an unchanged MAC (`inetdev_event`, net/ipv4/devinet.c;
-        // `ndisc_netdev_event`, net/ipv6/ndisc.c).
+        // Setting the MAC triggers the announcements, even if it doesn't change (`inetdev_event`,
+        // net/ipv4/devinet.c; `ndisc_netdev_event`, net/ipv6/ndisc.c).
         requests.push(link::set_mac(index, mac));
         pod.execute(requests).map_err(kernel)
     }

@@ -1,4 +1,4 @@
-//! CHECK of the bridge, the port and the gateway addresses on the host.
+//! CHECK for the host side: the bridge, the port and the gateway addresses.
 
 use cni::{AddResult, Call, Result};
 use netlink::{Handle, Link, Mac};
@@ -23,7 +23,8 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     let (port, creator) = veth::require_host_end(&mut host, call)?;
     check_port(&mut host, &port, creator, conf, &bridge)?;
     let mut expected_result = result.clone();
-    // A pod with an exemption may change its MAC, but the source check still has the MAC of ADD.
+    // An exempt pod may have changed its MAC, but the source check still holds the MAC assigned by
+    // ADD.
     let mac_of_add = if conf.exemption.allows_other_macs() {
         take_container_mac(call, &mut expected_result)
     } else {
@@ -34,12 +35,12 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
         up: !conf.disable_container_interface,
     };
     let (_, eth) = compare(call, &expected_result, expected)?;
-    // The reference's `tuning` changes only the pod's end, so this needs a configured MTU.
+    // Compare the two ends only if an MTU is configured, because the reference `tuning` plugin
+    // changes just the pod's end.
     if conf.mtu.is_some() && creator == Creator::Heddle {
         veth::check_mtu(&port, &eth)?;
     }
-    // With an access VLAN, the gateway addresses are on another interface than the bridge, and are
-    // not checked.
+    // With an access VLAN, the gateway addresses are on a separate interface, which we don't check.
     if conf.is_gateway && conf.vlans.access.is_none() {
         check_gateways(&mut host, call, conf, &bridge, result)?;
     }
@@ -67,8 +68,8 @@ pub fn check(call: &Call, conf: &BridgeConf) -> Result<()> {
     Ok(())
 }
 
-/// Removes the MAC of the container interface from `result`, so that it is not compared, and
-/// returns it if it is valid.
+/// Removes the container interface's MAC from `result` to exclude it from the comparison. Returns
+/// the MAC if it is valid.
 fn take_container_mac(call: &Call, result: &mut AddResult) -> Option<Mac> {
     let mut interfaces = result.interfaces.iter_mut();
     let entry = interfaces.find(|entry| is_container_interface(call, entry))?;

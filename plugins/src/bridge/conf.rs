@@ -12,13 +12,12 @@ use crate::shared::keys::{self, MacSource, RawDns, RawMac};
 use crate::shared::source_check::{Enforcement, Exemption};
 use crate::shared::{ipam, new_pod, subnet};
 
-/// Default of `bridge`, as for the reference plugin.
+/// The default `bridge`, same as the reference plugin's.
 const DEFAULT_BRIDGE: &str = "cni0";
-/// The path of the key with the egress limit, which the runtime passes to plugins with the
-/// capability `bandwidth`.
+/// JSON path of the egress limit, which the runtime passes to plugins that have the `bandwidth`
+/// capability.
 const EGRESS_RATE: [&str; 3] = ["runtimeConfig", "bandwidth", "egressRate"];
 
-/// The validated configuration.
 #[derive(Debug)]
 pub struct BridgeConf {
     pub bridge: String,
@@ -30,7 +29,7 @@ pub struct BridgeConf {
     pub force_address: bool,
     /// Masquerade packets to addresses outside the pod's own subnet.
     pub ip_masq: bool,
-    /// MTU in bytes; `None` for that of the bridge, or of the uplink if the bridge is new.
+    /// MTU in bytes. `None` means the bridge's MTU, or the uplink's if the bridge is new.
     pub mtu: Option<u32>,
     /// Let the port send frames back to the pod from which they came.
     pub hairpin: bool,
@@ -42,24 +41,24 @@ pub struct BridgeConf {
     /// The socket of the daemon that isolates networks; `None` if there is only the default
     /// network.
     pub network_socket: Option<PathBuf>,
-    /// Pods of the node reach each other through the gateway, so that netfilter sees all of their
-    /// packets.
+    /// Route traffic between this node's pods through the gateway, so that netfilter sees all of
+    /// it.
     pub subnet_via_gateway: bool,
     /// Drop frames whose source is not the pod's MAC.
     pub mac_spoof_check: bool,
-    /// Drop frames whose source is not an address of the pod, and router advertisements.
+    /// Drop router advertisements, and frames whose source is not one of the pod's addresses.
     pub source_check: Option<Enforcement>,
-    /// The other sources that the pod has requested; none without the source check.
+    /// Additional sources that the pod asked to use. Empty if the source check is off.
     pub exemption: Exemption,
-    /// Derive the MAC of the container interface from its address, which then needs no announcement
-    /// to the other pods.
+    /// Derive the container interface's MAC from its IP address, so that a reused address needn't
+    /// be announced to other pods.
     pub mac_from_address: bool,
-    /// IGMP and MLD snooping of a new bridge; `None` for the kernel's default. With snooping, the
-    /// kernel restarts the timers of all ports for each new one (`br_port_state_selection`,
-    /// net/bridge/br_stp.c).
+    /// Whether a new bridge does IGMP and MLD snooping; `None` keeps the kernel's default. With
+    /// snooping on, the kernel restarts every port's timers whenever a port is added
+    /// (`br_port_state_selection`, net/bridge/br_stp.c).
     pub multicast_snooping: Option<bool>,
-    /// Add the queueing discipline `clsact` to the port. False if the runtime passes an egress
-    /// limit, which conflicts with it.
+    /// Add a `clsact` qdisc to the port. False if the runtime passes an egress limit, because the
+    /// two conflict.
     pub clsact: bool,
     pub duplicate_address_detection: bool,
     /// Make programs in a dual-stack pod try IPv4 first.
@@ -67,11 +66,11 @@ pub struct BridgeConf {
     /// Leave the container interface down.
     pub disable_container_interface: bool,
     pub vlans: Vlans,
-    /// DNS settings that replace those of the IPAM plugin.
+    /// DNS settings that override the IPAM plugin's.
     pub dns: Option<Dns>,
     /// Search a Nomad job's namespace before the first search domain.
     pub search_namespace: bool,
-    /// MAC of the container interface; `None` derives it from the attachment.
+    /// The container interface's MAC. If `None`, one is derived.
     pub mac: Option<Mac>,
     /// The file in which the daemon reports whether the node's network works; `None` without a
     /// daemon.
@@ -151,8 +150,8 @@ struct RawArgs {
 }
 
 impl Raw {
-    /// Fails with code 7 for keys that exclude each other, or for a key without another one that it
-    /// needs.
+    /// Fails with code 7 if two keys are mutually exclusive, or if a key depends on another that is
+    /// missing.
     fn reject_contradictions(&self, call: &Call) -> Result<()> {
         if self.hairpin_mode && self.promisc_mode {
             return Err(Error::invalid_config(
@@ -180,7 +179,8 @@ impl Raw {
         Ok(())
     }
 
-    /// The key that makes the pods of the node reach each other through the gateway, if one is set.
+    /// Returns the configured key, if any, that routes traffic between this node's pods through the
+    /// gateway.
     fn routing_key(&self) -> Option<&'static str> {
         if self.policy_socket.is_some() {
             Some("policySocket")
@@ -266,7 +266,7 @@ impl BridgeConf {
         })
     }
 
-    /// The kernel features without which ADD fails, or the daemon cannot connect the pod.
+    /// The kernel features that ADD needs, and that the daemon needs to connect the pod.
     pub fn required_features(&self) -> Vec<Feature> {
         let mut needed = vec![features::VETH, features::BRIDGE];
         if self.mac_spoof_check || self.source_check == Some(Enforcement::Required) {
@@ -278,7 +278,7 @@ impl BridgeConf {
         if self.ip_masq {
             needed.push(features::MASQUERADE);
         }
-        // Only the daemon configures a status file, and it connects the nodes by the overlay.
+        // A status file implies the daemon, which connects the nodes through the overlay.
         if self.status_file.is_some() {
             needed.extend(features::OVERLAY);
         }
@@ -288,8 +288,8 @@ impl BridgeConf {
         needed
     }
 
-    /// The gateway for `ip`. If the IPAM plugin returned none and the bridge is the gateway, the
-    /// first address of the subnet.
+    /// The gateway for `ip`. Defaults to the subnet's first host address if the IPAM plugin
+    /// returned no gateway and `isGateway` is set.
     pub fn gateway_of(&self, ip: &cni::IpConfig) -> Option<IpAddr> {
         match ip.gateway {
             Some(gateway) => Some(gateway),
@@ -298,8 +298,8 @@ impl BridgeConf {
         }
     }
 
-    /// The address that the bridge needs as the gateway for `ip`, if any. The gateway 0.0.0.0 only
-    /// makes the pod's routes on-link.
+    /// The address, if any, that the bridge needs in order to be the gateway for `ip`. A gateway of
+    /// 0.0.0.0 needs none: it only makes the pod's routes on-link.
     pub fn bridge_address_for(&self, ip: &cni::IpConfig) -> Option<IpAddr> {
         let gateway = self.gateway_of(ip).filter(|_| self.is_gateway)?;
         let is_usable = !gateway.is_unspecified() && subnet::same_family(gateway, ip.address.ip());
@@ -307,7 +307,7 @@ impl BridgeConf {
     }
 }
 
-/// Validates `vlan`; 0, as for an absent key, means no access VLAN.
+/// Validates `vlan`. 0, the default, means no access VLAN.
 fn access_vlan(value: i64) -> Result<Option<u16>> {
     match value {
         0 => Ok(None),

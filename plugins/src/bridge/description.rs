@@ -1,4 +1,4 @@
-//! The rules of a recorded ADD of `bridge`, for [`crate::repair`].
+//! Reconstructs the rules of a recorded `bridge` ADD for [`crate::repair`].
 
 use cni::{Call, Error, Result};
 use ipnetwork::IpNetwork;
@@ -12,7 +12,7 @@ use crate::shared::interface::check::{attachment_ips, is_container_interface, pr
 use crate::shared::source_check::{self, PodSources};
 use crate::shared::{mac_spoof, masquerade};
 
-/// Describes the rules of the attachment.
+/// Adds the attachment's rules to `contents`.
 ///
 /// # Errors
 /// If the configuration or the result is invalid.
@@ -20,7 +20,7 @@ pub fn describe(call: &Call, links: &HostLinks, contents: &mut Contents) -> Resu
     let conf = BridgeConf::from_call(call)?;
     let result = previous(call)?;
     let addresses: Vec<IpNetwork> = attachment_ips(call, result).map(|ip| ip.address).collect();
-    // Only the checks of sources need the MAC, so only they fail without a valid one.
+    // Only the MAC spoof check and the source check need the MAC, so look it up lazily.
     let mac = || -> Result<Mac> {
         let mut interfaces = result.interfaces.iter();
         let interface = interfaces.find(|entry| is_container_interface(call, entry));

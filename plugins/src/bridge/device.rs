@@ -1,4 +1,5 @@
-//! The bridge device: found, created, or adapted to the configuration if Heddle created it.
+//! Finds or creates the bridge device, and adapts a bridge that Heddle created to the
+//! configuration.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::shared::lock::Lock;
 use crate::shared::undo::Undo;
 use crate::shared::{links, uplink};
 
-/// The alias of devices that Heddle created for all pods. Other devices are never deleted.
+/// The alias that marks devices Heddle created for all pods to share. Devices without it are never
+/// deleted.
 pub const MARK: &str = "heddle";
 
 /// The properties of the bridge that other steps need.
@@ -27,7 +29,7 @@ pub struct BridgeDevice {
     pub multicast_snooping: bool,
     /// Whether Heddle created the bridge.
     pub is_own: bool,
-    /// The least time until STP lets a new port forward; `None` without STP.
+    /// The minimum time before STP lets a new port forward; `None` if STP is off.
     pub stp_delay: Option<Duration>,
 }
 
@@ -43,9 +45,9 @@ impl BridgeDevice {
     }
 }
 
-/// Finds or creates the bridge. `lock` is the shared lock of the host. Returns the bridge with a
-/// lock that prevents other calls from deleting it: `lock`, or the exclusive one if the bridge was
-/// missing or its MAC was not pinned.
+/// Finds or creates the bridge. Takes the shared host lock, and returns the bridge along with a
+/// lock that keeps other calls from deleting it. That is `lock` itself, or the exclusive lock if
+/// the bridge was missing or its MAC was not pinned.
 ///
 /// # Errors
 /// Code 7 if a device of another kind has the name; otherwise the kernel's error.
@@ -56,8 +58,8 @@ pub fn ensure<'a>(
     lock: Lock,
     undo: &mut Undo<'a>,
 ) -> Result<(BridgeDevice, Lock)> {
-    // The shared lock is sufficient only if the MAC is pinned: concurrent calls could pin different
-    // ones.
+    // The shared lock is enough only if the MAC is already pinned. Otherwise concurrent calls could
+    // pin different MACs.
     if let Some(link) = host.link(&conf.bridge).map_err(kernel)?
         && let Some(mac) = mac::pinned(&link)
     {
@@ -102,12 +104,11 @@ fn require_bridge(link: &Link) -> Result<()> {
     }
 }
 
-/// Whether Heddle created the bridge.
 pub fn is_own(bridge: &Link) -> bool {
     bridge.alias.as_deref() == Some(MARK)
 }
 
-/// As [`adapt`], for a bridge whose MAC may have to be pinned first.
+/// Like [`adapt`], but first pins the bridge's MAC if necessary.
 fn adopt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Result<BridgeDevice> {
     require_bridge(&link)?;
     let mac = match mac::pinned(&link) {
@@ -117,8 +118,8 @@ fn adopt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Resul
     adapt(host, call, conf, link, mac)
 }
 
-/// Brings up an existing bridge with this MAC, and enables promiscuous mode if configured. MTU and
-/// VLAN filtering are changed only if Heddle created the bridge.
+/// Brings up an existing bridge, whose MAC is `mac`, and enables promiscuous mode if configured.
+/// The MTU and VLAN filtering are changed only if Heddle created the bridge.
 fn adapt(
     host: &mut Handle,
     call: &Call,
@@ -136,7 +137,8 @@ fn adapt(
     if is_own && conf.vlans.any() && !settings.vlan_filtering {
         changes.push(link::set_vlan_filtering(link.index, true));
     }
-    // Another program, such as tcpdump, may have made a foreign bridge promiscuous for a while.
+    // A bridge that isn't ours may be promiscuous only temporarily, for example because of tcpdump,
+    // so always set the flag there.
     if conf.promisc && (!is_own || link.promiscuity == 0) {
         changes.push(link::set_promisc(link.index, true));
     }
@@ -196,7 +198,7 @@ fn create(host: &mut Handle, call: &Call, conf: &BridgeConf) -> Result<BridgeDev
         name: link.name,
         mac,
         mtu,
-        // Snooping is on by the kernel's default.
+        // The kernel enables snooping by default.
         multicast_snooping: conf.multicast_snooping.unwrap_or(true),
         is_own: true,
         stp_delay: None,

@@ -1,8 +1,8 @@
 //! Connects the port before the pod has addresses, for an IPAM plugin such as `dhcp`.
 //!
 //! The port is never up without its guards. While the IPAM plugin runs, the source check has no
-//! addresses, so it passes little more than DHCP requests. The container interface stays down
-//! unless the plugin brings it up.
+//! addresses to allow, so little besides DHCP requests gets through. The container interface stays
+//! down unless the IPAM plugin brings it up.
 
 use cni::{Call, Result};
 use netlink::netns::Netns;
@@ -17,7 +17,8 @@ use crate::shared::undo::Undo;
 use crate::shared::veth::VethPair;
 use crate::shared::{interface, links};
 
-/// The pod's routers are not known yet, so one of them may have a link-local address.
+/// Strict, because the pod's routers aren't known yet and one of them may have a link-local
+/// address.
 const OPTIONS: PortOptions = PortOptions {
     is_quiet: false,
     is_strict: true,
@@ -46,9 +47,9 @@ pub fn start<'a>(
     port::set_up(host, &veth.host_name)
 }
 
-/// Takes a guarded port down again, because the final guards do not replace the provisional ones
-/// atomically. Returns whether the IPAM plugin has used the container interface, whose MAC may then
-/// be part of the lease.
+/// Takes a guarded port back down, because the switch from provisional to final guards is not
+/// atomic. Returns whether the IPAM plugin used the container interface, in which case the lease
+/// may be tied to its MAC.
 pub fn finish(host: &mut Handle, conf: &BridgeConf, veth: &VethPair) -> Result<bool> {
     let port = links::require(host, &veth.host_name)?;
     if conf.mac_spoof_check || conf.source_check.is_some() {

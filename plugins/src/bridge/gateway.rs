@@ -1,7 +1,7 @@
 //! Gateway addresses on the bridge, and the pod's default routes.
 //!
-//! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] is the last step of
-//! ADD: other pods may use a gateway address as soon as it exists, so it is not removed again.
+//! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] runs at the end of
+//! ADD and is never rolled back, because other pods may use a gateway address as soon as it exists.
 
 use cni::{AddResult, Error, Interface, Result, Route};
 use ipnetwork::IpNetwork;
@@ -22,8 +22,8 @@ pub struct Gateways {
     existing: Vec<IpNetwork>,
 }
 
-/// Adds the configured gateways and default routes to `result`, and checks that the bridge can have
-/// the gateway addresses.
+/// Adds the configured gateways and default routes to `result`, and checks that the gateway
+/// addresses can be assigned to the bridge.
 ///
 /// # Errors
 /// Code 7 if the bridge has a conflicting address and `forceAddress` is not set.
@@ -70,7 +70,7 @@ fn add_default_routes(result: &mut AddResult) {
             .iter()
             .filter_map(|ip| ip.gateway)
             .find(|gateway| subnet::same_family(*gateway, any.ip()));
-        // The reference plugin also accepts a route in another table, if it names a gateway.
+        // Like the reference plugin, also count a route in another table if it has a gateway.
         let is_default = |route: &Route| {
             let is_in_main_table = matches!(route.table, None | Some(0 | MAIN_TABLE));
             route.dst == any && (is_in_main_table || route.gw.is_some())
@@ -108,8 +108,8 @@ impl Gateways {
         if self.required.is_empty() {
             return Ok(None);
         }
-        // A status file means that the daemon runs on this node, and decides what else the node
-        // forwards.
+        // A status file means that the daemon runs on this node. Enable forwarding only from the
+        // bridge, and let the daemon decide what else is forwarded.
         if conf.status_file.is_some() {
             forwarding::enable_from(&bridge.name)?;
         } else {
@@ -146,7 +146,8 @@ impl Gateways {
             ..Default::default()
         };
         requests.extend(self.missing().map(|new| address::add(index, new, flags)));
-        // Each request is sent alone, so that an ignored error cannot hide that of another one.
+        // Send the requests one at a time, so that an error we ignore cannot hide another request's
+        // error.
         for request in requests {
             match host.execute(vec![request]) {
                 // A concurrent ADD has made the same change.
@@ -168,8 +169,8 @@ impl Gateways {
         )))
     }
 
-    /// The other addresses whose subnets overlap with a missing gateway address. A device that has
-    /// its gateway address can have more in that subnet, such as the virtual one of keepalived.
+    /// Existing addresses whose subnets overlap a missing gateway address. Once a device has its
+    /// gateway address, others in that subnet are fine, such as keepalived's virtual IP.
     fn conflicts(&self) -> impl Iterator<Item = IpNetwork> {
         let existing = self.existing.iter().copied();
         existing

@@ -8,8 +8,8 @@ use crate::shared::rules::{self, LazyHandle};
 use crate::shared::source_check::{self, PodSources, PortOptions};
 use crate::shared::undo::Undo;
 
-/// Adds the configured guards, which drop the pod's frames with other sources than `sources`.
-/// `options` is called only for the source check.
+/// Adds the configured guards, which drop frames from the pod unless their source is in `sources`.
+/// `options` is called only if the source check is enabled.
 pub fn add<'a>(
     nft: &mut LazyHandle,
     call: &'a Call,

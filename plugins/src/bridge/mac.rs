@@ -1,8 +1,9 @@
 //! Pins the MAC of an existing bridge.
 //!
-//! Until its MAC is set, a bridge takes the lowest one of its ports, so the host's MAC would change
-//! as pods come and go. Setting it flushes the bridge's neighbours, even if the MAC stays the same
-//! (`NETDEV_CHANGEADDR` in net/ipv4/arp.c), so it is set only if necessary.
+//! Until its MAC is set explicitly, a bridge uses the lowest MAC among its ports, so the host's MAC
+//! would change as pods come and go. Setting the MAC flushes the bridge's neighbour entries even if
+//! the value stays the same (`NETDEV_CHANGEADDR` in net/ipv4/arp.c), so we do it only when
+//! necessary.
 
 use std::fs;
 
@@ -20,8 +21,8 @@ pub fn pinned(bridge: &Link) -> Option<Mac> {
     assigned(bridge).filter(|mac| is_own(bridge) || was_set(&bridge.name, *mac))
 }
 
-/// Pins the current MAC, or a new one if the bridge has none, and restores the permanent
-/// neighbours. The caller must hold the exclusive lock of the host.
+/// Pins the current MAC, or a new one if the bridge has none, then restores the permanent neighbour
+/// entries. The caller must hold the exclusive host lock.
 pub fn pin(host: &mut Handle, call: &Call, bridge: &Link) -> Result<Mac> {
     let derived = || Mac::from(identity::mac(&call.attachment, "bridge"));
     let mac = assigned(bridge).unwrap_or_else(derived);
@@ -38,21 +39,23 @@ pub fn pin(host: &mut Handle, call: &Call, bridge: &Link) -> Result<Mac> {
     Ok(mac)
 }
 
-/// A similar MAC. Older kernels, such as 5.10, add a bridge's own FDB entry only when its MAC
-/// changes, so a bridge that is pinned to its initial MAC would pass no unicast frame to the host.
+/// Returns `mac` with its last bit flipped. Older kernels such as 5.10 add a bridge's own FDB entry
+/// only when its MAC changes, so a bridge pinned to its initial MAC would not deliver unicast
+/// frames to the host.
 pub fn other_than(mac: Mac) -> Mac {
     let mut bytes = mac.bytes();
     bytes[5] ^= 1;
     Mac::from(bytes)
 }
 
-/// `None` if the MAC is zero, as it is after the last port of an unpinned bridge has left.
+/// Returns `None` if the MAC is all zeros, which happens when an unpinned bridge loses its last
+/// port.
 fn assigned(bridge: &Link) -> Option<Mac> {
     bridge.mac.filter(|mac| *mac != Mac::default())
 }
 
-/// Only sysfs tells whether a MAC was set. It may show the links of another network namespace, so
-/// the MAC must match too.
+/// Only sysfs reveals whether a MAC was set explicitly. It may be showing another network
+/// namespace's links, so check that the MAC matches too.
 fn was_set(name: &str, mac: Mac) -> bool {
     let has_value = |attribute: &str, value: &str| {
         let text = fs::read_to_string(format!("/sys/class/net/{name}/{attribute}"));

@@ -1,8 +1,8 @@
 //! Changes the MTU of a bridge that already has pods.
 //!
-//! A bridge neither fragments nor sends ICMP: it drops a frame that exceeds the MTU of a port. The
-//! running pods therefore get a new MTU together with the bridge, before the first pod is added
-//! with it. The daemon cannot do this, because it cannot enter pods.
+//! A bridge silently drops frames that exceed a port's MTU; it neither fragments nor sends ICMP
+//! errors. So running pods must switch to a new MTU together with the bridge, before the first pod
+//! with that MTU is added. The daemon can't do this, because it cannot enter pod namespaces.
 
 use cni::{Result, identity};
 use netlink::netns::{self, Netns};
@@ -13,9 +13,9 @@ use crate::shared::error::kernel;
 use crate::shared::uplink::MIN_IPV6_MTU;
 use crate::shared::{links, veth};
 
-/// Gives `mtu` to the bridge, and to the pods of `network` that have the bridge's. Another MTU is
-/// the choice of `tuning`. Returns the MTU of the bridge, which is not raised if the namespace of
-/// such a pod was not found.
+/// Sets `mtu` on the bridge, and on the pods in `network` that currently use the bridge's MTU. Pods
+/// with a different MTU got it from `tuning` and are left alone. Returns the bridge's resulting
+/// MTU, which is not raised if an affected pod's namespace could not be found.
 pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Result<u32> {
     let mut ports = host.links().map_err(kernel)?;
     ports.retain(|port| {
@@ -44,8 +44,8 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
     Ok(mtu)
 }
 
-/// Raises an inferred MTU to the minimum for IPv6: for the new pod with this port, and for the
-/// bridge if Heddle created it.
+/// Raises an inferred MTU to the IPv6 minimum, on the new pod's veth pair and, if Heddle created
+/// it, on the bridge.
 pub fn raise_for_ipv6(
     host: &mut Handle,
     network: &str,

@@ -1,11 +1,10 @@
-//! The networks of a new container (configuration key `networkSocket`). A container that is only in
-//! the default network needs no daemon, unless the kernel's rules still give other networks to its
-//! address.
+//! Places a new container in its networks (configuration key `networkSocket`). A container that is
+//! only in the default network doesn't need the daemon, unless the kernel's rules still assign its
+//! address to other networks.
 //!
 //! A *network* is a named group of containers that may reach each other; the daemon writes the
-//! rules that isolate them. An *admission* is the request to the daemon that returns when those
-//! rules are in force. The rules rely on the source check, which keeps a container from using other
-//! addresses.
+//! rules that isolate them. An *admission* is a request to the daemon that returns once those rules
+//! are applied. The rules rely on the source check to keep a container from spoofing addresses.
 
 use std::net::IpAddr;
 
@@ -43,9 +42,9 @@ pub fn requested(call: &Call, conf: &BridgeConf) -> Result<Networks> {
     }
 }
 
-/// Waits until the rules for the addresses of `result` are in force. Returns the configuration of
-/// the interface if its routes must yield to others: to those of an earlier interface in the same
-/// subnet, or to all if its networks are internal.
+/// Waits until the rules for the addresses in `result` are applied. Returns a special interface
+/// configuration if this interface's routes must yield to others: either the container already has
+/// an interface in the same subnet, or the networks are internal and yield to all other routes.
 ///
 /// # Errors
 /// See [`Admission::request`].
@@ -58,8 +57,8 @@ pub fn admit(
     let Some(socket) = &conf.network_socket else {
         return Ok(None);
     };
-    // A file beside the socket lists the addresses to which the kernel's rules may give other
-    // networks than the default one.
+    // A file next to the socket lists the addresses that the kernel's rules may assign to
+    // non-default networks.
     let ruled = admission::ruled_addresses(socket)?;
     if ruled.is_empty() && networks.are_default() {
         return Ok(None);
@@ -67,8 +66,8 @@ pub fn admit(
     let existing = Handle::in_netns(netns)
         .and_then(|mut pod| pod.addresses(None))
         .map_err(kernel)?;
-    // The container has addresses in the same subnets if it is attached already by another
-    // interface.
+    // If the container is already attached through another interface, it has addresses in the same
+    // subnets.
     let earlier: Vec<IpAddr> = existing
         .iter()
         .map(|address| address.network.ip())
@@ -76,8 +75,8 @@ pub fn admit(
         .collect();
     let is_additional = !earlier.is_empty() || networks.are_internal();
     let addresses: Vec<IpAddr> = result.ips.iter().map(|ip| ip.address.ip()).collect();
-    // The default network needs the daemon only if the rules still have other networks for one of
-    // the container's addresses.
+    // The default network needs the daemon only if the rules still assign one of the container's
+    // addresses to other networks.
     let mut all_addresses = addresses.iter().chain(&earlier);
     let needs_admission =
         !networks.are_default() || all_addresses.any(|address| ruled.contains_key(address));

@@ -1,8 +1,8 @@
 //! Reads the file in which the daemon reports whether the node's network works (configuration key
 //! `statusFile`).
 //!
-//! The file is below `/run`, so it is missing from boot until the network works for the first time,
-//! and remains while the daemon restarts, which does not interrupt traffic.
+//! The file lives under `/run`. After a boot it is missing until the network first works. It
+//! survives daemon restarts, which don't interrupt traffic.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,7 +11,7 @@ use cni::{Code, Error, Result, files};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The content of the file: an error as in a reply to STATUS; code 0 means no error.
+/// The file's content, in the format of a STATUS error reply. Code 0 means no error.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct NodeStatus {
@@ -34,16 +34,16 @@ pub fn status(file: &Path) -> Result<()> {
     }
 }
 
-/// Rejects an ADD while the node cannot serve pods. After a boot, the configuration file from the
-/// previous boot exists before the network works, and may contain node CIDRs that another node owns
-/// by now. The runtime may have read `conf`, the plugin's configuration, from that file.
+/// Rejects an ADD while the node cannot serve pods. After a reboot, the old conflist is on disk
+/// before the network works, and may list pod CIDRs that another node has since taken over. The
+/// runtime may have read `conf`, the plugin's configuration, from that stale file.
 ///
 /// # Errors
 /// Code 11, so that the runtime tries again, if [`status`] returns code 50 or `conf` is outdated.
 pub fn require_ready(file: &Path, conf: &Value) -> Result<()> {
     let later = |message: String| Error::new(Code::TryAgainLater, message);
     let status = read(file).map_err(|error| later(error.msg))?;
-    // Code 51 means limited connectivity, with which a pod can still start.
+    // Code 51 (limited connectivity) is let through, because a pod can still start.
     if Code::from(status.code) == Code::NotAvailable {
         return Err(later(status.msg));
     }

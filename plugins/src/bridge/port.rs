@@ -1,8 +1,8 @@
 //! The host end of the veth pair as a port of the bridge: its settings, its VLANs and its
 //! forwarding state.
 //!
-//! The *fast path* is the daemon's
-//! eBPF programs, which attach to the port's `clsact`.
+//! The *fast path* consists of the daemon's eBPF programs, which attach to the port's `clsact`
+//! qdisc.
 
 use cni::{Call, Code, Error, Result, Route};
 use netlink::netns::Netns;
@@ -27,20 +27,20 @@ pub fn veth_settings(
     ipam: Option<&Ipam>,
     mtu: u32,
 ) -> VethSettings {
-    // Somebody else's bridge may lead to a LAN.
+    // A bridge that we didn't create may be connected to a LAN.
     let lan_mac = (!bridge.is_own).then(|| lan_mac::derive(call, ipam, Some(bridge.mac)));
     VethSettings {
         mtu,
-        // The bridge has a static FDB entry for each MAC of a port, and examines all of them for
-        // each new port.
+        // Reuse the bridge's MAC. The bridge keeps a static FDB entry for each distinct port MAC,
+        // and scans all of them whenever a port is added.
         host_mac: conf.mac_from_address.then_some(bridge.mac),
         container_mac: conf.mac.or(lan_mac),
         master: Some(bridge.index),
     }
 }
 
-/// Creates the veth pair with the container end in `netns` and the host end as a port of the
-/// bridge, down.
+/// Creates the veth pair, with the container end in `netns`. The host end is attached to the bridge
+/// and left down.
 ///
 /// # Errors
 /// Code 4 if the attachment already exists; otherwise the kernel's error.
@@ -72,8 +72,8 @@ pub fn create<'a>(
     Ok(pair)
 }
 
-/// The bridge receives all packets of the port. With IPv6, the kernel would add an address and
-/// three routes to it, whose number makes each change of a link slower.
+/// A port needs no IPv6, since all its packets go to the bridge. With IPv6 enabled, the kernel
+/// would add an address and three routes per port, and those routes slow down every link change.
 pub fn disable_ipv6(port: &str) {
     links::try_set_ipv6(port, "disable_ipv6", "1");
 }
@@ -83,26 +83,26 @@ pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {
         .map_err(kernel)
 }
 
-/// How the source check treats the IPv6 frames of a pod with these routes. `is_snooping` is the
-/// bridge's setting for multicast.
+/// Decides how the source check treats IPv6 frames from a pod with these routes. `is_snooping` is
+/// the bridge's current multicast snooping setting.
 pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOptions {
-    // Whether the bridge's link-local address is not derived from its MAC: 2 is
-    // `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and 3 `IN6_ADDR_GEN_MODE_RANDOM`
-    // (include/uapi/linux/if_link.h). Without IPv6, the sysctl cannot be read, and the bridge has
-    // no such address.
+    // Whether the bridge's link-local address is independent of its MAC. Mode 2 is
+    // `IN6_ADDR_GEN_MODE_STABLE_PRIVACY` and 3 is `IN6_ADDR_GEN_MODE_RANDOM`
+    // (include/uapi/linux/if_link.h). Without IPv6, the sysctl is unreadable and the bridge has no
+    // link-local address.
     let has_opaque_address = || {
         let mode = sysctl::get(&format!("net/ipv6/conf/{}/addr_gen_mode", conf.bridge));
         mode.is_ok_and(|mode| mode == "2" || mode == "3")
     };
     PortOptions {
-        // A quiet port loses its frames for duplicate address detection and MLD snooping, so
-        // neither may be in use.
+        // A quiet port drops the frames that duplicate address detection and MLD snooping rely on,
+        // so both must be off.
         is_quiet: conf.multicast_snooping == Some(false)
             && !is_snooping
             && !conf.duplicate_address_detection,
-        // A strict port may use only the link-local address that is derived from its MAC. Otherwise
-        // the pod could take that of a router: of another gateway than the bridge, of a route's
-        // next hop, or of the bridge itself.
+        // A strict port may use only the link-local address derived from its MAC. This is needed
+        // where the pod could otherwise take a router's address: an external gateway's, a next
+        // hop's, or the bridge's own.
         is_strict: !conf.is_gateway
             || routes
                 .iter()
@@ -112,8 +112,8 @@ pub fn options(conf: &BridgeConf, is_snooping: bool, routes: &[Route]) -> PortOp
     }
 }
 
-/// Adds the port to its VLANs: untagged to the access VLAN (which is also the PVID), tagged to
-/// those of the trunk. Removes it from the default VLAN unless `preserveDefaultVlan` is set.
+/// Adds the port to its access VLAN (untagged, and as the PVID) and its trunk VLANs (tagged).
+/// Removes it from the default VLAN unless `preserveDefaultVlan` is set.
 fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
     let index = links::require(host, port)?.index;
     let vlans = &conf.vlans;
@@ -127,8 +127,8 @@ fn set_vlans(host: &mut Handle, port: &str, conf: &BridgeConf) -> Result<()> {
             .iter()
             .map(|(min, max)| link::PortVlan::add_tagged(index, *min, *max)),
     );
-    // Without an access VLAN, the native VLAN is 1, as with the reference plugin. It comes last,
-    // because a trunk range that contains it clears its flags.
+    // Without an access VLAN, the native VLAN is 1, as with the reference plugin. Add it last,
+    // because a trunk range that includes VLAN 1 would clear its flags.
     if vlans.access.is_none() {
         batch.push(link::PortVlan::add_pvid(index, 1));
     }
@@ -146,8 +146,8 @@ pub fn leave_default_vlan(host: &mut Handle, index: u32, vlans: &Vlans) -> Resul
     Ok(current.iter().map(delete).collect())
 }
 
-/// Waits until the port is forwarding, which is when the pod becomes reachable. If STP takes too
-/// long, as with its default of 30 seconds, the pod starts before.
+/// Waits until the port is forwarding, at which point the pod is reachable. If STP takes too long
+/// (its default is 30 seconds), the pod starts before the port forwards.
 ///
 /// # Errors
 /// Code 11 if a port without STP is not forwarding within 20 seconds.

@@ -1,6 +1,6 @@
-//! The gateway of a VLAN: the interface `<bridge>.<vlan>`, one end of a veth pair on the host whose
-//! other end is an access port of the VLAN. All pods in the VLAN share it, so DEL does not remove
-//! it.
+//! A VLAN's gateway interface, `<bridge>.<vlan>`. It is one end of a veth pair on the host; the
+//! other end is an access port in the VLAN. All pods in the VLAN share it, so DEL leaves it in
+//! place.
 
 use cni::{Attachment, Error, Interface, Result, identity};
 use netlink::netns::Netns;
@@ -42,8 +42,8 @@ pub fn ensure(
     Ok((link.index, entry))
 }
 
-/// Creates the veth pair, and makes its other end an access port of the VLAN. Returns the interface
-/// `name`.
+/// Creates the veth pair and returns the end called `name`. The other end becomes an access port in
+/// the VLAN.
 fn create(
     host: &mut Handle,
     conf: &BridgeConf,
@@ -51,13 +51,15 @@ fn create(
     vlan: u16,
     name: &str,
 ) -> Result<Link> {
-    // The pair belongs to no pod, but its port name and MACs are derived as those of an attachment.
+    // The pair doesn't belong to a pod, but we derive its port name and MACs as if it were an
+    // attachment.
     let attachment = Attachment {
         container_id: bridge.name.clone(),
         ifname: name.to_owned(),
     };
     let port = identity::host_link_name(&attachment);
-    // Other hosts on the VLAN have a gateway interface of the same name.
+    // Other hosts on the VLAN have a gateway interface with the same name, so mix in the bridge's
+    // MAC to keep ours unique.
     let gateway_end = format!("gateway on {}", bridge.mac);
     let veth = link::Veth {
         name: &port,
